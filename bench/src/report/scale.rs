@@ -85,10 +85,7 @@ fn cluster() -> Image {
             fixed_factor: false,
         };
         let topics = (first..first + 100).map(topic).collect();
-        image = after(
-            &image,
-            &Operation::CreateTopics { topics, directories: None, validate_only: false },
-        );
+        image = after(&image, &Operation::CreateTopics { topics, directories: None });
     }
     image
 }

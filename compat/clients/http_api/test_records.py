@@ -211,6 +211,26 @@ def test_a_request_with_an_idempotency_key_is_stored_once(start: Start) -> None:
     assert len(nodes[2].search("once", **FORWARDS)) == 82
 
 
+def test_a_retry_is_recognized_after_its_topic_has_changed(start: Start) -> None:
+    node = three(start)[0]
+    node.create("changed", 2, {"max.message.bytes": "1000"})
+    body = {"records": [{"key": str(it) if it % 2 else None, "value": f"{it:0200}"} for it in range(40)]}
+
+    def send(key: str) -> Any:
+        return node.send("POST topics/changed/records", json=body, headers={"Idempotency-Key": key}).json()
+
+    first = send("first")
+    for limit in ("100000", "100", "600"):
+        node("PATCH topics/changed/settings", {"changes": {"max.message.bytes": limit}})
+        assert send("first") == first, limit
+    node("POST topics/changed/partitions", {"total": 5})
+    second = send("second")
+    assert {it["partition"] for it in second["records"]} == set(range(5))
+    node("POST topics/changed/partitions", {"total": 7})
+    assert [send("first"), send("second")] == [first, second]
+    assert len(node.search("changed", **FORWARDS)) == 80
+
+
 def test_a_waiting_request_does_not_reach_a_later_topic_of_its_name(start: Start) -> None:
     nodes = three(start)
     nodes[0]("POST topics", {"name": "again", "partitions": 3, "replication_factor": 1})

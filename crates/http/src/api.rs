@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod balance;
+mod batches;
 pub(crate) mod cluster;
 pub mod encoding;
 pub mod follow;

@@ -4,9 +4,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Result;
-use broker::questions::Question;
 use broker::{BalanceCommand, NodeId, Service};
 use client::{ClientOptions, Cluster};
+use gateway::admin::AdminRequest;
 
 use super::{Kind, damage};
 use crate::mounts::VOLUME_IS_DOWN;
@@ -138,15 +138,14 @@ impl Fault {
 
     /// The operator tries once, so a node may stay drained.
     fn ask_to_serve(&self, world: &World, service: Service) -> Result<()> {
-        let question =
-            Question::Balance(BalanceCommand::Serve(NodeId(self.node.try_into()?), service));
+        let command = BalanceCommand::Serve(NodeId(self.node.try_into()?), service);
         let bootstrap = world.plan.bootstrap(Site::of(self.node));
         let env = world.clients.env.clone();
 
         world.clients.runtime.spawn(async move {
             let cluster =
                 Cluster::connect(&env, &bootstrap, ClientOptions::named("operator")).await?;
-            cluster.any().await?.ask_node(question.encode(), Duration::from_secs(10)).await
+            cluster.any().await?.ask_node(command.encode(), Duration::from_secs(10)).await
         });
         Ok(())
     }

@@ -275,6 +275,16 @@ impl Log {
         self.fence.get()
     }
 
+    /// The oldest remembered batch of a producer, if that has this epoch.
+    #[must_use]
+    pub fn first_batch_of(
+        &self,
+        id: records::ProducerId,
+        epoch: records::ProducerEpoch,
+    ) -> Option<crate::producers::ProducedBatch> {
+        self.writer.lock().producers.first_batch_of(id, epoch)
+    }
+
     /// All producers the log knows.
     #[must_use]
     pub fn active_producers(&self) -> Vec<ProducerEntry> {

@@ -273,6 +273,14 @@ impl Producers {
         self.table.get(&id).and_then(|it| Some((it.epoch, it.txn_start?)))
     }
 
+    pub(crate) fn first_batch_of(
+        &self,
+        id: ProducerId,
+        epoch: ProducerEpoch,
+    ) -> Option<ProducedBatch> {
+        self.table.get(&id).filter(|producer| producer.epoch == epoch)?.batches.front().copied()
+    }
+
     /// The remembered batches of a producer, oldest first.
     pub fn batches_of(&self, producer_id: ProducerId) -> impl Iterator<Item = ProducedBatch> + '_ {
         self.table

@@ -42,14 +42,20 @@ pub struct Claimant<'a> {
 }
 
 /// What becomes of a header that a client has sent.
-enum Verdict {
+#[derive(Debug)]
+pub enum Verdict {
+    /// It stays.
     Keep,
+    /// It goes.
     Remove,
+    /// It gets this value.
     Replace(Vec<u8>),
 }
 
 impl Claimant<'_> {
-    fn judge(self, (name, value): Header<'_>) -> Verdict {
+    /// Checks one header of this client.
+    #[must_use]
+    pub fn judge(self, (name, value): Header<'_>) -> Verdict {
         match rule_for(name) {
             None => Verdict::Keep,
             Some(Rule::OwnHash) if value == self.owner.map(str::as_bytes) => Verdict::Keep,

@@ -71,6 +71,9 @@ pub fn decide(
             return decide(image, operation, defaults, random);
         }
         Operation::As(..) => Outcome::LoginEnded,
+        Operation::DryRun(operation) => {
+            return (Vec::new(), decide(image, operation, defaults, random).1);
+        }
         Operation::Lease { name, holder, now_ms, until_ms } => {
             let is_taken = |(other, end_ms): &(u64, i64)| other != holder && now_ms < end_ms;
             if image.leases.get(name).is_some_and(is_taken) {
@@ -99,9 +102,9 @@ pub fn decide(
         Operation::DeleteTopics { ids } => {
             Outcome::TopicsDeleted(draft.each(ids, |image, id| topics::delete(image, *id)))
         }
-        Operation::CreatePartitions { topics, .. } => {
-            let is_for_mirror = false;
-            Outcome::PartitionsCreated(topics::grow(&mut draft, topics, is_for_mirror, random))
+        Operation::CreatePartitions { topics, now_ms, .. } => {
+            let grower = topics::Grower::User { now_ms: *now_ms };
+            Outcome::PartitionsCreated(topics::grow(&mut draft, topics, grower, random))
         }
         Operation::AlterConfigs { alterations, .. } => {
             let results = draft.each(alterations, configs::alter);
@@ -270,7 +273,7 @@ pub fn decide(
     };
 
     mirrors::keep_acls_off_new_topics(&mut draft);
-    let mut records = if operation.is_validation() { Vec::new() } else { draft.records };
+    let mut records = draft.records;
     match operation {
         Operation::CreateTopics { directories, .. }
         | Operation::CreatePartitions { directories, .. }

@@ -389,6 +389,7 @@ impl Image {
             if topic.fixed_factor {
                 records.push(MetadataRecord::FixedFactor { topic: topic.id });
             }
+            records.extend(topic.growth_records());
             if topic.placing != Placing::Free {
                 records.push(MetadataRecord::Placing { topic: topic.id, placing: topic.placing });
             }

@@ -35,8 +35,6 @@ pub enum Operation {
         topics: Vec<NewTopic>,
         /// The log directories of the requesting node; `None` if it has only one.
         directories: Option<DirectoryLoads>,
-        /// Decide without writing anything.
-        validate_only: bool,
     },
     /// Adopt topics of another cluster with their ids. `node` becomes the only replica of each
     /// partition.
@@ -57,17 +55,15 @@ pub enum Operation {
     CreatePartitions {
         /// The topics and their new partitions.
         topics: Vec<NewPartitions>,
+        /// The time of the requesting node.
+        now_ms: i64,
         /// The log directories of the requesting node; `None` if it has only one.
         directories: Option<DirectoryLoads>,
-        /// Decide without writing anything.
-        validate_only: bool,
     },
     /// Set or delete configuration overrides.
     AlterConfigs {
         /// The changes, one per resource.
         alterations: Vec<ConfigAlteration>,
-        /// Decide without writing anything.
-        validate_only: bool,
     },
     /// Register a broker process. If another process of the node is registered, this one takes
     /// over.
@@ -129,8 +125,6 @@ pub enum Operation {
     UpdateFeatures {
         /// The new level of each feature.
         levels: BTreeMap<String, i16>,
-        /// Decide without writing anything.
-        validate_only: bool,
     },
     /// Change the ISR of partitions, as reported by their leader.
     AlterPartitions {
@@ -246,6 +240,8 @@ pub enum Operation {
     },
     /// An operation, unless its author's login has ended.
     As(access::Login, Box<Operation>),
+    /// The outcome that an operation would have. Nothing is written.
+    DryRun(Box<Operation>),
 }
 
 /// What a node's data directory may have lost since the node last ran.
@@ -489,7 +485,7 @@ impl Operation {
         use link::Effect;
 
         match self {
-            _ if self.is_validation() => Effect::Read,
+            Operation::DryRun(_) => Effect::Read,
             Operation::As(_, operation) => operation.effect(),
             Operation::ChangePolicy(changes) if changes.is_empty() => Effect::Read,
             // These name the broker epoch or the leader epoch that they are meant for, or depend on
@@ -525,7 +521,7 @@ impl Operation {
             resource: ConfigResource::ClusterDefault,
             change: ConfigChange::Incremental(vec![edit]),
         };
-        Operation::AlterConfigs { alterations: vec![alteration], validate_only: false }
+        Operation::AlterConfigs { alterations: vec![alteration] }
     }
 
     /// The operation that keeps the cluster from deleting objects, because its bucket has unknown uploads. Those up to the wall time
@@ -540,50 +536,20 @@ impl Operation {
             resource: ConfigResource::ClusterDefault,
             change: ConfigChange::Incremental(edits),
         };
-        Operation::AlterConfigs { alterations: vec![alteration], validate_only: false }
+        Operation::AlterConfigs { alterations: vec![alteration] }
+    }
+
+    /// The operation without the condition on its author's login.
+    pub(crate) fn unconditional(&self) -> &Operation {
+        match self {
+            Operation::As(_, operation) => operation,
+            operation => operation,
+        }
     }
 
     /// Whether the operation is a dry run that writes nothing.
     #[must_use]
     pub fn is_validation(&self) -> bool {
-        match self {
-            Operation::CreateTopics { validate_only, .. }
-            | Operation::CreatePartitions { validate_only, .. }
-            | Operation::AlterConfigs { validate_only, .. }
-            | Operation::UpdateFeatures { validate_only, .. } => *validate_only,
-            Operation::As(_, operation) => operation.is_validation(),
-            Operation::Bootstrap { .. }
-            | Operation::AdoptTopics { .. }
-            | Operation::DeleteTopics { .. }
-            | Operation::RegisterBroker { .. }
-            | Operation::FenceBroker { .. }
-            | Operation::HandOver { .. }
-            | Operation::UnfenceBroker { .. }
-            | Operation::UnregisterBroker { .. }
-            | Operation::AllocateProducerIds { .. }
-            | Operation::AlterPartitions { .. }
-            | Operation::ElectLeaders { .. }
-            | Operation::Reassign { .. }
-            | Operation::ChangeDirectory(_)
-            | Operation::ChangePolicy(_)
-            | Operation::ChangePolicyAs { .. }
-            | Operation::Upgrade(_)
-            | Operation::Announce(..)
-            | Operation::Tier(_)
-            | Operation::Restore(..)
-            | Operation::Mirror(_)
-            | Operation::ReportLoss { .. }
-            | Operation::Dispute { .. }
-            | Operation::RenewLeader(_)
-            | Operation::Lease { .. }
-            | Operation::ReserveStop { .. }
-            | Operation::ForceLeaders(_)
-            | Operation::Settle(_)
-            | Operation::Steer(_)
-            | Operation::ChangeTopology { .. }
-            | Operation::Declare(..)
-            | Operation::ChangeCatalog(_)
-            | Operation::Tend => false,
-        }
+        matches!(self, Operation::DryRun(_))
     }
 }

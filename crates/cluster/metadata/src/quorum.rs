@@ -10,7 +10,7 @@
 //! | `tasks`, `lead`, `follow` | what a node does by itself |
 //! | `sessions`, `contact`, `members` | who is there, and who votes |
 //! | `monitor`, `readings`, `outliers`, `demote`, `slow_nodes` | which nodes are slow, and what the leader does about them |
-//! | `announce`, `announcements` | how a node takes over from one that is not fenced |
+//! | `announce`, `announcements`, `removals` | how a node takes over from one that is not fenced |
 //! | `clocks` | the time that the majority has |
 //! | `seek`, `join`, `begin` | how a node finds or founds its cluster, becomes a member, and gets ready |
 //! | `folder`, `recover` | whether a data directory is old or foreign, and what an operator can do without a majority |
@@ -60,6 +60,7 @@ mod pings;
 mod published;
 mod readings;
 mod recover;
+mod removals;
 mod seek;
 mod sessions;
 mod slow_nodes;
@@ -300,6 +301,7 @@ impl Quorum {
             opened.log.forget_leadership(id);
         }
         folder.adopt(opened.published.observe(folder.clone()).identity());
+        let removals = removals::Removals::observe(&env, &opened.published);
         let sender = Sender {
             node: Some(id),
             address: config.address.clone().unwrap_or_default(),
@@ -332,6 +334,7 @@ impl Quorum {
             peers,
             sessions: sessions::Sessions::default(),
             announcements: announcements::Announcements::default(),
+            removals,
             readings: readings::Readings::default(),
             alone: opened.alone,
             has_company: tokio::sync::Notify::new(),

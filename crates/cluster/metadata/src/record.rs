@@ -335,6 +335,8 @@ pub enum MetadataRecord {
         /// The end of the reservation, in milliseconds since 1970.
         until_ms: i64,
     },
+    /// A user has added partitions to a topic.
+    Growth(TopicId, crate::image::topic::Growth),
 }
 
 /// Bytes that this broker cannot read as a record.
@@ -408,6 +410,7 @@ impl MetadataRecord {
             | MetadataRecord::Mirror { .. }
             | MetadataRecord::MirroredTopic { .. }
             | MetadataRecord::MirroredPartition { .. }
+            | MetadataRecord::Growth(..)
             | MetadataRecord::FixedFactor { .. } => false,
         }
     }
@@ -555,3 +558,10 @@ impl Safety {
 
 #[cfg(test)]
 mod tests;
+
+impl crate::image::topic::TopicImage {
+    /// The records that restore its growths.
+    pub(crate) fn growth_records(&self) -> impl Iterator<Item = MetadataRecord> {
+        self.growths.iter().map(|growth| MetadataRecord::Growth(self.id, *growth))
+    }
+}

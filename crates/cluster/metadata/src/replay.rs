@@ -247,6 +247,10 @@ impl Image {
             MetadataRecord::Declaration { pattern, mode } => {
                 Arc::make_mut(&mut self.declared).set(pattern, mode.clone());
             }
+            MetadataRecord::Growth(topic, growth) => {
+                touched.topics.insert(*topic);
+                self.topic_mut(*topic)?.growths.push(*growth);
+            }
             MetadataRecord::FixedFactor { topic } => {
                 touched.topics.insert(*topic);
                 self.topic_mut(*topic)?.fixed_factor = true;
@@ -384,6 +388,7 @@ impl Image {
             internal,
             partitions: SharedList::default(),
             fixed_factor: false,
+            growths: Vec::new(),
             placing: Placing::Free,
             directories: BTreeMap::new(),
             reassignments: BTreeMap::new(),

@@ -95,6 +95,21 @@ impl Image {
         self.shared_among(key, |_| true)
     }
 
+    /// The value that a shared setting would have if `node` were given `value`.
+    #[must_use]
+    pub fn shared_setting_if<'a>(
+        &'a self,
+        node: NodeId,
+        key: &str,
+        value: &'a str,
+    ) -> Option<&'a str> {
+        let (_, keeps) = SHARED_SETTINGS.iter().find(|(name, _)| *name == key)?;
+        let agreed = self.agreed.get(key)?;
+        let others = self.brokers().map(|broker| broker.id).filter(|other| *other != node);
+        let values = others.map(|other| self.changed(other, key).unwrap_or(agreed));
+        keeps.most(&Vec::from_iter(values.chain([value])))
+    }
+
     /// The value of a shared setting if only the brokers that pass `counts` were in the cluster.
     fn shared_among(&self, key: &str, counts: impl Fn(&NodeId) -> bool) -> Option<&str> {
         let (_, keeps) = SHARED_SETTINGS.iter().find(|(name, _)| *name == key)?;

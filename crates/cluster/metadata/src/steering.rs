@@ -19,6 +19,16 @@ pub enum Service {
     Leaving,
 }
 
+impl std::fmt::Display for Service {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Service::Serving => "serving",
+            Service::Drained => "drained",
+            Service::Leaving => "leaving",
+        })
+    }
+}
+
 /// Whether the cluster or an operator assigns a topic's replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Placing {

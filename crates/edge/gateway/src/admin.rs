@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use broker::ADMINISTERED;
+use broker::admin::{Mode, RecoverPartitions};
 use broker::security::Caller;
+use broker::{ADMINISTERED, BalanceCommand};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
@@ -22,6 +23,8 @@ use crate::gateway::Gateway;
 use crate::operations::accounts::Accounts;
 use crate::operations::backup::BackupRequest;
 use crate::operations::certificates::CertificateRequest;
+pub use crate::operations::redrive::{LetterAction, SettleLetters, SettledLetters, TURN_PAUSE};
+pub use crate::operations::settings::PreviewNodeSetting;
 use crate::operations::users::UserRequest;
 
 /// The client id of the command line, for quotas and ACLs.
@@ -83,6 +86,10 @@ impl Gateway {
         self.administer::<BackupRequest>();
         self.administer::<CertificateRequest>();
         self.administer::<UserRequest>();
+        self.administer::<SettleLetters>();
+        self.administer::<PreviewNodeSetting>();
+        self.administer::<BalanceCommand>();
+        self.administer::<RecoverPartitions>();
 
         self.router.link().complete_handlers();
         let gateway = Arc::downgrade(self);
@@ -119,6 +126,38 @@ impl AdminRequest for finding::FindRequest {
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
         json(&agent.find_here(self).await)
+    }
+}
+
+impl AdminRequest for BalanceCommand {
+    const NAME: &'static str = "balance";
+
+    async fn handle(self, agent: Agent) -> Vec<u8> {
+        json(&agent.steer_balancer(self).await)
+    }
+}
+
+impl AdminRequest for RecoverPartitions {
+    const NAME: &'static str = "recover_partitions";
+
+    async fn handle(self, agent: Agent) -> Vec<u8> {
+        json(&agent.execute(self, Mode::Apply).await)
+    }
+}
+
+impl AdminRequest for PreviewNodeSetting {
+    const NAME: &'static str = "preview_node_setting";
+
+    async fn handle(self, agent: Agent) -> Vec<u8> {
+        json(&agent.overruling_value(self).await)
+    }
+}
+
+impl AdminRequest for SettleLetters {
+    const NAME: &'static str = "settle_letters";
+
+    async fn handle(self, agent: Agent) -> Vec<u8> {
+        json(&agent.settle_letters(self).await)
     }
 }
 

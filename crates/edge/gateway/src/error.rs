@@ -206,7 +206,9 @@ impl From<dead_letters::Error> for Error {
     fn from(error: dead_letters::Error) -> Error {
         match error {
             dead_letters::Error::Client(error) => error.into(),
-            dead_letters::Error::Stuck { .. } => Kind::Unavailable.because(error),
+            dead_letters::Error::Stuck { .. } | dead_letters::Error::Late => {
+                Kind::Unavailable.because(error)
+            }
         }
     }
 }
@@ -214,6 +216,18 @@ impl From<dead_letters::Error> for Error {
 impl From<QuorumUnavailable> for Error {
     fn from(error: QuorumUnavailable) -> Error {
         Kind::Unavailable.because(error)
+    }
+}
+
+impl From<broker::admin::ClusterRefusal> for Error {
+    fn from(refusal: broker::admin::ClusterRefusal) -> Error {
+        use broker::admin::ClusterRefusal::{Declined, Unavailable};
+        match refusal {
+            Declined(Refusal::UnknownBroker { node }) => no_such("node", node),
+            Declined(Refusal::UnknownTopic { name }) => no_such("topic", name),
+            Declined(refusal) => Kind::Invalid.because(refusal),
+            Unavailable(error) => error.into(),
+        }
     }
 }
 

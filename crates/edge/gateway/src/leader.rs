@@ -57,6 +57,7 @@ impl Leader {
             leader.relays.read(validity.sender, Response::messages, read).await
         });
         link.serve(self, |leader, request, _| leader.append_unless(request));
+        link.serve(self, async |leader: Arc<Leader>, request, _| leader.find_batches(&request));
         link.serve(self, |leader, request, _| leader.await_records(request));
         link.serve(self, |leader, request, _| leader.find(request));
         link.serve(self, |leader, request, _| leader.transact(request));

@@ -10,6 +10,7 @@ mod finding;
 pub(crate) mod groups;
 pub(crate) mod letters;
 pub(crate) mod queues;
+pub(crate) mod redrive;
 pub(crate) mod settings;
 mod stamps;
 mod topics;

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker::Intent;
 use broker::access::{Acl, Action, Resource};
 use env::clock::{Deadline, sleep, timeout};
 use gateway::admin::{self, AdminRequest, json};
@@ -149,7 +150,8 @@ impl MirrorAdmin {
             let locks_subjects =
                 || self.find(name).is_ok_and(|it| it.choice.schemas && it.stage != Stage::Promoted);
             let had_locked = locks_subjects();
-            self.mirrors.change(name, change).await?;
+            let intent = Intent::applying(self.agent.caller().login());
+            self.mirrors.change_as(&intent, name, change).await?;
             if had_locked && !locks_subjects() {
                 schemas::open(self.mirrors.own.connect().await?).await.map_err(unavailable)?;
             }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use broker::Intent;
 use broker::{Accounts, Node, NodeId, TopicId};
 use env::Env;
 use gateway::{Gateway, Kind, OwnClients, Remote, Result};
@@ -111,20 +112,27 @@ impl Mirrors {
 
     /// Submits a change of a mirror, and returns once this node has applied it.
     pub(crate) async fn change(&self, name: &str, change: MirrorChange) -> Result<()> {
-        self.submit(Mirroring::Of(name.to_owned(), change)).await
+        self.change_as(&Intent::Apply, name, change).await
+    }
+
+    /// Like [`Mirrors::change`], for a user's request.
+    pub(crate) async fn change_as(
+        &self,
+        intent: &Intent,
+        name: &str,
+        change: MirrorChange,
+    ) -> Result<()> {
+        self.submit(intent.wrap(Operation::Mirror(Mirroring::Of(name.to_owned(), change)))).await
     }
 
     /// Submits steps of partitions, and returns once this node has applied them. A step that comes too late is left out.
     pub(crate) async fn take(&self, steps: Vec<(PartitionAtEpoch, Step)>) -> Result<()> {
-        self.submit(Mirroring::Steps(steps)).await
+        self.submit(Operation::Mirror(Mirroring::Steps(steps))).await
     }
 
     /// Submits an operation to the controller, and waits for it. A refusal becomes [`Kind::Conflict`].
-    async fn submit(&self, mirroring: Mirroring) -> Result<()> {
-        self.node()
-            .note(Operation::Mirror(mirroring))
-            .await?
-            .map_err(|it| Kind::Conflict.because(it))
+    async fn submit(&self, operation: Operation) -> Result<()> {
+        self.node().note(operation).await?.map_err(|it| Kind::Conflict.because(it))
     }
 
     /// Replaces the problems of one part of the work, and logs the new ones.

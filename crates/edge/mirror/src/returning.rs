@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use broker::Node;
 use gateway::Result;
-use metadata::Operation;
 use serde::{Deserialize, Serialize};
 
 /// With the name of a mirror, the group that remembers how far its records are copied back. The text beside each of its offsets ends
@@ -29,14 +28,8 @@ pub struct Claim {
 impl Claim {
     /// Has the controller decide. Returns whether the run holds the lease afterwards.
     pub(crate) async fn submit(&self, node: &Node) -> Result<bool> {
-        let now_ms = node.env.clock.wall_ms();
-        let lease_ms = i64::try_from(LEASE_TIME.as_millis()).unwrap_or(i64::MAX);
-        let lease = Operation::Lease {
-            name: format!("{COPY_BACK_GROUP}{}", self.name),
-            holder: self.token,
-            now_ms,
-            until_ms: self.is_wanted.then_some(now_ms + lease_ms),
-        };
-        Ok(node.note(lease).await?.is_ok() && self.is_wanted)
+        let name = format!("{COPY_BACK_GROUP}{}", self.name);
+        let time = self.is_wanted.then_some(LEASE_TIME);
+        Ok(node.lease(&name, self.token, time).await? && self.is_wanted)
     }
 }

@@ -13,6 +13,7 @@ use client::TopicPartition;
 use dead_letters::{Extent, LEDGER};
 use env::clock::Deadline;
 use gateway::DeadLetterCursor;
+use gateway::admin::LetterAction;
 use records::Offset;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -266,14 +267,32 @@ pub(crate) async fn redrive(
         call.require(Action::Write, Resource::topic(topic))?;
         call.topic_named(topic)?;
     }
-    Box::pin(settle(&call, selection, dead_letters::Action::Redrive { to: to.as_deref() })).await
+    settle_in_turn(call, selection, LetterAction::Redrive(to)).await
 }
 
 pub(crate) async fn discard(call: Call, Json(selection): Json<Selection>) -> Result<Json<Settled>> {
     if selection.to.is_some() {
         return Err(invalid("Discarded dead letters go nowhere. Leave out 'to', or redrive them."));
     }
-    Box::pin(settle(&call, selection, dead_letters::Action::Discard)).await
+    settle_in_turn(call, selection, LetterAction::Discard).await
+}
+
+/// Runs [`settle`] as one turn, which goes on if the client leaves.
+async fn settle_in_turn(
+    call: Call,
+    selection: Selection,
+    action: LetterAction,
+) -> Result<Json<Settled>> {
+    let turn = env::spawn(async move {
+        let is_dry_run = selection.dry_run;
+        let settling = Box::pin(settle(&call, selection, action.borrowed()));
+        if is_dry_run {
+            return settling.await;
+        }
+        let topic = call.topic()?;
+        call.agent.in_turn(&topic, settling).await?
+    });
+    turn.await.map_err(|_| crate::error::internal("the node is stopping"))?
 }
 
 /// Redrives or discards the selected dead letters, as many as one request's budget allows.
@@ -288,7 +307,7 @@ async fn settle(
     let mut scan =
         LetterScan::open(call, &topic, Wanted { reason, group, source, limit: None, cursor })
             .await?;
-    scan.letters.begin(action, dry_run).await?;
+    scan.letters.begin(action, broker::admin::Mode::of_flag(dry_run)).await?;
 
     let taking = async {
         while let Some(letter) = scan.next().await? {
@@ -302,7 +321,9 @@ async fn settle(
     };
 
     let taken: gateway::Result<()> = taking.await;
-    let (settled, skipped) = scan.letters.save(taken.err()).await?;
+    let (counts, failure) = scan.letters.save(taken.err()).await;
+    failure.map_or(Ok(()), Err)?;
+    let (settled, skipped) = (counts.settled, counts.skipped + counts.unstamped);
     let remaining = scan.letters.rest().1;
     Ok(Json(Settled { settled, skipped, remaining, cursor: scan.finish().await }))
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use axum::http::request::Parts;
+use broker::config::TopicConfig;
 use broker::{CreateTopic, TopicImage};
 use bytes::Bytes;
 use forms::record::{Draft, Headers};
@@ -20,10 +21,11 @@ use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
+use super::batches::Layout;
 use super::encoding::SchemaChoice;
 use super::topics;
 use crate::call::Call;
-use crate::error::{Result, internal, invalid, no_such};
+use crate::error::{Result, internal, invalid};
 use crate::exchange::{Input, Json, query};
 use crate::limits::RECORDS_MAX;
 use crate::operation::Operation;
@@ -31,15 +33,6 @@ use crate::reading::record::{Header, Time, decode};
 
 /// The longest `Idempotency-Key`.
 const KEY_BYTES_MAX: usize = 255;
-
-/// The most bytes that the format adds to a batch.
-const BATCH_OVERHEAD: usize = 61;
-/// The most bytes that the format adds to a record.
-const RECORD_OVERHEAD: usize = 36;
-/// The most bytes that the format adds to a header.
-const HEADER_OVERHEAD: usize = 10;
-/// Room for the header with which the gateway names the author of a delayed record.
-const AUTHOR_OVERHEAD: usize = 512;
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -185,16 +178,6 @@ impl Input for Draft {
     }
 }
 
-/// An upper bound on the bytes that a record takes in a batch.
-fn size_max(draft: &Draft) -> usize {
-    let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
-    let headers: usize =
-        draft.headers.iter().map(|it| HEADER_OVERHEAD + it.0.len() + len(it.1)).sum();
-    let is_delayed = draft.headers.iter().any(|(name, _)| name.starts_with("walser-deliver-"));
-    let author = if is_delayed { AUTHOR_OVERHEAD } else { 0 };
-    RECORD_OVERHEAD + len(draft.key.as_deref()) + len(draft.value.as_deref()) + headers + author
-}
-
 pub(crate) async fn one(call: Call, draft: Draft) -> Result<Json<Stored>> {
     append(&call, vec![draft])
         .await?
@@ -270,37 +253,53 @@ fn batch_of<'a>(drafts: impl Iterator<Item = &'a Draft>, now: i64) -> Result<Byt
     if builder.is_empty() { Ok(Bytes::new()) } else { builder.build().map_err(invalid) }
 }
 
-/// Records of one partition, each with its index in the request.
-type Batch = Vec<(usize, Draft)>;
-
 /// Appends records to the topic in the path, and returns the outcome of each in the order of the request.
 async fn append(call: &Call, drafts: Vec<Draft>) -> Result<Vec<Result<Stored>>> {
     let key = idempotency_key(call, &drafts)?;
     let topic = topic_or_create(call).await?;
-    let env = call.gateway().env();
     let config = call.gateway().wait_for_config(topic.id).await?;
-    let bytes_max = config.log.max_message_bytes.min(config.log.segment_bytes) as usize;
+    let remembered_ms = config.log.producer_id_expiration_ms;
+    let mut layout = Layout::find(&call.agent, &topic, &drafts, key, remembered_ms).await?;
+    let outcomes = store(call, (&topic, &config), &drafts, &layout).await?;
 
-    // Records without a key stay together, and so in order.
-    let shared_key = key.as_ref().map_or_else(|| env.random.id().to_vec(), |it| it.seed().to_vec());
+    // An earlier attempt may have had other batches, because the size limit was another.
+    let is_refused = |outcome: &Result<Stored>| {
+        outcome.as_ref().is_err_and(|error| error.code.status().is_client_error())
+    };
+    if outcomes.iter().any(is_refused) && layout.recall(&call.agent, &topic).await? {
+        return store(call, (&topic, &config), &drafts, &layout).await;
+    }
+    Ok(outcomes)
+}
+
+/// Appends the batches of a layout, and returns the outcome of each record in the order of the request.
+async fn store(
+    call: &Call,
+    (topic, config): (&TopicImage, &TopicConfig),
+    drafts: &[Draft],
+    layout: &Layout,
+) -> Result<Vec<Result<Stored>>> {
+    let bytes_max = config.log.max_message_bytes.min(config.log.segment_bytes) as usize;
     let is_append_time = config.log.timestamp_type == TimestampType::LogAppendTime;
-    let by_partition = split_into_batches(&topic, drafts, &shared_key, bytes_max)?;
-    let now = env.clock.latest_ms();
+    let now = call.gateway().env().clock.latest_ms();
+    let mut by_partition = Vec::new();
     let mut encoded = Vec::new();
-    for (partition, batches) in &by_partition {
-        let batches = batches.iter().map(|batch| batch_of(batch.iter().map(|it| &it.1), now));
-        encoded.push((*partition, batches.collect::<Result<_>>()?));
+    for (&partition, records) in &layout.partitions {
+        let batches = records.batches(drafts, bytes_max);
+        let encode = |batch: &&[usize]| batch_of(batch.iter().map(|index| &drafts[*index]), now);
+        encoded.push((partition, batches.iter().map(encode).collect::<Result<_>>()?));
+        by_partition.push((partition, batches));
     }
 
-    let done = call.agent.append(&topic, encoded, key.as_ref()).await?;
+    let done = call.agent.append(topic, encoded, layout.key.as_ref()).await?;
     let mut outcomes = Vec::new();
     for ((partition, batches), done) in by_partition.into_iter().zip(done) {
         for (batch, done) in batches.into_iter().zip(done) {
             // The time of a repeated batch is that of its first record.
-            let has_one_time =
-                is_append_time || batch.first().is_some_and(|it| it.1.timestamp.is_none());
-            for (delta, (at, draft)) in (0..).zip(batch) {
-                let given_time = if is_append_time { None } else { draft.timestamp };
+            let has_one_time = is_append_time
+                || batch.first().is_some_and(|index| drafts[*index].timestamp.is_none());
+            for (delta, &index) in (0..).zip(batch) {
+                let given_time = if is_append_time { None } else { drafts[index].timestamp };
                 let stored = done.as_ref().map_err(|it| it.clone().into()).map(|done| Stored {
                     partition,
                     offset: done.offset + delta,
@@ -308,50 +307,11 @@ async fn append(call: &Call, drafts: Vec<Draft>) -> Result<Vec<Result<Stored>>> 
                         .or(done.timestamp.filter(|_| has_one_time))
                         .unwrap_or(now),
                 });
-                outcomes.push((at, stored));
+                outcomes.push((index, stored));
             }
         }
     }
 
     outcomes.sort_by_key(|it| it.0);
     Ok(outcomes.into_iter().map(|it| it.1).collect())
-}
-
-/// Validates the records, and splits them by partition into batches of at most `bytes_max`. Records without a key or a partition go to
-/// the partition of `shared_key`.
-fn split_into_batches(
-    topic: &TopicImage,
-    drafts: Vec<Draft>,
-    shared_key: &[u8],
-    bytes_max: usize,
-) -> Result<Vec<(i32, Vec<Batch>)>> {
-    let mut by_partition = BTreeMap::<i32, (Vec<Batch>, usize)>::new();
-    for (at, draft) in drafts.into_iter().enumerate() {
-        let by_key = || {
-            client::partition_for_key(
-                draft.key.as_deref().unwrap_or(shared_key),
-                topic.partitions.len(),
-            )
-        };
-
-        let partition = draft.partition.unwrap_or_else(by_key);
-        let size = size_max(&draft);
-        topic.partition(partition).ok_or_else(|| no_such("partition", partition))?;
-        // A record that was copied from a log may have -1, which stands for no timestamp.
-        let timestamp_min = if draft.is_copy { -1 } else { 0 };
-        if draft.timestamp.is_some_and(|it| it < timestamp_min) {
-            return Err(invalid("A timestamp cannot be negative."));
-        }
-
-        let (batches, filled) = by_partition.entry(partition).or_default();
-        match batches.last_mut() {
-            Some(batch) if *filled + size <= bytes_max => batch.push((at, draft)),
-            _ => {
-                batches.push(vec![(at, draft)]);
-                *filled = BATCH_OVERHEAD;
-            }
-        }
-        *filled += size;
-    }
-    Ok(by_partition.into_iter().map(|(partition, it)| (partition, it.0)).collect())
 }

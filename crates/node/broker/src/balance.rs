@@ -8,10 +8,7 @@ use std::time::Duration;
 
 use env::JoinSet;
 use metadata::balance::{Plan, Situation, Tolerance, Usage, plan};
-use metadata::{
-    Image, NodeId, Operation, Outcome, Reason, Refusal, Round, Service, Steer, TopicId,
-};
-use replicas::error::QuorumUnavailable;
+use metadata::{Image, NodeId, Reason, Service, TopicId};
 use replicas::requests::NodeUsage;
 use serde::{Deserialize, Serialize};
 
@@ -55,17 +52,6 @@ impl std::fmt::Display for BalanceCommand {
             BalanceCommand::Pause(false) => f.write_str("resume the balancer"),
         }
     }
-}
-
-/// Why a [`BalanceCommand`] has failed.
-#[derive(Debug, thiserror::Error)]
-pub enum BalanceRefusal {
-    /// The controller refused it.
-    #[error(transparent)]
-    Declined(#[from] Refusal),
-    /// The controller does not answer.
-    #[error(transparent)]
-    Unavailable(#[from] QuorumUnavailable),
 }
 
 /// The placement of a cluster at one time.
@@ -141,26 +127,6 @@ pub(crate) struct PlanSnapshot {
 }
 
 impl Cluster {
-    /// Passes a command to the controller. The moves follow in the background.
-    #[env::boxed]
-    pub async fn steer_balancer(&self, command: BalanceCommand) -> Result<(), BalanceRefusal> {
-        self.steer(match command {
-            BalanceCommand::Serve(node, service) => Steer::Serve(node, service),
-            BalanceCommand::Factor(topic, factor) => Steer::SetFactor(topic, factor),
-            BalanceCommand::Rebalance => Steer::Begin(Round::Asked),
-            BalanceCommand::Pause(is_paused) => Steer::Pause(is_paused),
-        })
-        .await
-    }
-
-    /// Submits a balancer operation to the controller.
-    pub(crate) async fn steer(&self, steer: Steer) -> Result<(), BalanceRefusal> {
-        match self.node.submit(Operation::Steer(steer)).await? {
-            Outcome::Noted(outcome) => Ok(outcome?),
-            other => Err(QuorumUnavailable(format!("answered {other:?}")).into()),
-        }
-    }
-
     /// Asks all live nodes for their disk usage and, with `with_sizes`, the sizes of their replicas. Omits nodes that do not answer.
     pub(crate) async fn usages(&self, with_sizes: bool) -> BTreeMap<NodeId, NodeUsage> {
         let mut asked = JoinSet::new();

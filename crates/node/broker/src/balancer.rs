@@ -118,11 +118,12 @@ impl Balancer {
 
     /// Submits an operation to the controller. Returns whether it was accepted.
     async fn steer(&self, steer: Steer) -> bool {
-        self.cluster
-            .steer(steer)
-            .await
-            .inspect_err(|error| tracing::debug!(%error, "the balancer tries again"))
-            .is_ok()
+        let outcome = self.cluster.node.note(metadata::Operation::Steer(steer)).await;
+        let is_accepted = matches!(outcome, Ok(Ok(())));
+        if !is_accepted {
+            tracing::debug!(?outcome, "the balancer tries again");
+        }
+        is_accepted
     }
 
     /// Whether a new plan is worth asking all nodes for their sizes. `may_begin` says whether the balancer may begin a rebalance

@@ -145,6 +145,7 @@ impl Broker {
         broker.drivers.serve();
         broker.cluster.serve();
         broker.settings.serve();
+        broker.accounts.serve();
         broker.spawn(changes);
         // From here on, it can lead partitions.
         if !is_alone
@@ -178,6 +179,13 @@ impl Broker {
         };
 
         let settings = Arc::new(Settings { node: node.clone(), guard: guard.clone() });
+        let cluster = Arc::new(Cluster {
+            node: node.clone(),
+            replicas: replicas.clone(),
+            tiers: Arc::new(Tiers::new(replicas.clone(), drivers.clone())),
+            down_since: Mutex::default(),
+            start,
+        });
         Broker {
             applier: Arc::new(applier),
             marks: Arc::new(WatermarkTasks { node: node.clone(), replicas: replicas.clone() }),
@@ -185,16 +193,11 @@ impl Broker {
                 guard: guard.clone(),
                 replicas: replicas.clone(),
                 settings: settings.clone(),
+                cluster: cluster.clone(),
             }),
             settings,
             accounts: Accounts { node: node.clone(), guard: guard.clone() },
-            cluster: Arc::new(Cluster {
-                node: node.clone(),
-                replicas: replicas.clone(),
-                tiers: Arc::new(Tiers::new(replicas.clone(), drivers.clone())),
-                down_since: Mutex::default(),
-                start,
-            }),
+            cluster,
             membership: Arc::new(Membership::new(replicas.clone())),
             recovery,
             inbox: Inbox::default(),

@@ -260,7 +260,11 @@ fn no_majority(status: &QuorumStatus) -> Problem {
                 format!("{who} does not vote, because its data directory is empty, old or a copy.")
             }
             Reach::Refuses(reason) => format!("{who} refuses it: {reason}."),
-            Reach::RunsOldRelease => format!("{who} runs an old release."),
+            Reach::RunsOldRelease => {
+                format!(
+                    "{who} runs release 1.0.0 or older: stop it, and start it with this release."
+                )
+            }
             Reach::Silent => format!("{who} does not answer."),
         };
     }

@@ -129,8 +129,7 @@ impl Settings {
             return answers;
         }
 
-        let operation =
-            Operation::AlterConfigs { alterations, validate_only: intent.is_validation() };
+        let operation = Operation::AlterConfigs { alterations };
         let (decided, failure) = match self.node.submit(intent.wrap(operation)).await {
             Ok(Outcome::ConfigsAltered(decided)) => {
                 (decided, QuorumUnavailable("no answer".into()))
@@ -271,7 +270,7 @@ impl Settings {
     }
 
     /// The current value of a list setting.
-    fn current_list(
+    pub(crate) fn current_list(
         &self,
         resource: &ConfigResource,
         key: &str,

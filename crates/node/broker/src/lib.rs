@@ -24,7 +24,7 @@ mod tokens;
 mod vetting;
 mod waiting;
 
-pub use balance::{BalanceCommand, BalanceRefusal, MoveView, NodeView, Overview};
+pub use balance::{BalanceCommand, MoveView, NodeView, Overview};
 pub use broker::Broker;
 pub use cluster::{Cluster, ElectionResults};
 pub use condition::{Condition, Problem};
@@ -47,7 +47,8 @@ pub use waiting::WaitingNode;
 pub use drivers::delay::{Delays, PendingRefusal};
 pub use drivers::{Drivers, coordinator, groups, queues, transactions};
 pub use log::{
-    AppendError, LogDir, LogError, Marker, ProducerEntry, RecordFault, Region, Slice, Wait,
+    AppendError, LogDir, LogError, Marker, ProducedBatch, ProducerEntry, RecordFault, Region,
+    Slice, Wait,
 };
 pub use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
 pub use metadata::{

@@ -85,19 +85,12 @@ async fn answer(node: &NodeMessages, message: &[u8]) -> Vec<u8> {
             Question::Overview { as_if_asked } => {
                 json(&Ok(running()?.cluster().overview(as_if_asked).await))
             }
-            Question::Balance(command) => {
-                let outcome = running()?.cluster().steer_balancer(command).await;
-                json(&outcome.map_err(|error| error.to_string()))
-            }
             Question::PlanCluster => json(&asked()?.plan().await),
             Question::RecoverCluster { survivors, newest } => {
                 json(&asked()?.recover(survivors, newest).await)
             }
             Question::PlanPartitions { topic } => {
                 json(&running()?.cluster().plan_partitions(topic.as_deref()).await)
-            }
-            Question::RecoverPartitions(choices) => {
-                json(&running()?.cluster().recover_partitions(&choices).await)
             }
         }
     };

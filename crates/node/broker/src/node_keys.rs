@@ -1,13 +1,30 @@
 //! Ends a node's key with its membership: each node records its own key in the metadata, and the
 //! quorum's leader revokes the keys of the nodes that have left.
 
+use std::sync::Arc;
+
 use access::Change;
 use metadata::NodeId;
+use security::Guard;
 use security::limits::RELOAD_EVERY;
+use serde::{Deserialize, Serialize};
 
 use crate::policy::Accounts;
 
+/// Tells the node that has the key with this id to replace it, because it is about to be revoked.
+/// Afterwards the others would refuse that node, perhaps before it has heard why.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReplaceKey(pub String);
+
+link::request!(ReplaceKey, "node.replace_key", IdempotentWrite, Background => ());
+
 impl Accounts {
+    /// Begins to serve [`ReplaceKey`].
+    pub(crate) fn serve(&self) {
+        self.node.link().serve(&self.guard, async |guard: Arc<Guard>, ReplaceKey(id), _| {
+            let _ = env::blocking(move || guard.replace_key(&id)).await;
+        });
+    }
     /// Runs until the future is dropped. Returns at once unless the cluster issues the node's key.
     pub(crate) async fn tend_node_keys(self) {
         while self.guard.has_managed_key() {

@@ -33,15 +33,11 @@ pub enum Question {
         /// The topic; `None` for all.
         topic: Option<String>,
     },
-    /// Elect these replicas: for each, why it was not elected, if it was not.
-    RecoverPartitions(Vec<Choice>),
     /// The placement and its moves: a [`crate::Overview`].
     Overview {
         /// Whether it includes what a rebalance would move.
         as_if_asked: bool,
     },
-    /// Steer the placement. The answer is empty.
-    Balance(crate::balance::BalanceCommand),
 }
 
 /// The replica that a person has chosen.

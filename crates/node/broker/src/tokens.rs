@@ -157,6 +157,7 @@ impl Accounts {
         let revocation = Change::RevokeKey { id: id.clone(), subject };
         if policy.check(&revocation).is_ok() {
             self.remove_tokens(caller, Some(principals.as_slice()), Some(id.as_str())).await?;
+            self.node.tell_live_nodes(&crate::node_keys::ReplaceKey(id.clone())).await;
         }
 
         if let Some(Err(invalid)) = self.change_policy(caller, vec![revocation]).await?.pop() {

@@ -346,7 +346,8 @@ impl<M: Machine> Coordinator<M> {
     }
 
     /// Whether the node has all metadata that it has heard of, and that metadata leaves the shard here.
-    fn is_current(&self, shard: &Shard<M>) -> bool {
+    #[must_use]
+    pub fn is_current(&self, shard: &Shard<M>) -> bool {
         self.quorum.current_image().is_some_and(|image| !shard.has_ended_in(&image))
     }
 

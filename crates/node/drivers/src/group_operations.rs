@@ -83,7 +83,7 @@ impl Drivers {
         let settings = image.config(&resource).is_some().then(|| {
             let change = ConfigChange::Replace(BTreeMap::new());
             let alterations = vec![ConfigAlteration { resource, change }];
-            Operation::AlterConfigs { alterations, validate_only: false }
+            Operation::AlterConfigs { alterations }
         });
         // The retry topic is a part of the group, so `delete.topic.enable` does not protect it.
         let retries = retries.map(|topic| Operation::DeleteTopics { ids: vec![topic.id] });

@@ -94,20 +94,30 @@ impl Groups {
 
     /// All groups that match the filter. Fails if a shard cannot answer.
     pub async fn list(&self, filter: &ListFilter) -> Result<Vec<ListedGroup>, GroupError> {
-        let (groups, failure) = self.list_available(filter).await;
+        let (groups, failure) = self.list_available(filter, None).await;
         failure.map_or(Ok(groups), Err)
     }
 
-    /// The matching groups of the shards that can answer, and the error of the first one that cannot.
+    /// The matching groups of the shards that can answer `within` a time, and the error of the first one that cannot.
     #[env::boxed]
     pub async fn list_available(
         &self,
         filter: &ListFilter,
+        within: Option<Duration>,
     ) -> (Vec<ListedGroup>, Option<GroupError>) {
+        let ask = |shard: Arc<_>| async move {
+            let asking = self.coordinator.ask(&shard, GroupRequest::List(filter.clone()), None);
+            let late = GroupReply::List(Err(GroupError::CoordinatorNotAvailable));
+            match within {
+                Some(within) => env::clock::timeout(within, asking).await.unwrap_or(late),
+                None => asking.await,
+            }
+        };
+        let asking = Vec::from_iter(self.coordinator.shards().into_iter().map(ask));
         let mut all = Vec::new();
         let mut failure = None;
-        for shard in self.coordinator.shards() {
-            match self.coordinator.ask(&shard, GroupRequest::List(filter.clone()), None).await {
+        for reply in futures_util::future::join_all(asking).await {
+            match reply {
                 GroupReply::List(Ok(groups)) => all.extend(groups),
                 GroupReply::List(Err(error)) => failure = failure.or(Some(error)),
                 other => unreachable!("a list was answered with {other:?}"),

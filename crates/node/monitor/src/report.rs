@@ -180,9 +180,8 @@ pub async fn groups(node: &Node, drivers: &Drivers, has_interests: bool) -> (Vec
     let image = node.image();
     let until = Deadline::after(GROUPS_WAIT);
     let filter = ListFilter { has_interests, ..ListFilter::default() };
-    let answer = timeout(GROUPS_WAIT, drivers.groups.list_available(&filter)).await;
-    let mut lacks_some = answer.as_ref().is_none_or(|(_, failure)| failure.is_some());
-    let (listed, _) = answer.unwrap_or_default();
+    let (listed, failure) = drivers.groups.list_available(&filter, Some(GROUPS_WAIT / 2)).await;
+    let mut lacks_some = failure.is_some();
 
     let mut groups = Vec::new();
     for group in listed {

@@ -151,13 +151,27 @@ impl Node {
         self.producer_ids.next(&self.quorum, self.id).await
     }
 
+    /// Takes or renews the lease `name` for some `time`, or ends it. Returns false if another holder has it.
+    pub async fn lease(
+        &self,
+        name: &str,
+        holder: u64,
+        time: Option<std::time::Duration>,
+    ) -> Result<bool, QuorumUnavailable> {
+        let now_ms = self.env.clock.wall_ms();
+        let ms = time.map(|time| i64::try_from(time.as_millis()).unwrap_or(i64::MAX));
+        let until_ms = ms.map(|ms| now_ms.saturating_add(ms));
+        let lease = Operation::Lease { name: name.to_owned(), holder, now_ms, until_ms };
+        Ok(self.note(lease).await?.is_ok())
+    }
+
     /// Waits until all live nodes have the metadata that this one has.
     pub async fn spread_metadata(&self) {
         self.tell_live_nodes(&AwaitMetadata(self.image().version())).await;
     }
 
     /// Sends a request to all live nodes, and waits for their answers. A node that is too slow is about to be fenced.
-    pub(crate) async fn tell_live_nodes<R: link::Request>(&self, request: &R) {
+    pub async fn tell_live_nodes<R: link::Request>(&self, request: &R) {
         let image = self.image();
         let live = image.brokers().filter(|node| !node.fenced);
         let calls = live.map(|node| self.link().call(node.id, request, crate::limits::SPREAD_WAIT));
@@ -279,18 +293,19 @@ pub enum Intent {
 }
 
 impl Intent {
-    /// Whether nothing is to change.
+    /// The intent to carry out an operation for `login`, or for the broker itself.
     #[must_use]
-    pub fn is_validation(&self) -> bool {
-        matches!(self, Intent::Validate)
+    pub fn applying(login: Option<&access::Login>) -> Intent {
+        login.cloned().map_or(Intent::Apply, Intent::ApplyAs)
     }
 
-    /// Makes `operation` depend on the author's login, if there is one.
+    /// The operation that the controller has to get for this intent.
     #[must_use]
     pub fn wrap(&self, operation: Operation) -> Operation {
         match self {
             Intent::ApplyAs(login) => Operation::As(login.clone(), Box::new(operation)),
-            Intent::Validate | Intent::Apply => operation,
+            Intent::Validate => Operation::DryRun(Box::new(operation)),
+            Intent::Apply => operation,
         }
     }
 }

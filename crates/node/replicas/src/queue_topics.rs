@@ -63,10 +63,7 @@ impl Replicas {
         )]);
         let alterations =
             vec![ConfigAlteration { resource: ConfigResource::Topic(topic.to_owned()), change }];
-        self.node
-            .submit(Operation::AlterConfigs { alterations, validate_only: false })
-            .await
-            .map(drop)
+        self.node.submit(Operation::AlterConfigs { alterations }).await.map(drop)
     }
 
     /// The epochs before `epoch` that have records, in their order, each with the offset after its last record.

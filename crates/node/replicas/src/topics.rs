@@ -106,7 +106,6 @@ impl Replicas {
                 .submit(intent.wrap(Operation::CreateTopics {
                     topics: asked,
                     directories: self.log_dirs.loads(),
-                    validate_only: intent.is_validation(),
                 }))
                 .await
             {
@@ -238,9 +237,9 @@ impl Replicas {
         let decided = match self
             .node
             .submit(intent.wrap(Operation::CreatePartitions {
+                now_ms: self.node.env.clock.wall_ms(),
                 topics,
                 directories: self.log_dirs.loads(),
-                validate_only: intent.is_validation(),
             }))
             .await
         {
@@ -260,12 +259,6 @@ impl Replicas {
     ) -> Vec<Result<String, TopicRefusal>> {
         if !self.node.config().delete_topic_enable {
             return ids.iter().map(|_| Err(TopicRefusal::DeletionDisabled)).collect();
-        }
-        if intent.is_validation() {
-            let image = self.node.image();
-            let name = |id| Some(image.topic_by_id(id)?.name.to_string());
-            let find = |id| name(id).ok_or_else(|| Refusal::UnknownTopicId { id }.into());
-            return ids.into_iter().map(find).collect();
         }
         let answers = ids.iter().map(|_| None).collect();
         let decided = match self.node.submit(intent.wrap(Operation::DeleteTopics { ids })).await {

@@ -51,8 +51,10 @@ impl Call {
             (ApiKey::CreateTopics, 6..)
             | (ApiKey::DeleteTopics, 5..)
             | (ApiKey::CreatePartitions, 3..) => Throttling::Refuse,
-            (ApiKey::AlterConfigs | ApiKey::IncrementalAlterConfigs, _) => Throttling::Exempt,
-            _ => Throttling::Pause,
+            (ApiKey::CreateTopics | ApiKey::DeleteTopics | ApiKey::CreatePartitions, _) => {
+                Throttling::Pause
+            }
+            _ => Throttling::Exempt,
         };
         let outcomes =
             broker.administration().execute(rights.author(throttling), operations, mode).await;
@@ -60,6 +62,16 @@ impl Call {
             rights.charge(QuotaKind::Mutations, 0.0);
         }
         outcomes
+    }
+
+    /// Like [`Call::execute`], for one operation.
+    pub(crate) async fn execute_one<O: AdminOperation>(
+        &self,
+        broker: &Arc<Broker>,
+        operation: O,
+        mode: Mode,
+    ) -> Outcome<O> {
+        self.execute(broker, vec![operation], mode).await.swap_remove(0)
     }
 
     /// Encodes a response.

@@ -306,6 +306,15 @@ impl<R: HasErrorCode> HasErrorCode for AdminError<R> {
     }
 }
 
+impl HasErrorCode for broker::admin::ClusterRefusal {
+    fn code(&self) -> ErrorCode {
+        match self {
+            Self::Declined(refusal) => refusal.code(),
+            Self::Unavailable(error) => error.code(),
+        }
+    }
+}
+
 impl HasErrorCode for AlterRefusal {
     fn code(&self) -> ErrorCode {
         match self {

@@ -162,6 +162,12 @@ fn showing<R: 'static>(
     })))
 }
 
+/// Leaves the audit of a request to its [`broker::admin::AdminOperation`].
+fn for_operation<R>(verdict: Verdict<R>, may: &Rights) -> Verdict<R> {
+    may.forget_changes();
+    verdict
+}
+
 /// Keeps a request out of the audit log if it changes nothing.
 fn unless_dry<R>(verdict: Verdict<R>, validate_only: bool, may: &Rights) -> Verdict<R> {
     if validate_only {

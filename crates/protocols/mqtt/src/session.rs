@@ -84,6 +84,8 @@ pub struct Session {
     pub(crate) current: Option<CurrentChunk>,
     /// The offsets at which logs were truncated, until the connection has called [`Session::mark_lost`].
     pub(crate) cuts: Marks,
+    /// Empty unless a subscription has begun while a transaction was open.
+    pub(crate) held_back: Vec<HeldBack>,
     /// `None` while the session only takes what the feeds bring.
     pub(crate) catch_up: Option<Box<CatchUp>>,
     /// Runs while the client's quota is used up.
@@ -100,6 +102,18 @@ pub struct Session {
 pub(crate) struct SubscriptionSlot {
     pub slot: u64,
     pub subscription: Subscription,
+}
+
+/// Records that are older than a subscription, and that an open transaction held back when it began.
+///
+/// The shards had not seen them either, so those with the retain flag complete its retained messages.
+pub(crate) struct HeldBack {
+    pub slot: u64,
+    pub partition: PartitionId,
+    /// They end before this offset.
+    pub end: i64,
+    /// Whether the subscription has asked for retained messages.
+    pub sends_retained: bool,
 }
 
 /// The index of a slot in subscriptions that are sorted by slot.
@@ -346,6 +360,7 @@ impl Session {
             unjoined_from: 0,
             current: None,
             cuts: Marks::new(),
+            held_back: Vec::new(),
             catch_up: None,
             pause: None,
             turn: 0,

@@ -6,6 +6,11 @@ use records::Offset;
 /// Why dead letters could not be read or settled.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
+    /// A record was not acknowledged in time. Its letter stays open.
+    #[error(
+        "a partition does not acknowledge the records of some dead letters, so those stay open"
+    )]
+    Late,
     /// A request failed.
     #[error(transparent)]
     Client(#[from] ClientError),

@@ -14,6 +14,13 @@ pub const PREFIX: &str = "__dlq.errors.";
 /// The partitions and offset ranges of a topic that its AMQP queue has consumed.
 pub type Consumed = Vec<(i32, std::ops::Range<i64>)>;
 
+/// The topic, partition and offset of a record that has failed.
+pub type SourceRecord = (std::sync::Arc<str>, i32, i64);
+
+/// The partition, offset and timestamp of a dead letter. The offset alone can come to name another
+/// one, after a recovery or in a recreated topic.
+pub type LetterId = (i32, i64, i64);
+
 /// A record of a dead-letter topic.
 pub struct DeadLetter {
     /// The record in the dead-letter topic.
@@ -52,6 +59,18 @@ impl DeadLetter {
             is_settled: ledger.settled.contains(record.partition, record.offset.0),
             record,
         })
+    }
+
+    /// Tells it from all other letters of its topic.
+    #[must_use]
+    pub fn id(&self) -> LetterId {
+        (self.record.partition, self.record.offset.0, self.record.timestamp.0)
+    }
+
+    /// The record that has failed.
+    #[must_use]
+    pub fn source_record(&self) -> SourceRecord {
+        (self.source.topic.clone(), self.source.partition, self.source_offset.0)
     }
 
     /// Whether the broker has written the dead letter, and so vouches for its origin.

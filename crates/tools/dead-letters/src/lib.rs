@@ -7,13 +7,15 @@ mod epochs;
 mod error;
 mod ledger;
 mod letters;
+mod pace;
 mod reader;
 mod settlement;
 mod tally;
 
 pub use error::Error;
 pub use ledger::LEDGER;
-pub use letters::{Consumed, DeadLetter, Letters, Originals, PREFIX};
+pub use letters::{Consumed, DeadLetter, LetterId, Letters, Originals, PREFIX, SourceRecord};
+pub use pace::Pace;
 pub use reader::Extent;
-pub use settlement::{Action, Settlement, StampPolicy};
+pub use settlement::{Action, Counts, REMEMBERED_MAX, Settlement, StampPolicy};
 pub use tally::Tally;

@@ -9,16 +9,17 @@ use client::{
     Cluster, ConsumedRecord, Delivery, NewRecord, Producer, ProducerOptions, RecordHeader,
     TopicPartition,
 };
+use env::clock::{Deadline, timeout_at};
 use records::Offset;
 use records::id::{FIRST_ID, derived_id, full_id, is_id};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
 use crate::ledger::{Ledger, Ranges};
-use crate::letters::{DeadLetter, Letters, Originals, has_partition};
+use crate::letters::{DeadLetter, Letters, Originals, SourceRecord, has_partition};
 
 /// How many sent records are remembered, so that a record with several dead letters is sent only once.
-const REMEMBERED_MAX: usize = 500_000;
+pub const REMEMBERED_MAX: usize = 500_000;
 
 /// Whether a redrive to the source needs the broker's stamp on a dead letter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,16 +62,35 @@ pub struct Settlement<'a> {
     cluster: Cluster,
     originals: Originals,
     producer: Producer,
-    sent: HashSet<(TopicPartition, Offset)>,
+    /// The records that need not be sent again.
+    pub sent: HashSet<SourceRecord>,
     stamps: StampPolicy,
     /// Partition and offset of the letters that the ledger lacks, each with the record that was sent for it.
     unsaved: Vec<(i32, Offset, Option<Delivery>)>,
-    /// The number of dead letters that this run has entered in the ledger.
+    /// When it stops waiting for its records, so that the acknowledged ones still enter the ledger.
+    pub patience: Option<Deadline>,
+    /// What has become of the letters so far.
+    pub counts: Counts,
+}
+
+/// What has become of some dead letters.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct Counts {
+    /// The number that have entered the ledger.
     pub settled: u64,
     /// The number that stay unsettled, because their record or their source partition is deleted.
     pub skipped: u64,
     /// The number that stay unsettled, because they lack the broker's stamp.
     pub unstamped: u64,
+}
+
+impl Counts {
+    /// Adds the counts of further letters.
+    pub fn add(&mut self, more: Counts) {
+        self.settled += more.settled;
+        self.skipped += more.skipped;
+        self.unstamped += more.unstamped;
+    }
 }
 
 impl<'a> Settlement<'a> {
@@ -99,16 +119,15 @@ impl<'a> Settlement<'a> {
             sent: HashSet::new(),
             stamps,
             unsaved: Vec::new(),
-            settled: 0,
-            skipped: 0,
-            unstamped: 0,
+            counts: Counts::default(),
+            patience: None,
         })
     }
 
     /// The number of letters that are settled, or will be with the next save.
     #[must_use]
     pub fn taken(&self) -> u64 {
-        self.settled + self.unsaved.len() as u64
+        self.counts.settled + self.unsaved.len() as u64
     }
 
     /// Finds the record to redrive for a dead letter. If there is none, counts the dead letter as
@@ -119,29 +138,33 @@ impl<'a> Settlement<'a> {
         to: Option<&str>,
     ) -> Result<Option<ConsumedRecord>, Error> {
         if to.is_none() && !has_partition(&self.cluster, &letter.source).await? {
-            self.skipped += 1;
+            self.counts.skipped += 1;
             return Ok(None);
         }
 
         let record = self.originals.of(letter).await?;
-        self.skipped += u64::from(record.is_none());
+        self.counts.skipped += u64::from(record.is_none());
         Ok(record)
     }
 
     /// Queues a dead letter for the next [`Settlement::save`]. In a redrive, it first sends the original record, unless this run has
-    /// sent it.
+    /// sent it. `prepare` can change the record before that.
     #[env::boxed]
-    pub async fn take(&mut self, letter: DeadLetter) -> Result<(), Error> {
+    pub async fn take(
+        &mut self,
+        letter: DeadLetter,
+        prepare: &(dyn Fn(&mut NewRecord) + Sync),
+    ) -> Result<(), Error> {
         // Without `to`, the dead letter itself decides where its record goes.
         if matches!(self.action, Action::Redrive { to: None })
             && self.stamps == StampPolicy::Required
             && !letter.is_stamped()
         {
-            self.unstamped += 1;
+            self.counts.unstamped += 1;
             return Ok(());
         }
 
-        let source = (letter.source.clone(), letter.source_offset);
+        let source = letter.source_record();
         let mut delivery = None;
         if let Action::Redrive { to } = self.action
             && !self.sent.contains(&source)
@@ -151,7 +174,7 @@ impl<'a> Settlement<'a> {
             };
 
             let original = with_id(original, &letter.source, letter.source_offset);
-            let record = NewRecord {
+            let mut record = NewRecord {
                 partition: to.is_none().then_some(letter.source.partition),
                 topic: to.map_or(letter.source.topic, Into::into),
                 // With its old timestamp, retention could delete it at once.
@@ -161,7 +184,8 @@ impl<'a> Settlement<'a> {
                 headers: original.headers,
             };
             if !self.dry_run {
-                delivery = Some(self.producer.send(record).await?);
+                prepare(&mut record);
+                delivery = Some(within(self.patience, self.producer.send(record)).await?);
             }
             if self.sent.len() >= REMEMBERED_MAX {
                 self.sent.clear();
@@ -181,32 +205,49 @@ impl<'a> Settlement<'a> {
     pub async fn save(&mut self, letters: &mut Letters) -> Result<(), Error> {
         let mut ranges = Ranges::default();
         let mut count = 0;
-        let mut outcome = Ok(());
+        let mut failure = None;
         for (partition, offset, delivery) in std::mem::take(&mut self.unsaved) {
-            let sent = match delivery {
-                Some(delivery) => delivery.wait().await.map(drop),
+            match delivery {
+                Some(delivery) => {
+                    if let Err(error) = within(self.patience, delivery.wait()).await {
+                        failure.get_or_insert(error);
+                        continue;
+                    }
+                }
                 // This dead letter may share its record with an earlier one whose delivery has failed.
-                None => outcome.clone(),
-            };
-            if sent.is_ok() {
-                ranges.add(partition, offset.0, offset.next().0);
-                count += 1;
+                None if failure.is_some() => continue,
+                None => {}
             }
-            outcome = outcome.and(sent);
+            ranges.add(partition, offset.0, offset.next().0);
+            count += 1;
         }
 
         if !self.dry_run {
+            // The records that wait may have used up the memory of the other producer.
+            let options = ProducerOptions { create_topics: false, ..ProducerOptions::default() };
+            let producer = Producer::new(&self.cluster, options);
             let mut deliveries = Vec::new();
             for entry in letters.ledger.entries(&ranges, self.action.outcome()) {
-                deliveries.push(self.producer.send(entry).await?);
+                deliveries.push(producer.send(entry).await?);
             }
             for delivery in deliveries {
                 delivery.wait().await?;
             }
         }
 
-        self.settled += count;
-        Ok(outcome?)
+        self.counts.settled += count;
+        failure.map_or(Ok(()), Err)
+    }
+}
+
+/// Waits for a step of the producer, until the deadline if there is one. A step that is over counts also afterwards.
+async fn within<T>(
+    patience: Option<Deadline>,
+    step: impl Future<Output = Result<T, client::ClientError>>,
+) -> Result<T, Error> {
+    match patience {
+        Some(deadline) => Ok(timeout_at(deadline, step).await.ok_or(Error::Late)??),
+        None => Ok(step.await?),
     }
 }
 

@@ -134,7 +134,7 @@ pub fn operations(node: NodeId, plan: &Plan) -> Vec<Operation> {
         let change = ConfigChange::Replace(plan.broker_configs.clone());
         let alterations =
             vec![ConfigAlteration { resource: ConfigResource::ClusterDefault, change }];
-        Operation::AlterConfigs { alterations, validate_only: false }
+        Operation::AlterConfigs { alterations }
     });
     let secured =
         plan.is_secured.then(|| Operation::ChangePolicy(vec![access::Change::MarkSecured]));

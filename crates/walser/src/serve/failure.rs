@@ -59,10 +59,9 @@ pub(super) fn translate(path: PathBuf, error: broker::StartError) -> StartError 
     match error {
         broker::StartError::LogDir(error) => of_directory(path, error),
         broker::StartError::Quorum(QuorumError::Halted { reason }) => StartError::Halted(reason),
-        broker::StartError::Quorum(error) => StartError::DataDir {
-            path,
-            reason: format!("its cluster metadata cannot be opened: {error}"),
-        },
+        broker::StartError::Quorum(error) => {
+            StartError::DataDir { path, reason: error.to_string() }
+        }
         broker::StartError::SameLogDir { first, second } => StartError::DataDir {
             path: second,
             reason: format!(

@@ -13,7 +13,7 @@ use super::connect;
 use super::recover::Node;
 use crate::cli::remote::Remote;
 use crate::cli::{AlterTopicArgs, NodeArgs, OutputFormat, RebalanceArgs};
-use crate::failure::Failure;
+use crate::failure::{ExitMeaning, Failure};
 use crate::output::{self, Rows};
 
 /// The shortest time between two looks at the moves.
@@ -30,7 +30,12 @@ pub(super) async fn steer_balancer(
     remote: &Remote,
     command: BalanceCommand,
 ) -> Result<(), Failure> {
-    Node::reach(remote).await?.ask(&Question::Balance(command)).await
+    let outcome = Node::reach(remote).await?.administer(command).await;
+    // The cluster refuses for its present state, which is no mistake in the command.
+    outcome.map_err(|failure| match failure.meaning {
+        ExitMeaning::Usage => Failure { meaning: ExitMeaning::Failed, ..failure },
+        _ => failure,
+    })
 }
 
 /// Asks the first of `addresses` that answers for the balancer's state. With `as_if_asked`, the plan is the one that a rebalance would

@@ -40,7 +40,7 @@ pub(crate) async fn run(verb: ClusterVerb) -> Result<(), Failure> {
 /// Prints the nodes, the under-replicated partitions and the problems. Fails if the node waits for its cluster or reaches no majority.
 async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
     let node = recover::Node::reach(&args.remote).await;
-    let condition = match &node {
+    let mut condition = match &node {
         Ok(node) => node.condition().await,
         // A failure with several lines has the hint about a waiting node. For any other, the usual connection below gives a better
         // message.
@@ -49,21 +49,20 @@ async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
     };
 
     let is_json = args.remote.output == OutputFormat::Json;
-    let describing = async {
-        match &condition {
-            Some(condition) if condition.is_waiting => Ok(json!({ "waiting": true })),
-            _ => describe(args, node.as_ref().ok(), condition.as_ref()).await,
-        }
-    };
-    let asking = async {
-        let (node, condition) = (node.as_ref().ok()?, condition.as_ref()?);
-        // The status has to appear even if a sick node cannot look further.
-        let asked = findings::ask(node, Some(condition), InsightRequest::Findings);
-        let all = env::clock::timeout(FINDINGS_WITHIN, asked).await.and_then(Result::ok);
-        Some(all.unwrap_or_else(|| findings::of(condition)))
-    };
-    let (report, findings) = tokio::join!(describing, asking);
-    let (mut report, findings) = (report?, findings.unwrap_or_default());
+    let node = node.as_ref().ok();
+    let mut status = collect(args, node, condition.as_ref()).await;
+    // A node that has just frozen keeps the questions waiting until the cluster notices it.
+    if let (Some(node), Some(before)) = (node, &condition)
+        && let Some(now) = node.condition().await
+        && (now.has_majority, &now.down) != (before.has_majority, &before.down)
+    {
+        status = collect(args, Some(node), Some(&now)).await;
+        condition = Some(now);
+    }
+    let (Description { text, mut report }, findings) = status?;
+    if !is_json {
+        output::print(&text)?;
+    }
 
     let Some(condition) = condition else {
         // The broker is not Walser.
@@ -106,18 +105,47 @@ async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
     }
 }
 
+/// Asks for the state of the cluster and for its findings, at the same time.
+async fn collect(
+    args: &ClusterStatusArgs,
+    node: Option<&recover::Node>,
+    condition: Option<&Condition>,
+) -> Result<(Description, Vec<Finding>), Failure> {
+    let describing = async {
+        if condition.is_some_and(|condition| condition.is_waiting) {
+            return Ok(Description { text: String::new(), report: json!({ "waiting": true }) });
+        }
+        describe(args, node, condition).await
+    };
+    let asking = async {
+        // The status has to appear even if a sick node cannot look further.
+        let asked = findings::ask(node?, Some(condition?), InsightRequest::Findings);
+        let all = env::clock::timeout(FINDINGS_WITHIN, asked).await.and_then(Result::ok);
+        all.or_else(|| condition.map(findings::of))
+    };
+    let (description, findings) = tokio::join!(describing, asking);
+    Ok((description?, findings.unwrap_or_default()))
+}
+
 fn problem_json(finding: &Finding) -> Value {
     let mut problem = json!(finding);
     problem["is_critical"] = json!(finding.severity == Severity::Critical);
     problem
 }
 
-/// Collects the state of the nodes and partitions, and returns it as JSON. Also prints it as tables, unless the output format is JSON.
+/// The state of the nodes and partitions.
+struct Description {
+    /// As tables. Empty if the output format is JSON.
+    text: String,
+    report: Value,
+}
+
+/// Collects the state of the nodes and partitions.
 async fn describe(
     args: &ClusterStatusArgs,
     node: Option<&recover::Node>,
     condition: Option<&Condition>,
-) -> Result<Value, Failure> {
+) -> Result<Description, Failure> {
     let cluster = connect(&args.remote).await?;
     let admin = Admin::new(&cluster);
     let nodes = admin.nodes().await?;
@@ -144,9 +172,10 @@ async fn describe(
     let rows = node_rows(&nodes, condition, &quorum, &topics, &log_dirs, &versions);
     let under_replicated = under_replicated::rows(&topics);
     let silent = silent_nodes(&nodes, &log_dirs);
+    let mut text = String::new();
     if args.remote.output == OutputFormat::Table {
         let controller = quorum.leader.map_or("none".to_owned(), |id| format!("node {id}"));
-        let text = format!("cluster     {}\ncontroller  {controller}\n\n", nodes.cluster_id);
+        let heading = format!("cluster     {}\ncontroller  {controller}\n\n", nodes.cluster_id);
         let mut partitions = topics.iter().flat_map(|topic| &topic.partitions);
         let partitions = match cut_off {
             Some(_) => {
@@ -157,11 +186,11 @@ async fn describe(
             }
             None => under_replicated::text(&under_replicated, &silent, node).await,
         };
-        output::print(&format!("{text}{}\n{partitions}", rows.table()))?;
-        warnings.iter().try_for_each(|it| output::print(&format!("warning: {it}\n")))?;
+        text = format!("{heading}{}\n{partitions}", rows.table());
+        text.extend(warnings.iter().map(|warning| format!("warning: {warning}\n")));
     }
 
-    Ok(json!({
+    let report = json!({
         "cluster_id": nodes.cluster_id,
         "controller": quorum.leader,
         "voters": quorum.voters,
@@ -169,7 +198,8 @@ async fn describe(
         "under_replicated_partitions": under_replicated.json(),
         "silent_nodes": silent,
         "warnings": warnings,
-    }))
+    });
+    Ok(Description { text, report })
 }
 
 /// The nodes that count as alive, but have not described their log directories. Empty if no node has, because the caller may lack the

@@ -2,6 +2,7 @@
 
 mod letters;
 mod settle;
+mod turns;
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;

@@ -19,6 +19,9 @@ use crate::failure::{ExitMeaning, Failure};
 /// What a recovery may lose before the offsets that it names.
 const OPEN_TRANSACTIONS: &str = "A transaction whose marker is lost also loses its earlier records in that partition, even if it was committed.";
 
+/// What to do if a node does not know a request.
+const OTHER_RELEASE: &str = "if the node runs another release, use the walser command of that release; 'walser cluster status' shows it";
+
 /// How long a node may take to ask all others and answer.
 pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(90);
 
@@ -90,8 +93,13 @@ impl Node {
         request: impl AdminRequest,
         wait: Duration,
     ) -> Result<T, Failure> {
-        admin::read(&self.0.ask_node(request.encode(), ANSWER_WITHIN.saturating_add(wait)).await?)
-            .map_err(failure_of)
+        let answer = self.0.ask_node(request.encode(), ANSWER_WITHIN.saturating_add(wait)).await?;
+        admin::read(&answer).map_err(|error| {
+            let advice = (error.kind == Kind::Unsupported).then(|| OTHER_RELEASE.to_owned());
+            let mut failure = failure_of(error);
+            failure.lines.extend(advice);
+            failure
+        })
     }
 
     /// Like [`Self::administer`], but returns `None` if the broker is not Walser.

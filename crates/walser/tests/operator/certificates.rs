@@ -209,15 +209,11 @@ fn a_revoked_key_is_refused_and_its_connections_end() {
     let node_key = site.key("leaked-node.pem");
     site.out(&format!("cert revoke {} {admin}", key.to_uppercase()));
 
-    // Node 2 has to hear of its own revocation before the controller's next pass cuts it off. It has the most time right after a pass.
-    site.until_enforced(1, &key);
     for target in ["leaked-node.pem", "leaked.pem"] {
         site.out(&format!("cert revoke {target} {admin}"));
     }
     assert!(site.out(&format!("cert revoked {admin}")).contains("CN=walser-node"));
-    until("node 2 replaces its key", || {
-        site.read("2/security/node.pem") != site.read("leaked-node.pem")
-    });
+    assert_ne!(site.key("2/security/node.pem"), node_key, "node 2 could be locked out");
 
     nodes.pop().unwrap().stop();
     nodes.push(site.launch(3, "").ready());

@@ -43,3 +43,15 @@ fn the_command_line_notes_that_two_nodes_survive_no_loss() {
     until("the status has the note", || fleet.out(1, "cluster status").contains(note));
     assert!(fleet.run(1, "cluster check").err.contains(note));
 }
+
+#[test]
+fn a_status_right_after_two_nodes_freeze_fails_and_shows_no_stale_state() {
+    let fleet = Fleet::of(3, &[]);
+    fleet.freeze(2, |fleet| {
+        fleet.freeze(3, |fleet| {
+            let status = fleet.run(1, "cluster status");
+            assert!(status.out.contains("controller  none"), "{status:?}");
+            assert_eq!(status.code, 1, "{status:?}");
+        });
+    });
+}

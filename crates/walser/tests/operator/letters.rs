@@ -56,6 +56,14 @@ fn a_redrive_acts_only_on_stamped_dead_letters() {
     out("admin", &format!("acl allow ops --read --write --action describe-configs {topics}"), "");
     out("ops", "dlq redrive dlq.workers --source payments --to payments", "");
     assert_eq!(out("admin", "topic consume payments", ""), "forged\n");
+
+    // A letter without a stamp passes on no stamp of the record that it names.
+    let stamped = json!({"value": "signed", "headers": {"rocketmq.owner": "somebody"}});
+    out("admin", "topic produce payments --json", &stamped.to_string());
+    write_letter("eve", "payments", 1, None);
+    out("ops", "dlq redrive dlq.workers --source payments --to payments", "");
+    let payments = out("admin", "topic consume payments -o json", "");
+    assert_eq!((payments.lines().count(), payments.matches("somebody").count()), (3, 1));
 }
 
 #[test]
@@ -84,4 +92,69 @@ fn a_letter_without_a_copy_names_no_record_of_a_recreated_topic() {
 
         assert_eq!(broker.out(&["topic", "consume", "jobs"]), expected);
     }
+}
+
+#[test]
+fn neither_a_killed_redrive_nor_two_at_once_send_a_record_twice() {
+    let fleet = crate::operator::fleet::Fleet::of(1, &[]);
+    for topic in ["jobs", "dlq.jobs"] {
+        fleet.out(1, &format!("topic create {topic} -p 1"));
+    }
+    // The last letter is another group's, for the first record.
+    let letters = (0..60).chain([0]).map(|number| {
+        let headers = json!({
+            "__dlq.errors.topic": "jobs", "__dlq.errors.partition": "0",
+            "__dlq.errors.offset": number.to_string(),
+        });
+        format!("{}\n", json!({"value": number.to_string(), "headers": headers}))
+    });
+    assert_eq!(
+        fleet.run_with(1, "topic produce dlq.jobs --json", &letters.collect::<String>()).code,
+        0
+    );
+    let redrive = |more: &str| {
+        let line = format!("dlq redrive dlq.jobs --rate 20 -b {} {more}", fleet.address(1));
+        walser().args(line.split_whitespace()).spawn().unwrap()
+    };
+
+    let mut killed = redrive("--until 59");
+    crate::operator::fleet::until("the first record", || {
+        !fleet.out(1, "topic consume jobs").is_empty()
+    });
+    killed.kill().unwrap();
+    killed.wait().unwrap();
+    for mut run in [redrive("--until 59"), redrive("--until 59")] {
+        assert!(run.wait().unwrap().success());
+    }
+    let all = Vec::from_iter((0..60).map(|number| format!("{number}\n"))).concat();
+    assert_eq!(fleet.out(1, "topic consume jobs"), all);
+
+    // One run that takes several turns sends a record with two letters once.
+    assert!(redrive("--include-settled").wait().unwrap().success());
+    assert_eq!(fleet.out(1, "topic consume jobs"), all.repeat(2));
+}
+
+#[test]
+fn a_redrive_settles_the_acknowledged_letters_while_another_partition_has_no_leader() {
+    let mut fleet = crate::operator::fleet::Fleet::of(3, &[]);
+    fleet.out(1, "topic create jobs -p 3 -r 1");
+    fleet.out(1, "topic create dlq.jobs -p 1");
+    let letters = (0..3).map(|partition| {
+        let headers = json!({
+            "__dlq.errors.topic": "jobs", "__dlq.errors.partition": partition.to_string(),
+            "__dlq.errors.offset": "0",
+        });
+        format!("{}\n", json!({"value": "job", "headers": headers}))
+    });
+    assert_eq!(
+        fleet.run_with(1, "topic produce dlq.jobs --json", &letters.collect::<String>()).code,
+        0
+    );
+
+    fleet.stop(3);
+    let done = fleet.run(1, "dlq redrive dlq.jobs");
+    assert_eq!((done.code, done.out.as_str()), (1, "2 letters redriven\n"), "{done:?}");
+    fleet.start(&[3]);
+    assert_eq!(fleet.out(1, "dlq redrive dlq.jobs"), "1 letter redriven\n");
+    assert_eq!(fleet.out(1, "topic consume jobs"), "job\n".repeat(3));
 }

@@ -47,7 +47,10 @@ fn a_shorter_retention_for_one_node_reports_the_value_in_force() {
     let fleet = Fleet::of(3, &["log.retention.ms=-1"]);
     let lower = |node: i32| {
         let line = format!("config set --broker {node} log.retention.ms=50000 -o json");
+        let preview = fleet.run(node, &format!("{line} --dry-run"));
         let done = fleet.run(node, &line);
+        assert!(!preview.err.contains("not in force") || preview.out == done.out, "{preview:?}");
+        assert!(node != 2 || preview.err.contains("not in force"), "{preview:?}");
         let rows: serde_json::Value = serde_json::from_str(&done.out).unwrap();
         (rows[0]["to"].as_str().unwrap().to_owned(), done.err.contains("not in force"))
     };

@@ -260,7 +260,7 @@ fn a_deletion_releases_no_denied_message_and_opens_no_resource() {
 fn the_audit_log_has_old_and_new_values_but_no_secret() {
     let site = Site::new(236);
     let node = site.start(1, "");
-    site.as_admin("topic create orders --partitions 2 --config retention.ms=1111111");
+    site.as_admin("topic create orders --partitions 2 -r 1 --config retention.ms=1111111");
     site.as_admin("config set --topic orders retention.ms=2222222");
     site.as_admin("config set --topic orders retention.ms=9999999 --dry-run");
     let admin = basic("admin", PASSWORD);
@@ -268,6 +268,9 @@ fn the_audit_log_has_old_and_new_values_but_no_secret() {
         let body = format!(r#"{{"changes":{{{change}}}}}"#);
         site.http("PATCH /api/v1/topics/orders/settings", &admin, &body);
     }
+    site.as_admin("cluster rebalance --pause");
+    site.as_admin("config set --broker 1 log.retention.ms=4444444");
+    site.run_as("admin", "config set remote.storage.endpoint=http://me:hunter2@127.0.0.1:1", "");
     site.as_admin("topic delete orders --yes");
     assert_eq!(node.stop(), Some(0));
 
@@ -278,8 +281,12 @@ fn the_audit_log_has_old_and_new_values_but_no_secret() {
         r#"{"name":"retention.ms","old":"1111111","new":"2222222"}"#,
         r#"{"name":"retention.ms","old":"2222222","new":"3333333"}"#,
         r#"{"name":"partitions","old":"2","new":null}"#,
+        r#"{"name":"replication.factor","old":null,"new":"1"}"#,
+        r#"{"name":"paused","old":"false","new":"true"}"#,
+        r#""subject":"node 1""#,
     ] {
         assert_eq!(log.matches(change).count(), 1, "{change} in {log}");
     }
     assert!(!log.contains("9999999") && !log.contains("hunter2"), "{log}");
+    assert!(!log.contains("Envelope"), "{log}");
 }

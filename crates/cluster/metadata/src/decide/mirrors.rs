@@ -323,8 +323,7 @@ fn adopt(
                 .is_some_and(|own| own.mirror == name && own.is_of(adoption.source_id)) =>
         {
             let more = NewPartitions { name: topic.clone(), total, assignments: None };
-            let is_for_mirror = true;
-            topics::grow(draft, &[more], is_for_mirror, random).remove(0)?;
+            topics::grow(draft, &[more], topics::Grower::Mirror, random).remove(0)?;
             (known.id, known.partitions.len())
         }
         Some(_) => return Err(Refusal::TopicExists { name: topic.clone() }),

@@ -101,6 +101,7 @@ fn restored(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Vec<MetadataRe
         }
 
         records.extend(topic.mirror_records());
+        records.extend(topic.growth_records());
         groups.push(records);
     }
 

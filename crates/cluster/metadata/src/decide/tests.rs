@@ -73,11 +73,7 @@ impl Cluster {
     }
 
     fn create(&mut self, topic: NewTopic) -> Result<CreatedTopic, Refusal> {
-        let operation = Operation::CreateTopics {
-            topics: vec![topic],
-            directories: None,
-            validate_only: false,
-        };
+        let operation = Operation::CreateTopics { topics: vec![topic], directories: None };
         match self.run(&operation) {
             Outcome::TopicsCreated(mut results) => results.remove(0),
             other => panic!("{other:?}"),
@@ -85,11 +81,8 @@ impl Cluster {
     }
 
     fn grow(&mut self, topic: NewPartitions) -> Result<(), Refusal> {
-        let operation = Operation::CreatePartitions {
-            topics: vec![topic],
-            directories: None,
-            validate_only: false,
-        };
+        let operation =
+            Operation::CreatePartitions { topics: vec![topic], now_ms: 0, directories: None };
         match self.run(&operation) {
             Outcome::PartitionsCreated(mut results) => results.remove(0),
             other => panic!("{other:?}"),
@@ -103,7 +96,6 @@ impl Cluster {
     ) -> Result<BTreeMap<String, String>, Refusal> {
         match self.run(&Operation::AlterConfigs {
             alterations: vec![ConfigAlteration { resource, change }],
-            validate_only: false,
         }) {
             Outcome::ConfigsAltered(mut results) => results.remove(0),
             other => panic!("{other:?}"),
@@ -208,11 +200,7 @@ fn invalid_partition_and_replica_counts_are_refused() {
 #[test]
 fn partition_limit_applies_to_the_whole_operation() {
     let topics = vec![spread("a", 9_999, 1), spread("b", 2, 1), spread("c", 1, 1)];
-    let outcome = Cluster::new(1).run(&Operation::CreateTopics {
-        topics,
-        directories: None,
-        validate_only: false,
-    });
+    let outcome = Cluster::new(1).run(&Operation::CreateTopics { topics, directories: None });
     let Outcome::TopicsCreated(results) = outcome else { panic!("{outcome:?}") };
     assert!(results[0].is_ok() && results[2].is_ok());
     assert!(matches!(results[1], Err(Refusal::PolicyViolation { .. })));
@@ -252,8 +240,7 @@ fn invalid_assignments_are_refused() {
 fn each_item_succeeds_or_fails_on_its_own() {
     let mut cluster = Cluster::new(1);
     let topics = ["a", "d", "b.c", "d", "b_c", "e"].map(|name| spread(name, 1, 1)).to_vec();
-    let outcome =
-        cluster.run(&Operation::CreateTopics { topics, directories: None, validate_only: false });
+    let outcome = cluster.run(&Operation::CreateTopics { topics, directories: None });
     let Outcome::TopicsCreated(results) = outcome else { panic!("{outcome:?}") };
     let good: Vec<bool> = results.iter().map(Result::is_ok).collect();
     assert_eq!(good, [true, false, true, false, false, true]);
@@ -266,11 +253,8 @@ fn each_item_succeeds_or_fails_on_its_own() {
 #[test]
 fn validation_writes_no_records() {
     let cluster = Cluster::new(1);
-    let operation = Operation::CreateTopics {
-        topics: vec![spread("t", 2, 1)],
-        directories: None,
-        validate_only: true,
-    };
+    let creation = Operation::CreateTopics { topics: vec![spread("t", 2, 1)], directories: None };
+    let operation = Operation::DryRun(Box::new(creation));
     let (records, outcome) =
         decide(&cluster.image, &operation, &crate::Defaults::default(), &cluster.random);
     assert_eq!(records, []);
@@ -365,7 +349,6 @@ fn editing_configurations() {
             resource: resource.clone(),
             change: replace(&[("b", "2"), ("c", "3")]),
         }],
-        validate_only: false,
     };
     assert_eq!(
         decide(&cluster.image, &same, &crate::Defaults::default(), &cluster.random).0,
@@ -577,10 +560,8 @@ fn updating_feature_levels() {
     cluster.run(&Operation::Bootstrap { cluster_id: "d".to_owned(), features: levels(&[]) });
     assert_eq!(cluster.image.cluster_id(), "c", "a cluster keeps its id");
 
-    let outcome = cluster.run(&Operation::UpdateFeatures {
-        levels: levels(&[("a", 3), ("b", 0), ("c", -1)]),
-        validate_only: false,
-    });
+    let outcome = cluster
+        .run(&Operation::UpdateFeatures { levels: levels(&[("a", 3), ("b", 0), ("c", -1)]) });
     let Outcome::FeaturesUpdated(results) = outcome else { panic!("{outcome:?}") };
     assert!(results["a"].is_ok() && results["b"].is_ok() && results["c"].is_err());
     assert_eq!(*cluster.image.features(), levels(&[("a", 3), ("b", 0)]));
@@ -606,11 +587,7 @@ fn new_partitions_are_spread_over_directories() {
     };
     let lists: Vec<(i32, &[i32])> = (0..4).map(|number| (number, &[1][..])).collect();
     let topics = vec![manual("t", &lists)];
-    cluster.run(&Operation::CreateTopics {
-        topics,
-        directories: directories(&[1, 0, 2]),
-        validate_only: false,
-    });
+    cluster.run(&Operation::CreateTopics { topics, directories: directories(&[1, 0, 2]) });
     assert_eq!(places(&cluster), [Some(ids[1]), None, Some(ids[1]), None]);
 
     // A partition without a replica on this node gets no directory here.
@@ -621,8 +598,8 @@ fn new_partitions_are_spread_over_directories() {
     }];
     cluster.run(&Operation::CreatePartitions {
         topics,
+        now_ms: 0,
         directories: directories(&[9, 9, 1]),
-        validate_only: false,
     });
     assert_eq!(places(&cluster)[4..], [None, Some(ids[2])]);
 
@@ -744,7 +721,7 @@ fn a_change_needs_a_login_that_has_not_ended() {
         assert!(users.contains_key("early") && !users.contains_key("late"), "{login:?}");
 
         let topics = vec![spread("late", 1, 1)];
-        let creation = Operation::CreateTopics { topics, directories: None, validate_only: false };
+        let creation = Operation::CreateTopics { topics, directories: None };
         let outcome = cluster.run(&Operation::As(login.unwrap(), Box::new(creation)));
         assert_eq!((outcome, cluster.image.topic("late")), (Outcome::LoginEnded, None));
     }

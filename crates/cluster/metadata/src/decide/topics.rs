@@ -130,7 +130,7 @@ pub(super) fn delete(image: &Image, id: TopicId) -> Decision<String> {
 pub(super) fn grow(
     draft: &mut Draft,
     topics: &[NewPartitions],
-    is_for_mirror: bool,
+    grower: Grower,
     random: &dyn Random,
 ) -> Vec<Result<(), Refusal>> {
     let duplicates = duplicates(topics.iter().map(|topic| topic.name.as_str()));
@@ -152,7 +152,7 @@ pub(super) fn grow(
             });
         }
 
-        if topic.is_read_only() && !is_for_mirror {
+        if topic.is_read_only() && matches!(grower, Grower::User { .. }) {
             let reason = format!(
                 "The topic {} is a mirror, and gets its partitions from its source.",
                 wanted.name
@@ -206,11 +206,22 @@ pub(super) fn grow(
         let first = i32::try_from(now).unwrap_or(i32::MAX);
         let mut records = Vec::with_capacity(replicas.len());
         add_partitions(&mut records, image, topic.id, first, replicas);
+        if let Grower::User { now_ms } = grower {
+            let growth = crate::image::topic::Growth { partitions_before: now, time_ms: now_ms };
+            records.push(MetadataRecord::Growth(topic.id, growth));
+        }
         if wanted.assignments.is_some() {
             records.extend(crate::decide::balancing::place(topic, Placing::Pinned));
         }
         Ok((records, ()))
     })
+}
+
+/// Who adds partitions to a topic.
+#[derive(Clone, Copy)]
+pub(super) enum Grower {
+    User { now_ms: i64 },
+    Mirror,
 }
 
 /// Adds records for consecutive partitions starting at `first`.

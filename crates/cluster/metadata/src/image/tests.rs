@@ -58,13 +58,13 @@ fn any_operation(image: &Image, random: &dyn Random, step: u64) -> Operation {
         4 => Operation::UnfenceBroker { node, epoch },
         5 => Operation::DeleteTopics { ids: vec![id] },
         6 => Operation::CreatePartitions {
+            now_ms: 0,
             topics: vec![NewPartitions {
                 name,
                 total: i32::try_from(below(9)).unwrap(),
                 assignments: None,
             }],
             directories: directories(image, node),
-            validate_only: false,
         },
         7 => Operation::AlterConfigs {
             alterations: vec![ConfigAlteration {
@@ -81,7 +81,6 @@ fn any_operation(image: &Image, random: &dyn Random, step: u64) -> Operation {
                     },
                 )]),
             }],
-            validate_only: false,
         },
         10 => Operation::Tend,
         11 => Operation::ElectLeaders { partitions: None, unclean: below(2) == 0 },
@@ -120,7 +119,6 @@ fn any_operation(image: &Image, random: &dyn Random, step: u64) -> Operation {
                 fixed_factor: below(2) == 0,
             }],
             directories: directories(image, node),
-            validate_only: false,
         },
     }
 }

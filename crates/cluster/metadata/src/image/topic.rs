@@ -39,6 +39,17 @@ pub struct TopicImage {
     pub generation: u32,
     /// Set if a mirror copies it, or has copied it.
     pub mirror: Option<Arc<MirroredTopic>>,
+    /// Each time that a user has added partitions, the earliest first.
+    pub growths: Vec<Growth>,
+}
+
+/// An addition of partitions, after which keys belong to other partitions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Growth {
+    /// How many partitions the topic had until then.
+    pub partitions_before: usize,
+    /// When, in milliseconds since 1970.
+    pub time_ms: i64,
 }
 
 /// A move of a partition to other brokers. Until it ends, the partition has the replicas of both lists.

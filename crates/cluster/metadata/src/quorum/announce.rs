@@ -35,6 +35,10 @@ impl Quorum {
             for other in node.others().into_iter().filter(|other| image.is_alive(*other)) {
                 notices.spawn(announce(node.clone(), other, image.version()));
             }
+            // A node that was removed while it ran gets no announcement, and has to lose its contact.
+            if let Some(elapsed) = node.removals.elapsed().filter(|it| *it < SESSION_SILENCE) {
+                notices.spawn(sleep(SESSION_SILENCE.saturating_sub(elapsed)));
+            }
             let all = async { while notices.join_next().await.is_some() {} };
             let _ = timeout(SESSION_SILENCE, all).await;
         })

@@ -313,7 +313,9 @@ async fn submit(node: &Node, operation: &Operation, validity: Validity) -> Reply
     }
 
     let result = node.decide_with(operation.clone(), validity).await;
-    if let (Operation::UnregisterBroker { node: removed }, Ok(_)) = (operation, &result) {
+    if let (Operation::UnregisterBroker { node: removed }, Ok(_)) =
+        (operation.unconditional(), &result)
+    {
         node.take_vote(*removed).await;
     }
     Reply::Submitted(Box::new(result.map_err(super::messages::Fault::from)))

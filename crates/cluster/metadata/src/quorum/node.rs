@@ -50,6 +50,7 @@ pub(super) struct Node {
     pub(super) contact: Contact,
     pub(super) clock: Arc<crate::quorum::clocks::ClusterClock>,
     pub(super) announcements: Announcements,
+    pub(super) removals: Arc<super::removals::Removals>,
     /// The leader's view of the other nodes; unused on others.
     pub(super) sessions: Sessions,
     pub(super) readings: Readings,
@@ -248,7 +249,7 @@ impl Node {
     /// Queues an operation, and waits for its outcome. After the removal of a node, also waits until that has lost its vote.
     pub(super) async fn submit(&self, operation: Operation) -> Result<Outcome, QuorumError> {
         let validity = self.validity();
-        let removed = match operation {
+        let removed = match *operation.unconditional() {
             Operation::UnregisterBroker { node }
             | Operation::Steer(crate::steering::Steer::Dismiss(node)) => Some(node),
             _ => None,

@@ -116,7 +116,6 @@ fn create(name: &str, partitions: i32) -> Operation {
             fixed_factor: false,
         }],
         directories: None,
-        validate_only: false,
     }
 }
 
@@ -126,7 +125,6 @@ fn alter(value: &str) -> Operation {
             resource: ConfigResource::ClusterDefault,
             change: ConfigChange::Replace(BTreeMap::from([("k".to_owned(), value.to_owned())])),
         }],
-        validate_only: false,
     }
 }
 

@@ -69,6 +69,19 @@ impl Guard {
         users.map(|user| access::principal_of(&user)).collect()
     }
 
+    /// Issues this node a new key, if the cluster has issued the one with `key_id` to it. Blocks.
+    pub fn replace_key(&self, key_id: &str) {
+        let Some(authority) = self.authority.load_full() else { return };
+        if self.managed_key_id().as_deref() != Some(key_id) {
+            return;
+        }
+        let pass = self.last_certificate_pass.lock();
+        // After a failure, the revocation makes the next pass try again, and report it.
+        let _ = authority.renew_if_due(&self.env, &self.folder, &self.hosts, |_| true);
+        drop(pass);
+        self.check_certificates();
+    }
+
     /// Keeps the certificates up to date until the future is dropped. Returns at once if no listener has TLS.
     #[env::boxed]
     pub async fn watch_certificates(self: Arc<Guard>) {

@@ -7,13 +7,14 @@ use broker::entries::Entry;
 use broker::groups::delay::{End, Key};
 use broker::read::Isolation;
 use broker::transactions::GATEWAY_VERSION;
-use broker::{NotAppended, Partition, TopicId, TopicRef};
+use broker::{NotAppended, Partition, ProducedBatch, TopicId, TopicRef};
 use bytes::Bytes;
 use messages::{ID_HEADER, OWNER_HEADER, is_owned_by, is_user, text};
-use records::{Batch, BatchHeader, Offset, ProducerId, Record, Timestamp};
+use records::{Batch, BatchHeader, LeaderEpoch, Offset, ProducerId, Record, Timestamp};
 
 use super::{ExpectedMessage, Leader};
 use crate::error::{Kind, Result, unavailable};
+use crate::idempotency::FindBatches;
 use crate::request::AppendUnless;
 use crate::stored::{Response, Stored, TopicAndPartition};
 
@@ -27,7 +28,11 @@ impl Leader {
         is_delayed: bool,
         is_transactional: bool,
     ) -> Result<Response> {
-        self.require_schemas(&place, &batch).await?;
+        // The topic's rules may have changed since a repeated batch was stored.
+        let repeated = self.find_repeated(&place, &batch);
+        if repeated.is_none() {
+            self.require_schemas(&place, &batch).await?;
+        }
         let partition = self.led(&place)?;
         Kind::Unavailable
             .unless(!self.node.is_cut_off(), "the leader has lost contact to its cluster")?;
@@ -39,24 +44,60 @@ impl Leader {
             "delivery.delay is not in force yet",
         )?;
 
+        if let Some((stored, epoch)) = repeated {
+            acknowledged(&partition, stored.last_offset.next(), epoch)
+                .await
+                .map_err(unavailable)?;
+            return Ok(self.receipt_of(&partition, stored.first_offset()).await);
+        }
+
         let admission = if is_transactional { admission(&partition, &batch)? } else { None };
         let Appended { info, acknowledged_at, epoch, .. } =
             append(&partition, &batch, Acks::All, admission)?;
         acknowledged(&partition, acknowledged_at, epoch).await.map_err(unavailable)?;
 
-        let mut time = info.append_time;
-        // A client's retry under an idempotency key has a later timestamp than the stored batch, so read the stored one.
         if info.duplicate && has_idempotency_key(&batch) {
-            let stored =
-                self.replicas.read_entries(&partition, info.first, Isolation::Uncommitted).await;
-            let first = stored.ok().and_then(|window| window.entries.into_iter().next());
-            if let Some(entry) = first
-                && entry.offset == info.first
-            {
-                time = time.or(Some(entry.timestamp));
-            }
+            return Ok(self.receipt_of(&partition, info.first).await);
         }
-        Ok(Response { timestamp: time.map(|it| it.0), ..info.first.into() })
+        Ok(Response { timestamp: info.append_time.map(|it| it.0), ..info.first.into() })
+    }
+
+    /// The answer to a client's retry. That has a later timestamp than the stored batch, so this reads the stored one.
+    async fn receipt_of(&self, partition: &Arc<Partition>, first: Offset) -> Response {
+        let stored = self.replicas.read_entries(partition, first, Isolation::Uncommitted).await;
+        let entry = stored.ok().and_then(|window| window.entries.into_iter().next());
+        let timestamp = entry.filter(|entry| entry.offset == first).map(|entry| entry.timestamp.0);
+        Response { timestamp, ..first.into() }
+    }
+
+    /// The stored batch that a batch with an idempotency key repeats, and the leader epoch in which it was found.
+    fn find_repeated(
+        &self,
+        place: &TopicAndPartition,
+        batch: &[u8],
+    ) -> Option<(ProducedBatch, LeaderEpoch)> {
+        let header = BatchHeader::parse(batch).ok()?;
+        let id = header.producer_id.filter(|id| id.is_of_key())?;
+        let partition = self.led(place).ok()?;
+        let epoch = partition.leader_epoch();
+        let stored = partition.log().ok()?.first_batch_of(id, header.producer_epoch)?;
+        let is_same = (stored.first_sequence, stored.last_sequence)
+            == (header.base_sequence, header.last_sequence());
+        is_same.then_some((stored, epoch))
+    }
+
+    /// Answers [`FindBatches`].
+    pub(super) fn find_batches(&self, request: &FindBatches) -> Result<Vec<usize>> {
+        let partition = self.led(&request.partition)?;
+        Kind::Unavailable.unless(partition.is_leader(), "the partition has another leader")?;
+        let log = partition.log().map_err(unavailable)?;
+        let lengths = (0..).map_while(|number| {
+            let (id, epoch, sequence) = request.key.producer(number);
+            let stored = log.first_batch_of(id, epoch)?;
+            let len = usize::try_from(stored.last_offset.next() - stored.first_offset()).ok()?;
+            (stored.first_sequence == sequence).then_some(len)
+        });
+        Ok(lengths.collect())
     }
 
     /// Appends conditionally, and waits until the batch or the conflicting record is acknowledged.

@@ -1,10 +1,11 @@
 //! The placement of replicas: showing it, draining and removing nodes, and steering the balancer.
 
 use broker::access::{Action, Resource};
-use broker::{BalanceCommand, BalanceRefusal, Overview, Refusal};
+use broker::admin::Mode;
+use broker::{BalanceCommand, Overview};
 
 use crate::agent::Agent;
-use crate::error::{Kind, Result, no_such};
+use crate::error::Result;
 
 impl Agent {
     /// The placement and its moves. The lists have only topics that the caller may describe.
@@ -21,22 +22,8 @@ impl Agent {
     /// Sends a command to the balancer. The replicas move later, in the background.
     #[env::boxed]
     pub async fn steer_balancer(&self, command: BalanceCommand) -> Result<()> {
-        self.require(Action::Alter, Resource::CLUSTER)?;
-        let subject = command.to_string();
-        let outcome =
-            self.gateway.broker.cluster().steer_balancer(command).await.map_err(|refusal| {
-                match refusal {
-                    BalanceRefusal::Declined(Refusal::UnknownBroker { node }) => {
-                        no_such("node", node)
-                    }
-                    BalanceRefusal::Declined(Refusal::UnknownTopic { name }) => {
-                        no_such("topic", name)
-                    }
-                    BalanceRefusal::Declined(refusal) => Kind::Invalid.because(refusal),
-                    BalanceRefusal::Unavailable(error) => error.into(),
-                }
-            });
+        let outcome = self.execute(command, Mode::Apply).await;
         self.gateway.surveyor().note_change(true);
-        self.audit("Balance", &subject, outcome)
+        outcome
     }
 }

@@ -1,6 +1,7 @@
 //! Users, ACLs, quotas, elections and metrics.
 
 use broker::access::{Action, Change, Invalid, Resource};
+use broker::admin::{ElectLeaders, Election, Mode};
 use monitor::metrics::{Scrape, View};
 
 use crate::agent::Agent;
@@ -28,13 +29,10 @@ impl Agent {
     /// Gives partitions to their preferred leaders. Returns how many have changed.
     #[env::boxed]
     pub async fn elect_preferred(&self) -> Result<usize> {
-        self.require(Action::Alter, Resource::CLUSTER)?;
-        let unclean = false;
-        let outcome = self.gateway.broker.cluster().elect_leaders(None, unclean).await;
-        let is_urgent = true;
-        self.gateway.surveyor().note_change(is_urgent);
-        let outcomes = self.audit("ElectLeaders", "preferred", outcome.map_err(Into::into))?;
-        Ok(outcomes.iter().filter(|it| it.2.is_ok()).count())
+        let election = ElectLeaders { partitions: None, election: Election::Preferred };
+        let outcomes = self.execute(election, Mode::Apply).await;
+        self.gateway.surveyor().note_change(true);
+        Ok(outcomes?.iter().filter(|it| it.2.is_ok()).count())
     }
 
     /// The metrics that the caller may see, ready to be rendered.

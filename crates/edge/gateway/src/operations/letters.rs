@@ -4,11 +4,13 @@
 //! for the dead-letter topic, and for each topic that a dead letter names.
 
 use broker::TopicImage;
-use broker::access::{Action, Resource};
+use broker::access::{Action, QuotaKind, Resource};
+use broker::admin::Mode;
 use broker::security::SourceFilter;
 use client::{Cluster, ConsumedRecord};
 use dead_letters::{
-    Consumed, DeadLetter, Extent, LEDGER, Letters, Originals, Settlement, StampPolicy,
+    Consumed, Counts, DeadLetter, Extent, LEDGER, Letters, Originals, Settlement, SourceRecord,
+    StampPolicy,
 };
 use env::clock::timeout;
 use futures_util::future::BoxFuture;
@@ -17,12 +19,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::agent::Agent;
-use crate::error::{Kind, Result};
+use crate::error::{Error, Kind, Result};
 use crate::gateway::Gateway;
 
 /// A survey goes on without the queues that it cannot count in this time.
 const COUNT_TIME: std::time::Duration = std::time::Duration::from_secs(1);
 const COUNTS_AT_ONCE: usize = 16;
+/// How long a redrive waits for its records. The rest of its turn is for the ledger.
+const SENDING_TIME: std::time::Duration = std::time::Duration::from_secs(9);
 
 /// One caller's cursor over the dead letters of a topic.
 pub struct DeadLetterCursor<'a> {
@@ -173,10 +177,13 @@ impl<'a> DeadLetterCursor<'a> {
 
     /// Chooses the action of [`DeadLetterCursor::take`]. A dry run only counts.
     #[env::boxed]
-    pub async fn begin(&mut self, action: dead_letters::Action<'a>, dry_run: bool) -> Result<()> {
+    pub async fn begin(&mut self, action: dead_letters::Action<'a>, mode: Mode) -> Result<()> {
+        let dry_run = mode == Mode::DryRun;
         self.agent.require(Action::Write, Resource::topic(LEDGER))?;
         let stamps = self.agent.stamp_policy();
-        let settlement = Settlement::begin(&self.cluster, action, stamps, dry_run).await?;
+        let patience = Some(env::clock::Deadline::after(SENDING_TIME));
+        let mut settlement = Settlement::begin(&self.cluster, action, stamps, dry_run).await?;
+        settlement.patience = patience;
         self.settlement = Some((settlement, action, dry_run));
         Ok(())
     }
@@ -191,29 +198,49 @@ impl<'a> DeadLetterCursor<'a> {
             }
             self.agent.require_change(Action::Write, to.unwrap_or(&letter.source.topic))?;
         }
-        Ok(settlement.take(letter).await?)
+        let (agent, is_stamped) = (self.agent, letter.is_stamped());
+        let prepare = |record: &mut client::NewRecord| {
+            // A client can write a letter that names any record, so its stamps are the caller's claims.
+            if !is_stamped {
+                agent.remove_false_headers(&mut record.headers);
+            }
+            agent.stamp_author(record);
+            let bytes = [&record.key, &record.value].into_iter().flatten().map(bytes::Bytes::len);
+            agent.charge(QuotaKind::Produce, bytes.sum());
+        };
+        Ok(settlement.take(letter, &prepare).await?)
     }
 
-    /// Records the dead letters passed to [`DeadLetterCursor::take`] as settled, also after a `failure`, which is then returned.
-    ///
-    /// Returns how many are settled, and how many stay open because their record is deleted or they lack the stamp.
+    /// Keeps these records from being sent again.
+    pub(super) fn assume_sent(&mut self, records: Vec<SourceRecord>) {
+        if let Some((settlement, ..)) = &mut self.settlement {
+            settlement.sent.extend(records);
+        }
+    }
+
+    pub(super) fn sent(&self) -> Vec<SourceRecord> {
+        self.settlement.iter().flat_map(|(settlement, ..)| &settlement.sent).cloned().collect()
+    }
+
+    /// Records the dead letters passed to [`DeadLetterCursor::take`] as settled, also after a `failure`.
+    /// Returns their counts, and the first failure.
     #[env::boxed]
-    pub async fn save(&mut self, failure: Option<crate::error::Error>) -> Result<(u64, u64)> {
-        let (mut settlement, action, dry_run) = self.settlement.take().ok_or_else(not_begun)?;
+    pub async fn save(&mut self, failure: Option<Error>) -> (Counts, Option<Error>) {
+        let Some((mut settlement, action, dry_run)) = self.settlement.take() else {
+            return (Counts::default(), Some(not_begun()));
+        };
         let saved = settlement.save(&mut self.letters).await.map_err(Into::into);
-        let outcome = failure
-            .map_or(saved, Err)
-            .map(|()| (settlement.settled, settlement.skipped + settlement.unstamped));
+        let (counts, outcome) = (settlement.counts, failure.map_or(saved, Err));
         if dry_run {
-            return outcome;
+            return (counts, outcome.err());
         }
 
         self.agent.gateway.surveyor().note_change(true);
-        let subject = format!("{}: {} {}", self.topic.name, settlement.settled, action.outcome());
-        self.agent.audit("SettleLetters", &subject, outcome)
+        let subject = format!("{}: {} {}", self.topic.name, counts.settled, action.outcome());
+        (counts, self.agent.audit("SettleLetters", &subject, outcome).err())
     }
 }
 
-fn not_begun() -> crate::error::Error {
+fn not_begun() -> Error {
     Kind::Failed.because("no action was chosen for the dead letters")
 }

@@ -112,3 +112,30 @@ impl Agent {
         Ok(())
     }
 }
+
+/// Asks which value would stay in force instead of one that is set for a single node.
+#[derive(Debug, serde::Serialize, serde::Deserialize)]
+pub struct PreviewNodeSetting {
+    /// The node.
+    pub node: NodeId,
+    /// The setting.
+    pub key: String,
+    /// Its new value.
+    pub value: String,
+}
+
+impl Agent {
+    /// The cluster's value of a shared setting, if that would overrule the node's new one.
+    pub async fn overruling_value(&self, preview: PreviewNodeSetting) -> Result<Option<String>> {
+        let PreviewNodeSetting { node, key, value } = preview;
+        self.require(Action::DescribeConfigs, Resource::CLUSTER)?;
+        // The change itself reports a wrong value.
+        let Ok(value) = broker::config::validate_broker_override(&key, &value) else {
+            return Ok(None);
+        };
+        self.gateway.remote().node().catch_up().await;
+        let image = self.gateway.image();
+        let shared = image.shared_setting_if(node, &key, &value);
+        Ok(shared.filter(|shared| *shared != value).map(str::to_owned))
+    }
+}

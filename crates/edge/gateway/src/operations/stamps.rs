@@ -5,7 +5,8 @@
 use broker::append::Sender;
 use broker::groups::delay::{DELIVER_AFTER, DELIVER_AT};
 use bytes::Bytes;
-use records::stamps::{AUTHOR, Claimant, remove_false_claims, write_record};
+use client::{NewRecord, RecordHeader};
+use records::stamps::{AUTHOR, Claimant, Verdict, remove_false_claims, write_record};
 use records::{Batch, Codec, Record, recompress_section};
 
 use crate::agent::Agent;
@@ -43,13 +44,44 @@ impl Agent {
         rebuild(&batch, &section)
     }
 
+    /// Like [`Agent::without_false_claims`], for the headers of one record.
+    pub(super) fn remove_false_headers(&self, headers: &mut Vec<RecordHeader>) {
+        let Some(claimant) = self.as_sender().claimant else { return };
+        headers.retain_mut(|header| {
+            match claimant.judge((header.name.as_bytes(), header.value.as_deref())) {
+                Verdict::Keep => {}
+                Verdict::Remove => return false,
+                Verdict::Replace(value) => header.value = Some(value.into()),
+            }
+            true
+        });
+    }
+
+    /// Like [`Agent::with_author`], for one record to any topic.
+    pub(super) fn stamp_author(&self, record: &mut NewRecord) {
+        let Some(author) = self.as_sender().author else { return };
+        let delays = || {
+            let topic = self.gateway.topic(&record.topic).ok();
+            topic
+                .and_then(|topic| self.gateway.topic_config(topic.id))
+                .is_some_and(|config| config.delivery_delay)
+        };
+        if record.headers.iter().any(|header| is_delay(header.name.as_bytes())) && delays() {
+            let value = Some(author.encode().into());
+            record.headers.push(RecordHeader { name: AUTHOR.to_owned(), value });
+        }
+    }
+
     fn as_sender(&self) -> Sender<'_> {
         Sender::of(self.gateway.guard(), self.caller())
     }
 }
 
+fn is_delay(name: &[u8]) -> bool {
+    name == DELIVER_AT.as_bytes() || name == DELIVER_AFTER.as_bytes()
+}
+
 fn has_delay(record: &Record<'_>) -> bool {
-    let is_delay = |name: &[u8]| name == DELIVER_AT.as_bytes() || name == DELIVER_AFTER.as_bytes();
     { record.headers }.any(|(name, _)| is_delay(name))
 }
 

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use broker::access::{Action, Hash, QuotaKind, Secret};
+use broker::access::{Action, QuotaKind};
 use broker::{AlterRequest, ConfigResource, RequestedChange, RequestedEdit, TopicImage};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use records::{ProducerEpoch, ProducerId};
 use wire::{ApiKey, ErrorCode};
 
 use crate::agent::Agent;
 use crate::error::{Kind, Result};
+use crate::idempotency::{FindBatches, IdempotencyKey};
 use crate::limits::{REPLICAS_WAIT, RETRY_WAIT};
 use crate::recoveries::RecoveryCheck;
 use crate::request::Request;
@@ -34,39 +34,25 @@ pub enum Deferral {
     },
 }
 
-/// Makes a client's retry of a request safe, at any node.
-///
-/// The key becomes a producer id and the content a sequence number. So each partition detects a duplicate batch by itself.
-pub struct IdempotencyKey {
-    key: Secret,
-    content: u32,
-}
-
-impl IdempotencyKey {
-    /// Bytes from which to choose a partition. Every retry of a request gets the same bytes.
-    #[must_use]
-    pub fn seed(&self) -> &[u8] {
-        self.key.expose()
-    }
-
-    /// Gives the request's batch with this `number` the producer id and sequence number that follow from the key.
-    fn stamp(&self, batch: &[u8], number: usize) -> Result<Bytes> {
-        let digest = Hash::Sha256.sign(&self.key, &number.to_be_bytes());
-        let id = ProducerId::of_key(digest.expose().first_chunk().copied().unwrap_or_default());
-        let sequence = (self.content >> 2).cast_signed();
-        records::batch::with_producer(batch, id, ProducerEpoch(0), sequence)
-            .map_err(|it| Kind::Invalid.because(it))
-    }
-}
-
 impl Agent {
-    /// Scopes a client's key to the caller, so that other callers can use the same key. `content` is a checksum of the request.
+    /// The caller's key for a request. `content` is a checksum of the request.
     #[must_use]
     pub fn idempotency_key(&self, key: &[u8], content: u32) -> IdempotencyKey {
-        IdempotencyKey {
-            key: Hash::Sha256.sign(&Secret::new(self.caller().principal()), key),
-            content,
-        }
+        IdempotencyKey::new(self.caller().principal(), key, content)
+    }
+
+    /// The number of records in each batch that earlier attempts with `key` have stored in a partition.
+    #[env::boxed]
+    pub async fn stored_batches(
+        &self,
+        topic: &TopicImage,
+        partition: i32,
+        key: &IdempotencyKey,
+    ) -> Result<Vec<usize>> {
+        self.require_change(Action::Write, &topic.name)?;
+        let request = FindBatches { partition: (topic.name.clone(), partition), key: key.clone() };
+        let router = &self.gateway.router;
+        router.at_leader(&request.partition, &request, router.within(REPLICAS_WAIT)).await
     }
 
     /// Appends a batch, and returns its first offset. A half message has a batch of its own.

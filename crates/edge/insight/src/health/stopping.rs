@@ -214,7 +214,7 @@ async fn reasons_against_stop(
     }
 
     if !reasons.is_empty() {
-        reasons.extend(stopping.iter().map(|other| format!("Node {other} is stopping.")));
+        reasons.splice(..0, stopping.iter().map(|other| format!("Node {other} is stopping.")));
     }
 
     let demoted = image.brokers().find(|it| stays(it.id) && image.is_kept_out_of_sync(it.id));

@@ -39,24 +39,23 @@ impl Administration {
             verdicts.push(verdict);
         }
 
-        let intent = match (mode, author.caller.login()) {
-            (Mode::DryRun, _) => Intent::Validate,
-            (Mode::Apply, Some(login)) => Intent::ApplyAs(login.clone()),
-            (Mode::Apply, None) => Intent::Apply,
+        let intent = match mode {
+            Mode::DryRun => Intent::Validate,
+            Mode::Apply => Intent::applying(author.caller.login()),
         };
         let applied =
             if admitted.is_empty() { Vec::new() } else { O::apply(admitted, &self, &intent).await };
 
         let mut applied = applied.into_iter();
         let outcomes = verdicts.into_iter().map_while(|verdict| {
-            let (subject, plan) = match verdict {
-                Ok(admission) => admission,
+            let plan = match verdict {
+                Ok(plan) => plan,
                 Err(error) => return Some(Err(error)),
             };
             let outcome = applied.next()?;
             if mode == Mode::Apply && !author.caller.is_node() {
-                let result = outcome.as_ref().map_or_else(ToString::to_string, |_| "done".into());
-                let texts = [O::NAME, &subject, &result];
+                let result = outcome.as_ref().map_or_else(ToString::to_string, O::result);
+                let texts = [O::NAME, &plan.subject, &result];
                 self.guard.changed_values(&author.caller, texts, &plan.changes);
             }
             Some(outcome.map_err(AdminError::Refused))
@@ -64,22 +63,20 @@ impl Administration {
         outcomes.collect()
     }
 
-    /// Authorizes, plans and charges an operation. Returns what it changes, and its plan.
+    /// Authorizes, plans and charges an operation.
     fn admit<O: AdminOperation>(
         &self,
         author: &Author,
         operation: &O,
         mode: Mode,
-    ) -> Result<(String, Plan), AdminError<O::Refusal>> {
+    ) -> Result<Plan, AdminError<O::Refusal>> {
         let Author { caller, client, throttling } = author;
-        let mut subject = String::new();
         for (action, resource) in operation.permissions() {
             if !self.guard.allows(caller, action, resource) {
                 let (user, permission) = (caller.principal(), action.name());
                 let message = format!("{user} lacks the permission '{permission}' on {resource}.");
                 return Err(AdminError::Denied { kind: resource.kind, message });
             }
-            subject = resource.to_string();
         }
 
         let plan = operation.plan(self);
@@ -91,6 +88,6 @@ impl Administration {
         if *throttling != Throttling::Exempt && mode == Mode::Apply {
             charge(plan.mutations);
         }
-        Ok((subject, plan))
+        Ok(plan)
     }
 }

@@ -7,6 +7,7 @@ use access::{Action, Resource, ResourceKind};
 use replicas::{Intent, Replicas};
 use security::{Caller, Guard, ValueChange};
 
+use crate::cluster::Cluster;
 use crate::configs::Settings;
 
 /// Carries out the operations on one node.
@@ -15,6 +16,7 @@ pub struct Administration {
     pub(crate) guard: Arc<Guard>,
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) settings: Arc<Settings>,
+    pub(crate) cluster: Arc<Cluster>,
 }
 
 /// One change that a user can ask for.
@@ -26,7 +28,7 @@ pub trait AdminOperation: Send + Sized + 'static {
     /// Why the broker does not carry it out.
     type Refusal: Display + Send + 'static;
 
-    /// The permissions that it needs. The last one names what it changes.
+    /// The permissions that it needs.
     fn permissions(&self) -> Vec<(Action, Resource<'_>)>;
 
     /// What it would change now.
@@ -38,15 +40,39 @@ pub trait AdminOperation: Send + Sized + 'static {
         admin: &Administration,
         intent: &Intent,
     ) -> impl Future<Output = Vec<Result<Self::Output, Self::Refusal>>> + Send;
+
+    /// What the audit log says about an operation that was not refused as a whole.
+    fn result(_output: &Self::Output) -> String {
+        "done".to_owned()
+    }
 }
 
 /// What an operation would change.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Plan {
+    /// What it changes, such as "topic orders".
+    pub subject: String,
     /// The old and new values.
     pub changes: Vec<ValueChange>,
     /// The partitions that it creates or deletes, which count against the mutation quota.
     pub mutations: usize,
+}
+
+impl Plan {
+    /// A plan that creates and deletes no partition.
+    pub(super) fn of(subject: impl Display, changes: Vec<ValueChange>) -> Plan {
+        Plan { subject: subject.to_string(), changes, mutations: 0 }
+    }
+}
+
+/// The change of the value `name`. `None` means that it is not set.
+pub(super) fn change<T: Display>(
+    name: impl Display,
+    old: Option<T>,
+    new: Option<T>,
+) -> ValueChange {
+    let text = |value: Option<T>| value.map(|value| value.to_string());
+    ValueChange { name: name.to_string(), old: text(old), new: text(new) }
 }
 
 /// Who asks for an operation.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use access::{Action, Resource};
-use config::{Scope, keys_not_written_back, lookup};
+use config::{Scope, keys_not_written_back, list_append, list_subtract, lookup};
 use metadata::ConfigResource;
 use replicas::Intent;
 use security::ValueChange;
@@ -19,16 +19,11 @@ impl AdminOperation for AlterRequest {
     type Refusal = AlterRefusal;
 
     fn permissions(&self) -> Vec<(Action, Resource<'_>)> {
-        let owner = match &self.resource {
-            ConfigResource::Topic(name) => Resource::topic(name),
-            ConfigResource::Group(name) => Resource::group(name),
-            _ => Resource::CLUSTER,
-        };
         // The broker would write to a dead-letter topic on the group's behalf.
         let letters = self.values().filter(|(key, _)| key.trim() == DEAD_LETTER_TOPIC);
         let topics = letters.map(|(_, topic)| topic.trim()).filter(|topic| !topic.is_empty());
         let writes = topics.map(|topic| (Action::Write, Resource::topic(topic)));
-        writes.chain([(Action::AlterConfigs, owner)]).collect()
+        writes.chain([(Action::AlterConfigs, self.owner())]).collect()
     }
 
     fn plan(&self, admin: &Administration) -> Plan {
@@ -41,13 +36,17 @@ impl AdminOperation for AlterRequest {
 
         let changes = match &self.change {
             RequestedChange::Incremental(edits) => {
-                let edit = |(key, edit): &(String, RequestedEdit)| match edit {
-                    RequestedEdit::Set(value) => change(key, Some(value)),
-                    RequestedEdit::Delete => change(key, None),
-                    RequestedEdit::Append(items) => change(key, Some(&format!("with {items}"))),
-                    RequestedEdit::Subtract(items) => {
-                        change(key, Some(&format!("without {items}")))
-                    }
+                let edit = |(key, edit): &(String, RequestedEdit)| {
+                    let list = || admin.settings.current_list(&self.resource, key, &before).ok();
+                    let new = match edit {
+                        RequestedEdit::Set(value) => Some(value.clone()),
+                        RequestedEdit::Delete => None,
+                        RequestedEdit::Append(items) => list().map(|old| list_append(&old, items)),
+                        RequestedEdit::Subtract(items) => {
+                            list().map(|old| list_subtract(&old, items))
+                        }
+                    };
+                    change(key, new.as_deref())
                 };
                 edits.iter().map(edit).collect()
             }
@@ -58,7 +57,10 @@ impl AdminOperation for AlterRequest {
                 keys.into_iter().map(|key| change(key, all.get(key).map(String::as_str))).collect()
             }
         };
-        Plan { changes, mutations: 0 }
+        match self.resource {
+            ConfigResource::Broker(node) => Plan::of(format_args!("node {node}"), changes),
+            _ => Plan::of(self.owner(), changes),
+        }
     }
 
     async fn apply(
@@ -71,6 +73,14 @@ impl AdminOperation for AlterRequest {
 }
 
 impl AlterRequest {
+    /// The resource whose ACLs cover the settings.
+    fn owner(&self) -> Resource<'_> {
+        match &self.resource {
+            ConfigResource::Topic(name) => Resource::topic(name),
+            ConfigResource::Group(name) => Resource::group(name),
+            _ => Resource::CLUSTER,
+        }
+    }
     /// Each key that the request gives a value, with that value.
     fn values(&self) -> Box<dyn Iterator<Item = (&str, &str)> + '_> {
         match &self.change {
@@ -87,7 +97,8 @@ impl AlterRequest {
     }
 }
 
-/// The change of one setting. It hides a secret, and also the value of an unknown key, which may be a mistyped secret's.
+/// The change of one setting, without any value that may be a secret: that of a sensitive key, that
+/// of an unknown key, which may be a mistyped one, and a URL with a login.
 pub(super) fn change_of(
     scope: Scope,
     key: &str,
@@ -95,6 +106,9 @@ pub(super) fn change_of(
     new: Option<&str>,
 ) -> ValueChange {
     let is_public = lookup(scope, key).is_some_and(|known| !known.is_sensitive());
-    let shown = |value: &str| if is_public { value } else { "[hidden]" }.to_owned();
+    let shown = |value: &str| {
+        let has_login = value.split_once("://").is_some_and(|(_, rest)| rest.contains('@'));
+        if is_public && !has_login { value } else { "[hidden]" }.to_owned()
+    };
     ValueChange { name: key.to_owned(), old: old.map(shown), new: new.map(shown) }
 }

@@ -6,9 +6,8 @@ use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
 use metadata::{CreatedTopic, TopicId};
 use replicas::Intent;
 use replicas::topics::{CreateTopic, GrowTopic, TopicRefusal};
-use security::ValueChange;
 
-use super::operation::{AdminOperation, Administration, Plan};
+use super::operation::{AdminOperation, Administration, Plan, change};
 use super::settings::change_of;
 
 /// Deletes a topic with its records.
@@ -31,7 +30,7 @@ impl AdminOperation for CreateTopic {
 
     fn plan(&self, admin: &Administration) -> Plan {
         if admin.replicas.node.image().topic(&self.name).is_some() {
-            return Plan::default();
+            return Plan::of(Resource::topic(&self.name), Vec::new());
         }
         let count = match self.assignments.len() {
             0 => {
@@ -39,7 +38,10 @@ impl AdminOperation for CreateTopic {
             }
             assigned => assigned,
         };
-        let mut plan = resizing(None, Some(count));
+        let mut plan = resizing(&self.name, None, Some(count));
+        let assigned = self.assignments.values().next().map(|replicas| replicas.len().to_string());
+        let factor = assigned.or(self.replication_factor.map(|factor| factor.to_string()));
+        plan.changes.extend(factor.map(|factor| change("replication.factor", None, Some(factor))));
         let settings = self.configs.iter();
         plan.changes
             .extend(settings.map(|(key, value)| change_of(Scope::Topic, key, None, Some(value))));
@@ -67,7 +69,10 @@ impl AdminOperation for GrowTopic {
     fn plan(&self, admin: &Administration) -> Plan {
         let old = admin.replicas.node.image().topic(&self.name).map(|topic| topic.partitions.len());
         let new = valid_count(self.total);
-        Plan { mutations: new.saturating_sub(old.unwrap_or(new)), ..resizing(old, Some(new)) }
+        Plan {
+            mutations: new.saturating_sub(old.unwrap_or(new)),
+            ..resizing(&self.name, old, Some(new))
+        }
     }
 
     async fn apply(
@@ -90,7 +95,7 @@ impl AdminOperation for DeleteTopic {
 
     fn plan(&self, admin: &Administration) -> Plan {
         let image = admin.replicas.node.image();
-        resizing(image.topic_by_id(self.id).map(|topic| topic.partitions.len()), None)
+        resizing(&self.name, image.topic_by_id(self.id).map(|topic| topic.partitions.len()), None)
     }
 
     async fn apply(
@@ -105,10 +110,10 @@ impl AdminOperation for DeleteTopic {
 }
 
 /// The plan for a topic whose number of partitions changes. `None` means that it does not exist.
-fn resizing(old: Option<usize>, new: Option<usize>) -> Plan {
-    let text = |count: Option<usize>| count.map(|count| count.to_string());
+fn resizing(topic: &str, old: Option<usize>, new: Option<usize>) -> Plan {
     Plan {
-        changes: vec![ValueChange { name: "partitions".into(), old: text(old), new: text(new) }],
+        subject: Resource::topic(topic).to_string(),
+        changes: vec![change("partitions", old, new)],
         mutations: old.unwrap_or(0).abs_diff(new.unwrap_or(0)),
     }
 }

@@ -12,8 +12,8 @@ use std::time::Duration;
 use env::JoinSet;
 use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
 use metadata::{
-    ForcedLeader, Image, NodeId, Operation, Outcome, PartitionAtEpoch, PartitionImage, Reach,
-    Refusal, TopicId, TopicImage,
+    ForcedLeader, Image, NodeId, Operation, PartitionAtEpoch, PartitionImage, Reach, Refusal,
+    TopicId, TopicImage,
 };
 use serde::{Deserialize, Serialize};
 
@@ -23,8 +23,8 @@ use crate::cluster::ElectionResults;
 use crate::complete_at_start::ReportStart;
 use crate::questions::Choice;
 use crate::waiting::defaults;
-use replicas::TopicRef;
 use replicas::error::QuorumUnavailable;
+use replicas::{Intent, TopicRef};
 
 /// Asks a node what its replicas of these partitions hold.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -332,19 +332,12 @@ let states = tokio::select! {
     async fn force(
         &self,
         elections: &[(&PartitionPlan, ForcedLeader)],
+        intent: &Intent,
     ) -> Result<ElectionResults, QuorumUnavailable> {
         let mut results = ElectionResults::new();
         for some in elections.chunks(PARTITIONS_PER_OPERATION_MAX) {
-            match self
-                .node
-                .submit(Operation::ForceLeaders(
-                    some.iter().map(|(_, forced)| forced.clone()).collect(),
-                ))
-                .await?
-            {
-                Outcome::LeadersElected(more) => results.extend(more),
-                other => return Err(QuorumUnavailable(format!("answered {other:?}"))),
-            }
+            let leaders = some.iter().map(|(_, forced)| forced.clone()).collect();
+            results.extend(self.elect(intent.wrap(Operation::ForceLeaders(leaders))).await?);
         }
 
         let done = elections.iter().zip(&results).filter(|(_, (_, _, result))| result.is_ok());
@@ -362,10 +355,11 @@ let states = tokio::select! {
     pub(crate) async fn elect_longest(
         self: &Arc<Cluster>,
         partitions: Option<Vec<Key>>,
+        intent: &Intent,
     ) -> Result<ElectionResults, QuorumUnavailable> {
         // The controller says which of them need an election, and this node has its metadata afterwards.
-        let unclean = true;
-        let mut results = self.elect(partitions, unclean).await?;
+        let election = Operation::ElectLeaders { partitions, unclean: true };
+        let mut results = self.elect(intent.wrap(election)).await?;
         let lacks_leader =
             |result: &Result<(), Refusal>| *result == Err(Refusal::EligibleLeadersNotAvailable);
         let mut open: BTreeMap<Key, _> = results
@@ -380,7 +374,7 @@ let states = tokio::select! {
             .iter()
             .filter_map(|plan| Some((plan, plan.force_on_request(&image, Some(plan.longest()?))?)))
             .collect();
-        for (topic, number, result) in self.force(&elections).await? {
+        for (topic, number, result) in self.force(&elections, intent).await? {
             open.entry((topic, number)).and_modify(|known| **known = result);
         }
         Ok(results)
@@ -401,7 +395,8 @@ let states = tokio::select! {
     pub(crate) async fn recover_partitions(
         self: &Arc<Cluster>,
         choices: &[Choice],
-    ) -> Result<Vec<Option<String>>, String> {
+        intent: &Intent,
+    ) -> Result<Vec<Option<String>>, QuorumUnavailable> {
         let key = |of: &PartitionAtEpoch| (of.topic, of.partition);
         let chosen: BTreeMap<Key, &Choice> =
             choices.iter().map(|choice| (key(&choice.of), choice)).collect();
@@ -413,8 +408,7 @@ let states = tokio::select! {
             let choice = chosen.get(&key(&plan.of)).filter(|choice| choice.of == plan.of)?;
             Some((plan, plan.force_on_request(&image, choice.leader)?))
         });
-        let results =
-            self.force(&elections.collect::<Vec<_>>()).await.map_err(|error| error.to_string())?;
+        let results = self.force(&elections.collect::<Vec<_>>(), intent).await?;
         let results: BTreeMap<Key, _> =
             results.into_iter().map(|(topic, number, result)| ((topic, number), result)).collect();
 
@@ -504,7 +498,7 @@ let states = tokio::select! {
                 let is_over = is_wait_over(&image, topic, plan.of.partition);
                 elections.extend(plan.force_unasked(&image, &waits, is_over).map(|it| (plan, it)));
             }
-            if let Err(error) = self.force(&elections).await {
+            if let Err(error) = self.force(&elections, &Intent::Apply).await {
                 tracing::debug!(%error, "cannot hold unclean elections yet");
             }
 

@@ -281,7 +281,7 @@ async fn a_shard_that_is_loading_does_not_hide_the_groups_of_another() {
     sim.disk.stall_reads(true);
     groups.request(commit_of_other(&"x".repeat(200))).await;
     let filter = ListFilter::default();
-    let (listed, failure) = groups.list_available(&filter).await;
+    let (listed, failure) = groups.list_available(&filter, None).await;
     let for_kafka = groups.list(&filter).await;
     sim.disk.stall_reads(false);
 

@@ -546,6 +546,7 @@ impl Dispatcher {
 
     /// Finishes the records whose dead letters an attempt has stored or dropped, and makes the orphaned ones ready again.
     fn note_attempt(&mut self, mut attempt: Attempt) {
+        self.letters.apply_purge(&mut attempt);
         for DeadLetter { level, offset, .. } in attempt.orphaned.drain(..) {
             let offsets = offset..offset.next();
             let holder = &self.dead_letter_holder;

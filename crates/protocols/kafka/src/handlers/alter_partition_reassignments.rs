@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use broker::admin::{Mode, Reassign};
 use broker::{NewReplicas, NodeId};
 use wire::messages::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse,
@@ -35,7 +36,9 @@ pub(crate) fn handle(
 
     Reply::later(async move {
         let allow_replication_factor_change = request.allow_replication_factor_change;
-        let outcome = broker.cluster().reassign(&requested, allow_replication_factor_change).await;
+        let moves =
+            Reassign { partitions: requested, may_change_factor: allow_replication_factor_change };
+        let outcome = call.execute_one(&broker, moves, Mode::Apply).await;
         let error_code = outcome.code().number();
         let error_message = outcome.as_ref().err().and_then(text);
 

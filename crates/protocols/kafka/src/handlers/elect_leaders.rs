@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use broker::admin::{ElectLeaders, Election, Mode};
 use broker::{Image, Refusal, TopicId};
 use wire::messages::elect_leaders::{
     ElectLeadersRequest, ElectLeadersResponse, PartitionResult, ReplicaElectionResult,
@@ -24,9 +25,11 @@ const ERROR_SINCE: i16 = 1;
 
 /// Holds a preferred or an unclean election for the requested partitions, or for all if the list is null.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ElectLeadersRequest) -> Reply {
-    if ![PREFERRED, UNCLEAN].contains(&request.election_type) {
-        return Reply::Now(call.answer(&failed(&call, ErrorCode::InvalidRequest)));
-    }
+    let election = match request.election_type {
+        PREFERRED => Election::Preferred,
+        UNCLEAN => Election::Unclean,
+        _ => return Reply::Now(call.answer(&failed(&call, ErrorCode::InvalidRequest))),
+    };
 
     let broker = shared.broker.clone();
     let image = broker.image();
@@ -37,9 +40,8 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ElectLeadersRequ
         return Reply::Now(call.answer(&response(results)));
     }
 
-    let is_unclean = request.election_type == UNCLEAN;
     Reply::later(async move {
-        match broker.cluster().elect_leaders(partitions, is_unclean).await {
+        match call.execute_one(&broker, ElectLeaders { partitions, election }, Mode::Apply).await {
             Ok(elected) => {
                 for (topic, partition, outcome) in elected {
                     let name = image.topic_by_id(topic).map(|topic| Str::from(&*topic.name));

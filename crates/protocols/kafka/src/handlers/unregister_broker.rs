@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use broker::NodeId;
+use broker::admin::{Mode, UnregisterBroker};
 use wire::messages::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 
 use crate::answer::Reply;
@@ -14,14 +15,11 @@ use crate::shared::Shared;
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: UnregisterBrokerRequest) -> Reply {
     let broker = shared.broker.clone();
     Reply::later(async move {
-        let (error_code, error_message) =
-            match broker.cluster().unregister(NodeId(request.broker_id)).await {
-                Ok(outcome) => (outcome.code(), outcome.as_ref().err().and_then(text)),
-                Err(error) => (error.code(), text(&error)),
-            };
+        let removal = UnregisterBroker(NodeId(request.broker_id));
+        let outcome = call.execute_one(&broker, removal, Mode::Apply).await;
         call.answer(&UnregisterBrokerResponse {
-            error_code: error_code.number(),
-            error_message,
+            error_code: outcome.code().number(),
+            error_message: outcome.as_ref().err().and_then(text),
             ..UnregisterBrokerResponse::default()
         })
     })

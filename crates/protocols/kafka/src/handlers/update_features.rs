@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
+use broker::admin::{Mode, UpdateFeatures};
 use broker::{Broker, Feature};
 use wire::ErrorCode;
 use wire::messages::update_features::{
@@ -26,7 +27,7 @@ const UNSAFE_DOWNGRADE: i8 = 3;
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: UpdateFeaturesRequest) -> Reply {
     let broker = shared.broker.clone();
     Reply::later(async move {
-        let outcome = update(&broker, &request).await;
+        let outcome = update(&broker, &call, &request).await;
         let updated = if outcome.is_ok() { request.feature_updates } else { Vec::new() };
         let results = updated
             .into_iter()
@@ -48,7 +49,11 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: UpdateFeaturesRe
 }
 
 /// Validates all feature updates, then applies those that change a level, unless the request only validates.
-async fn update(broker: &Broker, request: &UpdateFeaturesRequest) -> Result<(), Fault> {
+async fn update(
+    broker: &Arc<Broker>,
+    call: &Call,
+    request: &UpdateFeaturesRequest,
+) -> Result<(), Fault> {
     let image = broker.image();
     let mut seen = HashSet::new();
     let mut levels = BTreeMap::new();
@@ -74,6 +79,6 @@ async fn update(broker: &Broker, request: &UpdateFeaturesRequest) -> Result<(), 
         }
     }
 
-    let outcome = broker.cluster().update_features(levels, request.validate_only).await;
-    outcome.map_err(|error| Fault::of(&error))?.map_err(|refusal| Fault::of(&refusal))
+    let mode = Mode::of_flag(request.validate_only);
+    call.execute_one(broker, UpdateFeatures(levels), mode).await.map_err(|error| Fault::of(&error))
 }

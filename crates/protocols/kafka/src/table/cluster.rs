@@ -4,7 +4,7 @@ use broker::access::Action::{Alter, AlterConfigs, CreateTokens, Describe, Descri
 use broker::access::{Resource, ResourceKind};
 use broker::questions;
 
-use super::{refuse, showing, unless, unless_dry};
+use super::{for_operation, refuse, showing, unless, unless_dry};
 use crate::handlers::alter_user_scram_credentials::users;
 use crate::handlers::create_delegation_token::owner;
 
@@ -22,9 +22,9 @@ rows! {
     DescribeLogDirsRequest(_, may) => whole!(may.cluster(Describe));
     ListPartitionReassignmentsRequest(_, may) => whole!(may.cluster(Describe));
     ListConfigResourcesRequest(_, may) => whole!(may.cluster(DescribeConfigs));
-    AlterPartitionReassignmentsRequest(_, may) => whole!(may.cluster(Alter));
-    UnregisterBrokerRequest(_, may) => whole!(may.cluster(Alter));
-    UpdateFeaturesRequest(it, may) => unless_dry(whole!(may.cluster(Alter)), it.validate_only, may);
+    AlterPartitionReassignmentsRequest(_, may) => for_operation(whole!(may.cluster(Alter)), may);
+    UnregisterBrokerRequest(_, may) => for_operation(whole!(may.cluster(Alter)), may);
+    UpdateFeaturesRequest(_, may) => for_operation(whole!(may.cluster(Alter)), may);
     AlterReplicaLogDirsRequest(it, may) => unless(may.cluster(Alter), |response: &mut Self::Response, code| {
         refuse(
             &mut response.results,
@@ -33,14 +33,14 @@ rows! {
             refusal!([topic_name = name], partitions => partitions.partition_index),
         );
     });
-    ElectLeadersRequest(it, may) => match may.version {
+    ElectLeadersRequest(it, may) => for_operation(match may.version {
         ..1 => all!(
             may.cluster(Alter),
             it.topic_partitions.as_deref().unwrap_or_default() => replica_election_results,
             refusal!([topic], partitions => partition_result.partition_id)
         ),
         1.. => whole!(may.cluster(Alter)),
-    };
+    }, may);
 
     SaslHandshakeRequest(_, _) => Ok(None);
     SaslAuthenticateRequest(_, _) => Ok(None);

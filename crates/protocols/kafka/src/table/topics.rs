@@ -9,7 +9,7 @@ use wire::messages::metadata::{
 };
 use wire::{ErrorCode, Str};
 
-use super::{Verdict, showing, take_denied};
+use super::{Verdict, for_operation, showing, take_denied};
 use crate::handlers::resources::{GROUP, TOPIC};
 use crate::rights::{Allowed, Rights};
 
@@ -147,12 +147,6 @@ fn metadata(request: &mut MetadataRequest, may: &Rights) -> Verdict<MetadataResp
         may.narrow(&mut response.cluster_authorized_operations, Resource::CLUSTER);
         response.topics.extend_from_slice(&refused);
     })
-}
-
-/// Leaves the audit of a request to its [`broker::admin::AdminOperation`].
-fn for_operation<R>(verdict: Verdict<R>, may: &Rights) -> Verdict<R> {
-    may.forget_changes();
-    verdict
 }
 
 fn settings(may: &Rights, action: Action, resource_type: i8, name: &str) -> Allowed {

@@ -77,7 +77,16 @@ impl ShardClient {
 
     /// The end offsets of partitions. Every record acknowledged before the call is below them, unless an open transaction holds it back.
     pub(crate) async fn barrier(&self, partitions: &[MappedPartition]) -> Result<Marks> {
-        let ends = Vec::from_iter(partitions.iter().map(|it| self.locate(it.id, Position::End)));
+        self.locate_all(partitions, Position::End).await
+    }
+
+    /// The offset of a position in each of the partitions.
+    pub(crate) async fn locate_all(
+        &self,
+        partitions: &[MappedPartition],
+        position: Position,
+    ) -> Result<Marks> {
+        let ends = Vec::from_iter(partitions.iter().map(|it| self.locate(it.id, position)));
         let ends = try_join_all(ends).await?;
         Ok(partitions.iter().map(|it| it.id).zip(ends).collect())
     }

@@ -302,6 +302,11 @@ impl Inbox {
         *self.0.lock().lane(partition) = PartitionCursor { partition, next, is_behind };
     }
 
+    /// Drops the truncations of the partitions that `is_past` accepts.
+    pub(crate) fn forget_cuts(&self, is_past: impl Fn(PartitionId) -> bool) {
+        self.0.lock().cuts.retain(|(partition, _)| !is_past(*partition));
+    }
+
     pub(crate) fn take_cuts(&self) -> Marks {
         std::mem::take(&mut self.0.lock().cuts)
     }

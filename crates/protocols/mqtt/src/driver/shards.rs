@@ -238,10 +238,11 @@ impl Machine for SessionShard {
 
     fn may_write((request, _): &Self::Request) -> bool {
         use Request::{Branches, Census, Describe, List, Members, Retained};
-        !matches!(
-            request,
-            Branches(_) | Census | Describe(_) | List { .. } | Retained { .. } | Members(_)
-        )
+        match request {
+            Branches(_) | Census | Describe(_) | List { .. } | Members(_) => false,
+            Retained { filter, .. } => filter.is_empty(),
+            _ => true,
+        }
     }
 
     fn refuse(_: &Self::Request, _: Unavailable) -> Reply {

@@ -129,6 +129,10 @@ impl SessionShard {
                 let is_past_barrier =
                     barrier.iter().all(|(partition, offset)| scanned(partition) >= Some(*offset));
                 if is_past_barrier {
+                    // Without a filter, retention asks. A new leader must not look for the records that it then deletes.
+                    if filter.is_empty() {
+                        table.index.checkpoint(changes);
+                    }
                     Reply::Page(retained.page(&filter, &after))
                 } else {
                     Reply::Behind

@@ -220,6 +220,7 @@ impl Session {
         let (offset, message) = current.next_message()?.clone();
         let partition = current.chunk.partition;
 
+        self.held_back.retain(|held| held.partition != partition || offset < held.end);
         let mut is_wanted = false;
         let mut delivery = Delivery::new(message, Origin::Own(Source::Record(partition, offset)));
         while let Some(Hit { slot, .. }) = current.hits.pop_if(|it| it.place == place) {
@@ -227,6 +228,14 @@ impl Session {
                 && mark_of(&subscription.since, partition).is_none_or(|since| offset >= since)
                 && self.wants(subscription, &delivery.message)
             {
+                let mut all_held = self.held_back.iter();
+                match all_held.find(|held| (held.slot, held.partition) == (slot, partition)) {
+                    None => {}
+                    Some(held) if held.sends_retained && delivery.message.is_retained => {
+                        delivery.is_retained = true;
+                    }
+                    Some(_) => continue,
+                }
                 delivery.add(subscription);
                 is_wanted = true;
             }

@@ -6,14 +6,17 @@
 use std::collections::BTreeMap;
 use std::task::{Context, Poll};
 
-use env::clock::sleep;
+use env::clock::{Deadline, sleep};
 use futures_util::FutureExt;
 use gateway::limits::RETRY_PAUSE;
-use gateway::{AbortOnDrop, PartitionId};
+use gateway::{AbortOnDrop, Kind, PartitionId, Result};
 
 use super::{CurrentChunk, EpochCheck, Session, SubscriptionSlot};
 use crate::driver::mapping::{self, MappedPartition};
 use crate::machine::{Epochs, Marks, mark_of};
+
+/// How long a reconnecting client waits for feeds that have not yet found a truncation.
+const FEEDS_WAIT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// Lowers the mark of a partition to `end`. Returns whether the mark was beyond it.
 fn lower(marks: &mut Marks, partition: PartitionId, end: i64) -> bool {
@@ -27,6 +30,28 @@ fn lower(marks: &mut Marks, partition: PartitionId, end: i64) -> bool {
 }
 
 impl Session {
+    /// Waits until this node's feeds have passed each truncation that the `stored` epochs are already past.
+    ///
+    /// A feed tells all sessions of a truncation. One that has received newer messages at another node would get them again.
+    pub(crate) async fn await_feeds(&mut self, stored: &Epochs) -> Result<()> {
+        let fanout = self.agent.fanout.clone();
+        let remote = &fanout.remote;
+        if stored.iter().any(|(partition, epoch)| remote.epoch(*partition) < *epoch) {
+            remote.node().catch_up().await;
+        }
+
+        let is_past = |partition| {
+            mark_of(stored, partition).is_some_and(|epoch| remote.renew(partition, epoch).is_some())
+        };
+        let until = Deadline::after(FEEDS_WAIT);
+        while stored.iter().any(|&(id, _)| is_past(id) && fanout.is_in_doubt(id)) {
+            Kind::Unavailable.unless(!until.has_passed(), "a partition has just been recovered")?;
+            sleep(RETRY_PAUSE).await;
+        }
+        self.inbox.forget_cuts(is_past);
+        Ok(())
+    }
+
     /// Asks for the ends of those stored epochs that are in doubt.
     pub(crate) fn check_epochs(&mut self, partitions: &[MappedPartition], stored: &Epochs) {
         for partition in partitions.iter().map(|it| it.id) {
@@ -95,6 +120,7 @@ impl Session {
     /// Moves all offsets of a partition back to `end`. Returns whether any was beyond it.
     fn rewind(&mut self, partition: PartitionId, end: i64) -> bool {
         self.cuts.push((partition, end));
+        self.held_back.retain(|held| held.partition != partition);
         let current = self.current.take_if(|it| it.chunk.partition == partition);
         let unsent = current.as_ref().and_then(CurrentChunk::cursor).map(|(_, offset)| offset);
 

@@ -7,10 +7,10 @@ use std::time::Duration;
 use broker::access::Action;
 use broker::config::{BrokerConfig, Rule};
 use env::clock::timeout;
-use gateway::{Kind, PartitionId, Result, incomplete};
+use gateway::{Kind, PartitionId, Position, Result, incomplete};
 
 use super::directory::size_of;
-use super::{OwedRetained, PartitionBacklog, Session, SubscriptionSlot};
+use super::{HeldBack, OwedRetained, PartitionBacklog, Session, SubscriptionSlot};
 use crate::driver::mapping::{self, MappedPartition};
 use crate::driver::sharing::Subscriber;
 use crate::limits::{FILTERS_BYTES_MAX, SUBSCRIPTIONS_FREE};
@@ -90,7 +90,10 @@ impl Session {
 
         let partitions =
             self.partitions_reached(granted.iter().map(|(subscription, _)| subscription));
-        let ends = fanout.remote.barrier(&partitions).await?;
+        let (ends, written) = tokio::try_join!(
+            fanout.remote.barrier(&partitions),
+            fanout.remote.locate_all(&partitions, Position::AfterWritten),
+        )?;
 
         for (mut subscription, retain_handling) in granted {
             let existing = self.place_of(&subscription);
@@ -113,6 +116,13 @@ impl Session {
                     );
                 }
 
+                if existing.is_none() {
+                    let held = since.iter().filter_map(|&(partition, start)| {
+                        let end = mark_of(&written, partition).filter(|end| *end > start)?;
+                        Some(HeldBack { slot, partition, end, sends_retained })
+                    });
+                    self.held_back.extend(held);
+                }
                 subscription.since = since;
                 subscription.since.shrink_to_fit();
             }
@@ -294,6 +304,7 @@ impl Session {
         let Some(at) = self.place_of(&wanted) else { return false };
 
         let SubscriptionSlot { slot, subscription } = self.remove_subscription(at);
+        self.held_back.retain(|held| held.slot != slot);
         let fanout = &self.agent.fanout;
         match subscription.membership {
             Some(membership) => fanout.shares.leave(&membership.share, slot),
@@ -314,6 +325,7 @@ impl Session {
         let partitions = self.partitions_reached(subscriptions.iter());
         let ends = timeout(ENDS_WAIT, fanout.remote.barrier(&partitions)).await;
         let ends = ends.and_then(Result::ok).unwrap_or_default();
+        self.await_feeds(&progress.epochs).await?;
 
         // The partitions may have changed during the wait.
         let partitions = self.partitions_reached(subscriptions.iter());

@@ -94,6 +94,7 @@ impl Actors {
             .filter(|it| !it.partition().lacks_replicas() && !self.node.is_cut_off())?;
         let limits = self.limits();
         let term = shard.epoch().0;
+        let is_current = self.coordinator.is_current(&shard);
         let mut at_once = None;
         self.coordinator.change(&shard, |hosted, now, Timestamp(wall_ms)| {
             let now_ms = now.as_millis().try_into().unwrap_or(i64::MAX);
@@ -104,7 +105,11 @@ impl Actors {
             let due_ms =
                 hosted.shard.next_tick(now_ms, wall_ms).map(|ms| now_ms.saturating_add(ms.max(0)));
             hosted.due = due_ms.map(|it| Duration::from_millis(it.unsigned_abs()));
-            let Effects { records, now, committed, limits_met } = turn.effects;
+            let Effects { records, mut now, mut committed, limits_met } = turn.effects;
+            if !is_current {
+                // Another node may run these actors by now. So a reply waits, like a durable one, until that is ruled out.
+                committed.extend(now.extract_if(.., |effect| matches!(effect, Effect::Reply(_))));
+            }
             for limit in &limits_met {
                 broker::refusals::note("nats", limit);
             }

@@ -259,7 +259,7 @@ fn founding(node: NodeId, image: &Image) -> Result<Vec<Operation>, Failure> {
         vec![ConfigAlteration { resource: ConfigResource::ClusterDefault, change: hold }];
     let mut operations = metadata::decide::restoring(node, &image.to_records())
         .map_err(|refusal| Failure::failed(refusal.to_string()))?;
-    operations.push(Operation::AlterConfigs { alterations, validate_only: false });
+    operations.push(Operation::AlterConfigs { alterations });
     Ok(operations)
 }
 

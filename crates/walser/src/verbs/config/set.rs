@@ -1,12 +1,16 @@
 //! `walser config set`: changes settings of a topic, a group, one broker or all brokers.
 
-use broker::config::Source;
-use client::{Admin, ConfigChange, ConfigEntry, ConfigResource, ConfigResourceKind};
+use std::collections::BTreeMap;
+
+use broker::NodeId;
+use client::{Admin, ConfigChange, ConfigResource, ConfigResourceKind};
+use gateway::admin::PreviewNodeSetting;
 use serde_json::json;
 
 use crate::cli::SetArgs;
 use crate::failure::Failure;
 use crate::output::Rows;
+use crate::verbs::recover::Node;
 use crate::verbs::{connect, topics};
 
 /// Sets and unsets settings of a topic, a group, one broker or all brokers, and prints the old and the new value of each.
@@ -36,13 +40,8 @@ pub(super) async fn run(args: &SetArgs) -> Result<(), Failure> {
     let with_documentation = false;
     let before = admin.describe_configs(&resource, None, with_documentation).await?;
     super::risks::warn(&args.remote, &cluster, &resource, &changes).await;
+    let overruled = overruled(args).await?;
     admin.alter_configs(&resource, &changes, args.dry_run).await?;
-    let after = if args.broker.is_some() && !args.dry_run {
-        // The change is stored, so a failed read must not fail the command.
-        admin.describe_configs(&resource, None, with_documentation).await.unwrap_or_default()
-    } else {
-        Vec::new()
-    };
 
     let mut rows = Rows::new(&["setting", "from", "to"]);
     for (key, change) in &changes {
@@ -51,13 +50,13 @@ pub(super) async fn run(args: &SetArgs) -> Result<(), Failure> {
             ConfigChange::Set(_) if entry.is_some_and(|entry| entry.is_sensitive) => {
                 Some("not shown")
             }
-            ConfigChange::Set(value) => match overruled(&after, key) {
+            ConfigChange::Set(value) => match overruled.get(key) {
                 Some(kept) => {
                     eprintln!(
-                        "{key} has one value for the whole cluster, so this change is stored but not in force; \
+                        "{key} has one value for the whole cluster, so this change is not in force; \
                          to apply it, run 'walser config set' for every broker"
                     );
-                    kept.value.as_deref()
+                    Some(kept.as_str())
                 }
                 None => Some(value.as_str()),
             },
@@ -72,11 +71,16 @@ pub(super) async fn run(args: &SetArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The broker's entry for `key`, if that is a setting of the whole cluster and the cluster's value has replaced the broker's own.
-fn overruled<'a>(entries: &'a [ConfigEntry], key: &str) -> Option<&'a ConfigEntry> {
-    // Kafka has no shared settings, and can describe the old value for a moment.
-    let is_walser = entries.iter().any(|it| it.name == "walser.version");
-    let is_shared = is_walser && metadata::SHARED_SETTINGS.iter().any(|it| it.0 == key);
-    let entry = entries.iter().find(|it| it.name == key)?;
-    (is_shared && entry.source != Source::DynamicBroker.kafka_number()).then_some(entry)
+/// The settings for one broker that have one value for the whole cluster, each with the value that stays in force.
+async fn overruled(args: &SetArgs) -> Result<BTreeMap<&str, String>, Failure> {
+    let mut overruled = BTreeMap::new();
+    let Some(id) = args.broker else { return Ok(overruled) };
+    let node = Node::reach(&args.remote).await?;
+    for setting in &args.settings {
+        let (key, value) = (setting.key.clone(), setting.value.clone());
+        let preview = PreviewNodeSetting { node: NodeId(id), key, value };
+        let kept: Option<Option<String>> = node.administer_if_walser(preview).await?;
+        overruled.extend(kept.flatten().map(|kept| (setting.key.as_str(), kept)));
+    }
+    Ok(overruled)
 }

@@ -85,7 +85,9 @@ impl From<dead_letters::Error> for Failure {
     fn from(error: dead_letters::Error) -> Failure {
         match error {
             dead_letters::Error::Client(error) => error.into(),
-            dead_letters::Error::Stuck { .. } => Failure::failed(error.to_string()),
+            dead_letters::Error::Stuck { .. } | dead_letters::Error::Late => {
+                Failure::failed(error.to_string())
+            }
         }
     }
 }

@@ -59,8 +59,10 @@ pub(super) async fn run(args: &CopyBackArgs) -> Result<(), Failure> {
     shown += &lines(
         groups.iter().map(|group| format!("the group {} takes its progress along", group.id)),
     );
-    shown += &lines(notes.iter().map(|note| format!("note: {note}")));
+    let of_groups = groups::planned_notes(&groups, &missing, &clusters.partitions);
+    shown += &lines(notes.iter().chain(&of_groups).map(|note| format!("note: {note}")));
     if args.consent.dry_run {
+        notes.extend(of_groups);
         let offsets: i64 = missing.values().map(|range| range.end - range.start).sum();
         let value = json!({ "offsets": offsets, "groups": Vec::from_iter(groups.iter().map(|it| &it.id)), "notes": notes });
         return Ok(output::report(

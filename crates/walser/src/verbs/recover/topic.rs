@@ -69,9 +69,10 @@ pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
     }
 
     if !choices.is_empty() && has_consent(&args.consent, "elect these leaders?")? {
-        let question =
-            Question::RecoverPartitions(choices.iter().map(|(_, choice)| choice.clone()).collect());
-        let refusals: Vec<Option<String>> = node.ask(&question).await?;
+        let recovery = broker::admin::RecoverPartitions(
+            choices.iter().map(|(_, choice)| choice.clone()).collect(),
+        );
+        let refusals: Vec<Option<String>> = node.administer(recovery).await?;
         let recovered = refusals.iter().filter(|refusal| refusal.is_none()).count();
         failures.extend(
             choices.iter().zip(refusals).filter_map(|((plan, _), it)| Some(failure(plan, &it?))),

@@ -11,6 +11,7 @@ use wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduce
 
 use super::positions::{lose, single_out};
 use super::readers::{Kafka, Stomp, cluster, leader, start};
+use crate::operator::devices::{Device, PROTOCOLS};
 use crate::operator::fleet::{Fleet, until};
 
 fn now() -> Timestamp {
@@ -79,6 +80,22 @@ fn produce_in(
     };
     let answer = Kafka::to(fleet, leader(fleet, node, "t")).call(version, &request);
     answer.responses[0].partition_responses[0].error_code
+}
+
+#[test]
+fn a_new_mqtt_subscription_gets_only_the_retained_ones_of_older_messages_behind_a_transaction() {
+    let fleet = Fleet::of(1, &[PROTOCOLS, "mqtt.topic=t"]);
+    let mut sender = Device::connect(&fleet, 1, "clean-sender");
+    sender.publish(1, "a", "first");
+    begin_transaction(&fleet, 1);
+    sender.publish(1, "a", "older");
+    sender.retain("a", "retained");
+
+    let mut reader = Device::connect(&fleet, 1, "clean-reader").subscribe("a");
+    sender.publish(1, "a", "newer");
+    // A new producer of the same id aborts the transaction.
+    init(&fleet, 1);
+    assert_eq!(reader.take("newer"), "retained newer");
 }
 
 #[test]

@@ -183,7 +183,7 @@ fn directory_that_is_not_listed_any_more_is_lost() {
     let loads = vec![(Uuid::from_u128(11), 0)];
     let directories = Some(DirectoryLoads { node: NodeId(1), loads });
     let topics = vec![manual("t", &[(0, &[1, 2, 3])])];
-    cluster.run(&Operation::CreateTopics { topics, directories, validate_only: false });
+    cluster.run(&Operation::CreateTopics { topics, directories });
     assert_eq!(cluster.topic("t").directory(0, NodeId(1)), Some(Uuid::from_u128(11)));
 
     cluster.register_with(1, 51, false, &[1], &[]).unwrap();

@@ -372,7 +372,7 @@ impl World {
 
         let directories = self.loads();
         let topics = vec![topic];
-        let operation = Operation::CreateTopics { topics, directories, validate_only: false };
+        let operation = Operation::CreateTopics { topics, directories };
         self.run(&operation, Expect::Anything);
     }
 
@@ -388,7 +388,7 @@ impl World {
         let total = i32::try_from(topic.partitions.len()).unwrap() + 1;
         let topics = vec![NewPartitions { name: topic.name.to_string(), total, assignments: None }];
         let directories = self.loads();
-        let operation = Operation::CreatePartitions { topics, directories, validate_only: false };
+        let operation = Operation::CreatePartitions { topics, now_ms: 0, directories };
         self.run(&operation, Expect::Anything);
     }
 

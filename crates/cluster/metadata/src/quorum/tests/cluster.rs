@@ -171,6 +171,28 @@ async fn after_an_announcement_no_node_acts_on_older_metadata() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_is_removed_while_it_runs_stops_acting_before_its_successor_begins() {
+    let cluster = TestCluster::new("removed", 3);
+    let mut nodes = three(&cluster).await;
+    let leader = agreed_leader(&nodes).await;
+    nodes.sort_by_key(|node| node.id != leader);
+    let [_, new, old] = &nodes[..] else { unreachable!() };
+    until("the level", || new.quorum.image().level() == crate::Level::NEWEST).await;
+
+    cluster.cut.lock().insert(old.id);
+    // The operation itself returns only when the node has lost its vote.
+    let quorum = new.quorum.clone();
+    let removal = Operation::UnregisterBroker { node: old.id };
+    let removing = env::spawn(async move { quorum.submit(removal).await });
+    until("the removal", || new.quorum.image().broker(old.id).is_none()).await;
+    new.quorum.announce_version().await;
+    assert!(!old.is_acting(), "it has not heard of its removal, and still acts");
+    removing.abort();
+    cluster.cut.lock().clear();
+    stop_all(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_has_itself_fenced_does_not_act_until_it_knows_the_outcome() {
     let cluster = TestCluster::new("own-fence", 3);
     let nodes = three(&cluster).await;
@@ -312,11 +334,7 @@ async fn a_node_far_behind_gets_a_snapshot() {
         create_topic(&nodes[0].quorum, &format!("t{round}")).await;
         let alteration = ConfigAlteration { resource, change: ConfigChange::Replace(edits) };
         let alterations = vec![alteration];
-        nodes[0]
-            .quorum
-            .submit(Operation::AlterConfigs { alterations, validate_only: false })
-            .await
-            .unwrap();
+        nodes[0].quorum.submit(Operation::AlterConfigs { alterations }).await.unwrap();
     }
 
     let last = cluster.start(3, &[]).await;

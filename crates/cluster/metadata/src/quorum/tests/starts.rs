@@ -83,9 +83,7 @@ async fn many_topics_start_quickly() {
                 fixed_factor: false,
             })
             .collect();
-        let done = quorum
-            .submit(Operation::CreateTopics { topics, directories: None, validate_only: false })
-            .await;
+        let done = quorum.submit(Operation::CreateTopics { topics, directories: None }).await;
         assert!(
             matches!(done, Ok(Outcome::TopicsCreated(results)) if results.iter().all(Result::is_ok))
         );

@@ -114,7 +114,7 @@ async fn oversized_operation_is_refused_without_affecting_others() {
         })
         .collect();
 
-    let large = Operation::CreateTopics { topics, directories: None, validate_only: false };
+    let large = Operation::CreateTopics { topics, directories: None };
     let (large, small) = tokio::join!(quorum.submit(large), quorum.submit(create("s", 1)));
     assert!(matches!(large, Err(QuorumError::TooLarge { .. })), "{large:?}");
     assert!(small.is_ok(), "{small:?}");

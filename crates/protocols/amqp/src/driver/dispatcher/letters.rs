@@ -25,6 +25,8 @@ pub(super) struct PendingDeadLetters {
     last: VecDeque<DeadLetter>,
     /// How many dead letters the current attempt has.
     under_way: usize,
+    /// Whether a purge has covered them.
+    is_attempt_purged: bool,
     /// The new requests to store all dead letters. They move to `answering`, where they wait until `last` is empty.
     asking: Vec<Reply>,
     answering: Vec<Reply>,
@@ -54,9 +56,20 @@ impl PendingDeadLetters {
         (self.has_protected || self.has_undeliverable) && self.len() > 0
     }
 
-    /// Removes the dead letters that were refused, or that wait for their first attempt.
+    /// Removes all dead letters. Those of the current attempt follow with [`Self::apply_purge`].
     pub(super) fn purge(&mut self) -> Vec<DeadLetter> {
-        self.refused.drain(..).chain(self.waiting.drain(..)).collect()
+        self.is_attempt_purged = self.under_way > 0;
+        self.refused.drain(..).chain(self.waiting.drain(..)).chain(self.last.drain(..)).collect()
+    }
+
+    /// Makes all dead letters of an attempt count as done, if a purge has come while it ran.
+    pub(super) fn apply_purge(&mut self, attempt: &mut Attempt) {
+        if std::mem::take(&mut self.is_attempt_purged) {
+            let Attempt { done, left, refused, unroutable, orphaned, .. } = attempt;
+            for unfinished in [left, refused, unroutable, orphaned] {
+                done.append(unfinished);
+            }
+        }
     }
 
     /// Queues some of the refused dead letters for another attempt.
@@ -195,6 +208,24 @@ mod tests {
         // The queue may stay after all, so the unroutable one is kept.
         let (rest, is_last) = letters.begin(false).unwrap();
         assert_eq!((rest.len(), is_last, answer.try_recv().is_ok()), (2, false, true));
+    }
+
+    #[test]
+    fn a_purge_covers_the_letters_of_a_running_attempt_and_no_later_one() {
+        let mut letters = PendingDeadLetters::default();
+        letters.waiting.extend([dead(0), dead(1)]);
+        let (mut refused, _) = letters.begin(false).unwrap();
+        assert!(letters.purge().is_empty());
+        letters.waiting.push_back(dead(2));
+
+        let mut attempt = Attempt { left: refused.split_off(1), refused, ..Attempt::default() };
+        letters.apply_purge(&mut attempt);
+        assert_eq!((letters.finish(attempt).0.len(), letters.len()), (2, 1));
+
+        let (left, _) = letters.begin(false).unwrap();
+        let mut attempt = Attempt { left, ..Attempt::default() };
+        letters.apply_purge(&mut attempt);
+        assert_eq!((letters.finish(attempt).0.len(), letters.len()), (0, 1));
     }
 
     #[test]

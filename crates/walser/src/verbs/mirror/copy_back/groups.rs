@@ -69,6 +69,19 @@ pub(super) async fn read(
     Ok(groups)
 }
 
+/// The notes that carrying these groups will give, once the `missing` records are copied.
+pub(super) fn planned_notes(
+    groups: &[Group],
+    missing: &Ranges,
+    partitions: &Partitions,
+) -> Vec<String> {
+    let mut copied = partitions.clone();
+    for (partition, origins) in &mut copied {
+        origins.assume_copied(missing.get(partition).cloned().unwrap_or_default());
+    }
+    groups.iter().flat_map(|group| group.changes(&group.local_offsets, &copied).notes).collect()
+}
+
 async fn has_members(admin: &Admin, id: &str) -> Result<bool, ClientError> {
     match admin.describe_group(id).await {
         Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) => Ok(false),

@@ -13,12 +13,14 @@ pub(super) const HEADER: &str = "walser-origin";
 pub(super) const NO_ORIGIN: Offset = Offset(-1);
 
 /// Copied records whose offsets are consecutive in both logs.
+#[derive(Clone)]
 struct CopiedRange {
     local: Range<Offset>,
     target_start: Offset,
 }
 
 /// What the target has of a partition since the promotion.
+#[derive(Clone)]
 pub(super) struct Origins {
     /// `TOPIC_ID:PARTITION`.
     label: String,
@@ -133,6 +135,13 @@ impl Origins {
         }
     }
 
+    /// Assumes that the local records at `missing` get copied to the end of the target's log.
+    pub(super) fn assume_copied(&mut self, missing: Range<Offset>) {
+        if !missing.is_empty() {
+            self.runs.push(CopiedRange { local: missing, target_start: self.read_below });
+        }
+    }
+
     /// Notes that the target's log is read up to this offset.
     pub(super) fn end_at(&mut self, end: Offset) {
         self.read_below = end;
@@ -208,6 +217,18 @@ mod tests {
                 Placement { offset: Offset(offset), repeats },
                 "{log}: {own} here, {theirs} there"
             );
+        }
+    }
+
+    #[test]
+    fn a_plan_places_a_group_as_the_copy_will() {
+        let mut planned = origins("x x");
+        planned.end_at(Offset(12));
+        planned.assume_copied(Offset(10)..Offset(12));
+        for (local, target) in [(10, 4), (11, 4), (11, 12)] {
+            let place =
+                |origins: &Origins| origins.placement_for(Offset(local), Some(Offset(target)));
+            assert_eq!(place(&planned), place(&origins("x x 10 11")), "{local}, {target}");
         }
     }
 

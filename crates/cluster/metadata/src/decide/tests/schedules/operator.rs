@@ -112,7 +112,7 @@ impl World {
         let change = ConfigChange::Incremental(vec![("min.insync.replicas".to_owned(), edit)]);
         let alterations =
             vec![ConfigAlteration { resource: ConfigResource::ClusterDefault, change }];
-        self.run(&Operation::AlterConfigs { alterations, validate_only: false }, Expect::Anything);
+        self.run(&Operation::AlterConfigs { alterations }, Expect::Anything);
 
         for topic in self.image.topics() {
             for (number, now) in (0..).zip(&topic.partitions) {

@@ -1,0 +1,66 @@
+//! Makes a client's retry of a request safe, at any node.
+//!
+//! The key becomes a producer id for each batch, and the content a sequence number. So each
+//! partition detects a repeated batch by itself. For that, the retry has to form the same batches as
+//! the first attempt, although the topic may have gained partitions or another size limit since.
+//! The producer epoch therefore says how often the topic had grown, and a retry can ask the
+//! partitions what they have.
+
+use broker::access::{Hash, Secret};
+use bytes::Bytes;
+use records::{ProducerEpoch, ProducerId};
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Kind, Result};
+use crate::stored::TopicAndPartition;
+
+/// A client's key for one request.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct IdempotencyKey {
+    key: Secret,
+    content: u32,
+    /// How often the topic had grown when the records were assigned to partitions.
+    growths: i16,
+}
+
+impl IdempotencyKey {
+    /// Scopes a client's key to a principal, so that others can use the same key. `content` is a checksum of the request.
+    pub(crate) fn new(principal: &str, key: &[u8], content: u32) -> IdempotencyKey {
+        IdempotencyKey { key: Hash::Sha256.sign(&Secret::new(principal), key), content, growths: 0 }
+    }
+
+    /// Bytes from which to choose a partition. Every retry of a request gets the same bytes.
+    #[must_use]
+    pub fn seed(&self) -> &[u8] {
+        self.key.expose()
+    }
+
+    /// The key for records that are assigned to the partitions which a topic had after `growths`.
+    #[must_use]
+    pub fn after_growths(&self, growths: usize) -> IdempotencyKey {
+        IdempotencyKey { growths: growths.try_into().unwrap_or(i16::MAX), ..self.clone() }
+    }
+
+    /// The producer of the request's batch with this `number` in a partition, and its first sequence number.
+    pub(crate) fn producer(&self, number: usize) -> (ProducerId, ProducerEpoch, i32) {
+        let digest = Hash::Sha256.sign(&self.key, &number.to_be_bytes());
+        let id = ProducerId::of_key(digest.expose().first_chunk().copied().unwrap_or_default());
+        (id, ProducerEpoch(self.growths), (self.content >> 2).cast_signed())
+    }
+
+    /// Gives the batch with this `number` its producer.
+    pub(crate) fn stamp(&self, batch: &[u8], number: usize) -> Result<Bytes> {
+        let (id, epoch, sequence) = self.producer(number);
+        records::batch::with_producer(batch, id, epoch, sequence)
+            .map_err(|error| Kind::Invalid.because(error))
+    }
+}
+
+/// Asks a partition's leader for the number of records in each batch that it has of a request.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct FindBatches {
+    pub partition: TopicAndPartition,
+    pub key: IdempotencyKey,
+}
+
+link::request!(FindBatches, "gateway.find_batches", Read, Data => Result<Vec<usize>>);
