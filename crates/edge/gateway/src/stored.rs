@@ -54,8 +54,7 @@ pub struct Response {
     pub messages: Vec<Stored>,
     /// A queue that must be read first is still being opened; or a read began before the start of its log.
     pub is_early: bool,
-    /// The time of a stored batch, if the leader has set it or had the batch before. The link carries it separately.
-    #[serde(skip)]
+    /// The time of a stored batch, if the leader has set it or had the batch before.
     pub timestamp: Option<i64>,
 }
 
