@@ -120,7 +120,7 @@ impl Routing {
                     .values()
                     .fold(Load::default(), |sum, (load, _)| sum.plus(*load));
                 let depth =
-                    self.depth(&queue, QueueRequest::CountAll { with_dead_letters: false }).await?;
+                    self.depth(&queue, QueueRequest::CountAll { for_deletion: false }).await?;
 
                 let stored = Load { messages: depth.ready, bytes: depth.bytes };
                 let (fits, load) = stored.plus(reserved).admit(&queue.rules, &sizes);

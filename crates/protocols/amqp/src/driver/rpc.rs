@@ -61,9 +61,10 @@ pub(crate) enum QueueRequest {
         is_use: bool,
     },
     Purge,
-    /// Like `Count`, but also counts as ready the records behind an open transaction, and perhaps those that wait for their dead letters.
+    /// Like `Count`, but also counts as ready the records behind an open transaction.
     CountAll {
-        with_dead_letters: bool,
+        /// Also counts what a deletion would lose on its way: dead letters, and deliveries that no consumer's node has yet.
+        for_deletion: bool,
     },
     /// Prepares the deletion of the queue. Answers once the pending dead letters are stored, beyond the limits of their target queues if
     /// need be. It does not wait for dead letters that are unroutable or refused.

@@ -105,7 +105,7 @@ impl Routing {
 
         let committed = timeout(NODE_WAIT, until_committed(&partition)).await;
         committed.ok_or_else(|| unavailable("the replicas of the queue do not answer"))?;
-        let count = DispatcherRequest(key, QueueRequest::CountAll { with_dead_letters: true });
+        let count = DispatcherRequest(key, QueueRequest::CountAll { for_deletion: true });
         match self.answer(count, validity).await? {
             QueueReply::Counted(depth) => Ok(Sealed { depth, leader_epoch }),
             _ => Err(incomplete()),

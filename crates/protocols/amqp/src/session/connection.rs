@@ -461,7 +461,7 @@ impl HostConnection {
         let has_leaders =
             self.routing().partitions_of(&queue).all(|it| self.has_leader(&queue, it));
         let ask = if if_empty {
-            QueueRequest::CountAll { with_dead_letters: true }
+            QueueRequest::CountAll { for_deletion: true }
         } else {
             QueueRequest::Count { is_use: false }
         };

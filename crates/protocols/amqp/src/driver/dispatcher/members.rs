@@ -195,6 +195,11 @@ impl Members {
         self.all.iter().filter(|it| !it.options.is_transient)
     }
 
+    /// The deliveries that have not yet reached the nodes of their members.
+    pub(super) fn undelivered_count(&self) -> usize {
+        self.all.iter().map(|member| member.outbox.len()).sum()
+    }
+
     pub(super) fn all_mut(&mut self) -> impl Iterator<Item = &mut Member> {
         self.may_have_output = true;
         self.all.iter_mut()

@@ -154,10 +154,11 @@ impl Dispatcher {
             let held: i64 =
                 self.levels.iter().map(|it| it.progress.with(|it| it.open_counts().1)).sum();
             let (hidden, hidden_bytes) = match ask {
-                QueueRequest::CountAll { with_dead_letters } => {
-                    let letters = if with_dead_letters { self.letters.len() } else { 0 };
+                QueueRequest::CountAll { for_deletion } => {
+                    let on_their_way = self.letters.len() + self.members.undelivered_count();
+                    let on_their_way = if for_deletion { on_their_way } else { 0 };
                     let (count, bytes) = self.behind_transactions();
-                    (count + i64::try_from(letters).unwrap_or(0), bytes)
+                    (count + i64::try_from(on_their_way).unwrap_or(0), bytes)
                 }
                 _ => (0, 0),
             };
