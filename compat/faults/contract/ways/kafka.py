@@ -168,7 +168,9 @@ class DeadLetter(Share):
         for consumer, records in self.batches(f"{self.name}-jobs"):
             for record in records:
                 self.identify(record)
-                consumer.acknowledge(record, kafka.AcknowledgeType.ACCEPT if record.headers() else kafka.AcknowledgeType.REJECT)
+                # The broker may add `walser-reused`, so the header's name matters.
+                is_accepted = "accept" in dict(record.headers() or ())
+                consumer.acknowledge(record, kafka.AcknowledgeType.ACCEPT if is_accepted else kafka.AcknowledgeType.REJECT)
             if records:
                 consumer.commit_sync()
 
