@@ -4,7 +4,7 @@ use crate::agent::NotifyAgent;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use broker::access::Login;
+use broker::access::{APPS, Action, Login, Resource, principal_of};
 use gateway::Kind;
 use ledger::{Answers, Ask, Head, Origin, Reading, Reply};
 use templates::Template;
@@ -37,7 +37,7 @@ pub struct Subscriber {
 /// The issuer of a token.
 #[derive(Clone)]
 enum Issuer {
-    Login(Login),
+    Login(Login, std::net::IpAddr),
     /// A client that did not have to log in.
     Anonymous,
     /// The token is from an earlier release.
@@ -45,16 +45,27 @@ enum Issuer {
 }
 
 impl Subscriber {
-    /// Whether the token has ended with its user, or with the login that made it.
+    /// Whether the token has ended with its user, or with the login or the permissions of its issuer.
     pub(crate) fn is_revoked(&self) -> bool {
         let policy = self.ledgers.remote.guard.policy();
         let has_lost_issuer = match &self.issuer {
-            Issuer::Login(login) => login.check(&policy).is_err(),
+            Issuer::Login(login, address) => {
+                login.check(&policy).is_err() || !self.may_issue(login, *address)
+            }
             Issuer::Anonymous => false,
             // Any deleted user may have made it.
             Issuer::Unknown => !policy.deletions().is_empty(),
         };
         has_lost_issuer || self.is_erased()
+    }
+
+    /// Whether a login could still make this token.
+    fn may_issue(&self, login: &Login, address: std::net::IpAddr) -> bool {
+        let guard = &self.ledgers.remote.guard;
+        let (principal, app) =
+            (principal_of(login.user()), format!("{APPS}{}", self.person.app.name));
+        let may = |action| guard.permits_to((&principal, address), action, Resource::topic(&app));
+        guard.is_open() || (may(Action::Read) && may(Action::Write))
     }
 
     /// Whether the user was erased after the token was made.
@@ -85,8 +96,8 @@ impl NotifyAgent {
                 (epoch, expires, erased_at, Issuer::Anonymous)
             }
             Grant::Issued { epoch, expires, erased_at, login: Some(sealed) } => {
-                let login = tokens::unseal(&app, sealed).ok_or_else(bad_token)?;
-                (epoch, expires, erased_at, Issuer::Login(login))
+                let (login, address) = tokens::unseal(&app, sealed).ok_or_else(bad_token)?;
+                (epoch, expires, erased_at, Issuer::Login(login, address))
             }
             Grant::Unsubscribe(_) => return Err(bad_token()),
         };

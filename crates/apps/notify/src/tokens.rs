@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use std::net::IpAddr;
+
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use broker::access::Login;
@@ -10,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use templates::{App, Catalog, UserTag};
 
 /// The longest token that is decoded. One with the longest names fits.
-const TOKEN_BYTES_MAX: usize = 2_200;
+const TOKEN_BYTES_MAX: usize = 2_240;
 const SIGNATURE_BYTES: usize = 32;
 
 /// What a token allows. Mails hold tokens for years, so new variants go to the end.
@@ -46,10 +48,10 @@ pub(crate) fn tag(app: &App, user: &str) -> UserTag {
     signature.as_ref().first_chunk().copied().unwrap_or_default()
 }
 
-/// Encrypts a login for a token, because end users have no business knowing the broker's users.
+/// Encrypts a login and its address for a token, because end users have no business knowing the broker's users.
 ///
 /// The nonce is a keyed hash of the login, so two different logins never share one.
-pub(crate) fn seal(app: &App, login: &Login) -> Option<Vec<u8>> {
+pub(crate) fn seal(app: &App, login: &(Login, IpAddr)) -> Option<Vec<u8>> {
     let mut sealed = postcard::to_stdvec(login).ok()?;
     let hash = hmac::sign(&key(app), &[b"login nonce ", sealed.as_slice()].concat());
     let nonce = *hash.as_ref().first_chunk()?;
@@ -59,7 +61,7 @@ pub(crate) fn seal(app: &App, login: &Login) -> Option<Vec<u8>> {
 }
 
 /// Undoes [`seal`].
-pub(crate) fn unseal(app: &App, mut sealed: Vec<u8>) -> Option<Login> {
+pub(crate) fn unseal(app: &App, mut sealed: Vec<u8>) -> Option<(Login, IpAddr)> {
     let (nonce, text) = sealed.split_first_chunk_mut()?;
     let nonce = aead::Nonce::assume_unique_for_key(*nonce);
     let plain = sealing_key(app)?.open_in_place(nonce, aead::Aad::empty(), text).ok()?;
@@ -103,6 +105,7 @@ mod tests {
         let key_id = "k".repeat(32);
         let method = Method::Certificate { key_id, issued_ms: i64::MAX };
         let login = Login::new(&Policy::default(), &"n".repeat(NAME_BYTES_MAX), method).unwrap();
+        let login = (login, IpAddr::from([0xffff; 8]));
         let sealed = seal(&app, &login).unwrap();
         assert!(!sealed.windows(8).any(|part| part == b"nnnnnnnn"), "the name is readable");
         assert_eq!(unseal(&app, sealed.clone()), Some(login));

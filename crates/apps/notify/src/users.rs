@@ -16,7 +16,7 @@ const TOKEN_MS_DEFAULT: u64 = 3_600_000;
 const TOKEN_MS_MAX: u64 = templates::limits::TOKEN_MS_MAX;
 
 impl NotifyAgent {
-    /// Makes a token with which a user acts. It ends with the caller's login.
+    /// Makes a token with which a user acts. It works as long as the caller's login and permissions last.
     pub fn user_token(&self, app: &str, user: &str, lifetime_ms: Option<u64>) -> Outcome<Token> {
         self.app(Action::Read, app)?;
         let person = AppUser::new(self.app(Action::Write, app)?, user)?;
@@ -29,7 +29,8 @@ impl NotifyAgent {
         let epoch = person.app.token_epoch;
         let erased_at = self.ledgers().catalog().erased_at(&tokens::tag(&person.app, user));
         let sealed = self.caller().login().map(|login| {
-            tokens::seal(&person.app, login).ok_or_else(|| invalid("The login fits into no token."))
+            tokens::seal(&person.app, &(login.clone(), self.caller().address()))
+                .ok_or_else(|| invalid("The login fits into no token."))
         });
         let grant = Grant::Issued { epoch, expires, erased_at, login: sealed.transpose()? };
         Ok(Token { token: tokens::sign(&person.app, user, grant), expires })
