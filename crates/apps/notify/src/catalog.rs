@@ -156,7 +156,8 @@ impl NotifyAgent {
 
         let mut secret = Secret([0; 32]);
         self.gateway().env().random.fill(&mut secret.0);
-        let (owner, title) = (app.to_owned(), name.to_owned());
+        let owner = app.to_owned();
+        let title = name.to_owned();
         let request = match if_version {
             Some(seen) => CatalogRequest::PutAfter(seen, owner, title, definition, secret),
             None => CatalogRequest::Put(owner, title, definition, secret),

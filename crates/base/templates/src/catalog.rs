@@ -212,7 +212,7 @@ impl Catalog {
         })
     }
 
-    /// Says how a template has changed, unless it still has the version `seen`.
+    /// Returns the reason to refuse an edit if the template's version is no longer `seen`.
     #[must_use]
     pub fn outdates(&self, seen: u32, app: &str, name: &str) -> Option<String> {
         match self.template(app, name).map_or(0, |template| template.number()) {

@@ -129,7 +129,8 @@ impl Pair {
         let answer = Arc::new(Mutex::new(ErrorCode::None));
         let mut listener = env.net.listen(([127, 0, 0, 1], 9092).into()).await.unwrap();
         let mut hold = Some(is_held.subscribe());
-        let (link, code) = (server.clone(), answer.clone());
+        let link = server.clone();
+        let code = answer.clone();
         env::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 env::spawn(accept(link.clone(), stream, hold.take(), *code.lock()));

@@ -1,4 +1,4 @@
-//! Who sent a request, and how long it may take effect.
+//! The validity of a request: its sender's epoch and its deadline.
 
 use std::fmt;
 

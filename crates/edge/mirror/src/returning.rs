@@ -26,7 +26,7 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// Has the controller decide. Returns whether the run holds the lease afterwards.
+    /// Submits the claim to the controller. Returns whether the run holds the lease afterwards.
     pub(crate) async fn submit(&self, node: &Node) -> Result<bool> {
         let name = format!("{COPY_BACK_GROUP}{}", self.name);
         let time = self.is_wanted.then_some(LEASE_TIME);

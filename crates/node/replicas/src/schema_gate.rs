@@ -71,7 +71,7 @@ impl SchemaGate {
         let _ = self.registry.set(Box::new(registry));
     }
 
-    /// Has all live nodes ask the registry anew before they let an id of `subject` pass.
+    /// Expires the cached schema ids of `subject` on all live nodes, so that they ask the registry again.
     pub async fn expire_everywhere(&self, subject: String) {
         self.node.tell_live_nodes(&ExpireSubject(subject)).await;
     }

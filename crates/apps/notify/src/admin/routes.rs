@@ -128,7 +128,8 @@ async fn put_template(
     call: Call,
     (Query(IfVersion { if_version }), Json(definition)): (Query<IfVersion>, Json<Definition>),
 ) -> Result<Json<Template>> {
-    let (app, name) = (call.name("app"), call.name("template"));
+    let app = call.name("app");
+    let name = call.name("template");
     Ok(Json(agent(&call).put_template(app, name, definition, if_version).await?))
 }
 

@@ -31,7 +31,8 @@ pub(super) fn reserve_stop(
     match image.stopping_beside(node, now_ms).into_iter().find(|other| !beside.contains(other)) {
         Some(other) => Err(invalid(format!("Node {other} has just begun to stop."))),
         None => {
-            let (epoch, until_ms) = (image.node_epoch(node), now_ms + STOP_RESERVED_MS);
+            let epoch = image.node_epoch(node);
+            let until_ms = now_ms + STOP_RESERVED_MS;
             Ok(MetadataRecord::StopReserved { node, epoch, until_ms })
         }
     }

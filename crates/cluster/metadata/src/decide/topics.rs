@@ -217,7 +217,7 @@ pub(super) fn grow(
     })
 }
 
-/// Who adds partitions to a topic.
+/// The origin of a request to add partitions.
 #[derive(Clone, Copy)]
 pub(super) enum Grower {
     User { now_ms: i64 },

@@ -2,7 +2,7 @@
 //!
 //! One turn reads the ledger, sends records, and enters their letters in the ledger. A lease in the
 //! metadata keeps other turns on the topic out meanwhile, and a turn goes on if its client leaves.
-//! So neither a second redrive nor a killed one repeats a dead letter.
+//! So neither a second redrive nor a killed one repeats a dead letter. A node that dies in a turn can.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;

@@ -1,4 +1,4 @@
-//! What an administrative operation is, who asks for it, and how it can end.
+//! Defines an administrative operation, with its author, its plan and its outcome.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -75,7 +75,7 @@ pub(super) fn change<T: Display>(
     ValueChange { name: name.to_string(), old: text(old), new: text(new) }
 }
 
-/// Who asks for an operation.
+/// The user and the client that request an operation.
 #[derive(Clone, Debug)]
 pub struct Author {
     /// The user.

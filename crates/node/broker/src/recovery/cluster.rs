@@ -27,7 +27,7 @@ link::request!(ReadSaved, "recovery.saved", Read, Background => Result<Saved, St
 struct PlanCluster;
 link::request!(PlanCluster, "recovery.plan", Read, Background => Result<ClusterPlan, String>);
 
-/// Has the survivor with the newest metadata recover the cluster, if exactly these nodes are left.
+/// Asks the survivor with the newest metadata to recover the cluster, if exactly these nodes are left.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct RecoverCluster(Vec<NodeId>);
 link::request!(RecoverCluster, "recovery.recover", Conditional, Background => Result<(), String>);
@@ -155,7 +155,7 @@ impl RecoveryNode {
         response.map_err(|error| format!("node {node}: {error}"))?
     }
 
-    /// Has the survivor with the newest metadata plan a recovery of the cluster.
+    /// Asks the survivor with the newest metadata to plan a recovery of the cluster.
     pub(crate) async fn plan(&self) -> Result<ClusterPlan, String> {
         let found = self.quorum.survivors().await.map_err(|error| error.to_string())?;
         self.call(found.newest, &PlanCluster).await

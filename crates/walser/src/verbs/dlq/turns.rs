@@ -1,4 +1,4 @@
-//! Has Walser itself redrive or discard the chosen dead letters, one turn after the other.
+//! Sends the chosen dead letters to the broker, which redrives or discards them in turns.
 
 use std::collections::{BTreeMap, HashSet};
 
