@@ -124,6 +124,7 @@ pub(crate) fn start(supervisor: &env::Supervisor, files: Files) -> io::Result<(W
             durable_end: DurableEndFile::default(),
             committed: CommittedFile::default(),
             allocated: Preallocator::new(ahead),
+            has_partial_frame: false,
             held: VecDeque::new(),
             stopping,
             failed: None,
@@ -141,6 +142,8 @@ struct WriterThread {
     durable_end: DurableEndFile,
     committed: CommittedFile,
     allocated: Preallocator,
+    /// Whether a write that found the disk full may have left bytes after the newest segment's end.
+    has_partial_frame: bool,
     /// Frames that were acknowledged but not written, because the disk is full.
     held: VecDeque<Frame>,
     /// Whether the quorum is stopping, so that jobs no longer wait for disk space.
@@ -336,7 +339,9 @@ impl WriterThread {
             return Err(io::Error::other("no segment to append to"));
         };
 
-        file.write_all_at(&[IoSlice::new(&frame.bytes)], newest.len)?;
+        let written = file.write_all_at(&[IoSlice::new(&frame.bytes)], newest.len);
+        self.has_partial_frame |= written.is_err();
+        written?;
         file.sync_data().map_err(io::Error::other)?;
         newest.len += added;
         newest.last_index = Some(frame.last.index);
@@ -366,6 +371,7 @@ impl WriterThread {
 
     /// Creates the next segment durably, with a header that says it continues after the entry `previous`.
     fn begin(&mut self, origin: Origin, previous: Option<LogId>) -> io::Result<()> {
+        self.remove_partial_frame()?;
         let sequence = self.files.segments.back().map_or(1, |newest| newest.sequence + 1);
         let header = Header { sequence, origin, previous }.encode();
         let path = segment::path(&self.files.dir, sequence);
@@ -393,6 +399,20 @@ impl WriterThread {
         let len = u64::try_from(header.len()).unwrap_or(u64::MAX);
         self.files.segments.push_back(Segment { sequence, last_index: None, len });
         self.record_durable_end();
+        Ok(())
+    }
+
+    /// Truncates the newest segment durably to its complete frames. Recovery takes a partial frame in an older segment for damage.
+    fn remove_partial_frame(&mut self) -> io::Result<()> {
+        if self.has_partial_frame
+            && let Some(len) = self.files.segments.back().map(|newest| newest.len)
+        {
+            let file = self.newest()?;
+            file.set_len(len)?;
+            self.allocated.begin();
+            file.sync_data().map_err(io::Error::other)?;
+            self.has_partial_frame = false;
+        }
         Ok(())
     }
 

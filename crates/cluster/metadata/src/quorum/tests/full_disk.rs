@@ -188,3 +188,25 @@ async fn a_snapshot_without_room_is_still_there_for_other_nodes() {
     );
     quorum.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_frame_that_a_full_disk_has_cut_short_is_no_damage_after_a_power_loss() {
+    // With some of these counts, the start's frame no longer fits into the newest segment.
+    for count in 0..24 {
+        let disk = killed(count).await;
+        disk.crash(CrashLoss::Everything);
+        disk.fill_at(1);
+        let quorum = start_and_register(&disk).await;
+        disk.free_space();
+        create_topic(&quorum, "last").await;
+        quorum.shutdown().await;
+
+        for seed in 0..8 {
+            let crashed = Arc::new(disk.duplicate());
+            crashed.crash(CrashLoss::Random(seed));
+            let quorum = start(&crashed).await;
+            assert_eq!(topics(&quorum).len(), count + 1, "{count} topics, seed {seed}");
+            quorum.shutdown().await;
+        }
+    }
+}
