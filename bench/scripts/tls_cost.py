@@ -64,7 +64,7 @@ def measure(shell: Shell, broker: brokers.Broker, rounds: int) -> Figures:
                 printed = shell.run(*f"{kcat} {options}".split())
                 figures[load, protocol].append((cpu_seconds(broker) - before) * 1e9 / (RECORDS * RECORD_BYTES))
             same("records read", len(printed), RECORDS)
-            shell.walser(f"topic delete t{turn} -b {broker.bootstrap}")
+            shell.walser(f"topic delete t{turn} -b {broker.bootstrap} --yes")
             # The deletion must not count for the next turn.
             time.sleep(0.5)
     finally:

@@ -105,7 +105,8 @@ class Broker:
         with open(self.log, "ab") as log:
             self.process = subprocess.Popen(
                 self.command(), stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=self.is_apart,
-                env=os.environ | self.variables,
+                # Each broker has a machine of its own, which keeps no marker of an earlier cluster.
+                env=os.environ | {"XDG_STATE_HOME": f"{self.log}.state-{time.time_ns()}"} | self.variables,
             )
 
     def start(self):

@@ -116,7 +116,7 @@ class Lab:
         """What a command prints. It has to succeed."""
         done = self.run(*arguments, stdin=stdin)
         expect(f"walser {' '.join(arguments)}", done.returncode and done.stderr, 0)
-        if arguments[1] == "consume":
+        if arguments[1:2] == ("consume",):
             return [json.loads(line) for line in done.stdout.splitlines()]
         return json.loads(done.stdout or "null")
 

@@ -156,8 +156,8 @@ impl Faults {
         Ok(())
     }
 
-    /// Heals all faults but one that the cluster has to tolerate. Returns whether there is such a fault.
-    pub(crate) fn heal_majority(&mut self, world: &mut World) -> Result<bool> {
+    /// Heals all faults but one that the cluster has to tolerate. Returns the node of that fault, if there is one.
+    pub(crate) fn heal_majority(&mut self, world: &mut World) -> Result<Option<usize>> {
         let lasting = self
             .active
             .iter()
@@ -166,7 +166,7 @@ impl Faults {
 
         self.heal_all(world)?;
         self.active.extend(lasting);
-        Ok(!self.active.is_empty())
+        Ok(self.active.first().map(|fault| fault.node))
     }
 
     pub(crate) fn heal_all(&mut self, world: &mut World) -> Result<()> {

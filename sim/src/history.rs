@@ -22,6 +22,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 /// Rare paths, each with a part of the line that a node logs there.
 const PATHS: &[(&str, &str)] = &[
     ("demotions", "and is demoted"),
+    ("frees", "freed records that no reader needs"),
     ("hung_disks", "has sent its clients to"),
     ("moves", "the balancer moves replicas"),
     ("old_folders", "this data directory is older"),

@@ -49,6 +49,7 @@ fn run() -> Result<()> {
     history::note(&format!("{plan:?}"));
     env::scheduler::install(Box::leak(Box::new(OneAtATime {
         has_tiny_limits: plan.has_tiny_limits,
+        repeats_one_in: plan.repeats_one_in,
         accepts_late_requests: has_flag("--accept-late-requests"),
     })));
 
@@ -65,9 +66,10 @@ fn run() -> Result<()> {
     let mut faults = Faults::new(world);
     world.network.lose_packets(world.plan.loses_one_in);
     faults.run(world)?;
-    if faults.heal_majority(world)? {
-        clients.demand_progress(world, "the majority serves all workloads")?;
-        history::count("majorities");
+    if let Some(absent) = faults.heal_majority(world)? {
+        let is_awaited = |world: &World| replicas::is_awaited_after_crash(world, absent);
+        clients.demand_progress_unless(world, "the majority serves all workloads", is_awaited)?;
+        history::count(if is_awaited(world) { "awaited_replicas" } else { "majorities" });
         faults.heal_all(world)?;
     }
 

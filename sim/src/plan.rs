@@ -23,7 +23,6 @@ const MIRROR_NODES: RangeInclusive<usize> = 7..=9;
 
 /// Each setting with its choices. Short times make rare paths frequent.
 const SETTINGS: &[(&str, &[i64])] = &[
-    ("crash.recovery.wait.ms", &[0, 3_000, 10_000]),
     ("group.initial.rebalance.delay.ms", &[0]),
     ("group.min.session.timeout.ms", &[1_000]),
     ("group.share.delivery.count.limit", &[25]),
@@ -77,10 +76,17 @@ pub(crate) struct Plan {
     pub faulty_time: Duration,
     /// Packet loss between nodes, which outlasts the other faults.
     pub loses_one_in: Option<usize>,
+    /// The link sends one in so many requests twice, of all types whose effect allows that.
+    pub repeats_one_in: Option<usize>,
     settings: Vec<String>,
 }
 
+const HEAVY_LOSS_ONE_IN: usize = 10;
+
 impl Plan {
+    pub(crate) fn has_heavy_packet_loss(&self) -> bool {
+        self.loses_one_in == Some(HEAVY_LOSS_ONE_IN)
+    }
     pub(crate) fn choose() -> Plan {
         let has_tiers = dice::one_in(4);
         let mut faults = Vec::from_iter(Kind::ALL.into_iter().filter(|_| dice::one_in(3)));
@@ -97,7 +103,8 @@ impl Plan {
             counts_syncs: false,
             tick: Duration::from_millis(dice::pick(&[1, 4, 4, 8, 8])),
             faulty_time: Duration::from_secs(dice::pick(&[2, 3, 4, 6, 15])),
-            loses_one_in: dice::pick(&[None, None, Some(100), Some(25), Some(10)]),
+            loses_one_in: dice::pick(&[None, None, Some(100), Some(25), Some(HEAVY_LOSS_ONE_IN)]),
+            repeats_one_in: dice::pick(&[None, None, Some(100), Some(20)]),
             settings: SETTINGS
                 .iter()
                 .map(|(name, values)| format!("{name}={}", dice::pick(values)))
@@ -110,6 +117,9 @@ impl Plan {
         }
         if dice::one_in(if plan.faults.contains(&Kind::HeldRequests) { 2 } else { 8 }) {
             plan.workloads.push(Workload::Purges);
+        }
+        if dice::one_in(6) {
+            plan.workloads.push(Workload::Claims);
         }
         plan
     }
@@ -142,6 +152,7 @@ impl Plan {
             counts_syncs: true,
             tick: Duration::from_millis(1),
             faulty_time: Duration::ZERO,
+            repeats_one_in: None,
             loses_one_in: None,
             // Retention would wait for the lock of a trim that is syncing, and so block the simulator.
             // With few partitions, transactions share one, and a verification waits for the sync of another transaction.

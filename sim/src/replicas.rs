@@ -51,6 +51,25 @@ pub(crate) fn check_fenced(world: &World, node: usize) -> Result<()> {
     Ok(())
 }
 
+/// Whether a partition waits for this node, because all its complete replicas have crashed and only one other is back.
+pub(crate) fn is_awaited_after_crash(world: &World, node: usize) -> bool {
+    let others = world
+        .hosts
+        .iter()
+        .filter(|(other, _)| **other != node && Site::of(**other) == Site::of(node));
+    others.filter_map(|(_, host)| host.gateway()).any(|gateway| {
+        let image = gateway.image();
+        let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
+        partitions.any(|partition| {
+            let down = Vec::from_iter(partition.complete().filter(|id| !image.is_alive(*id)));
+            partition.leader.is_none()
+                && partition.safety.awaits_longest
+                && partition.complete().count() == 2
+                && down.iter().map(|id| usize::try_from(id.0)).eq([Ok(node)])
+        })
+    })
+}
+
 /// Adds to the history what each node knows of the partitions that cannot take records.
 pub(crate) fn note_unhealthy(world: &World) {
     for (node, host) in &world.hosts {

@@ -82,6 +82,7 @@ impl Wake for Turns {
 pub(crate) struct OneAtATime {
     pub has_tiny_limits: bool,
     pub accepts_late_requests: bool,
+    pub repeats_one_in: Option<usize>,
 }
 
 impl Scheduler for OneAtATime {
@@ -108,6 +109,14 @@ impl Scheduler for OneAtATime {
 
     fn accepts_late_requests(&self) -> bool {
         self.accepts_late_requests
+    }
+
+    fn repeats_request(&self) -> bool {
+        let repeats = self.repeats_one_in.is_some_and(crate::dice::one_in);
+        if repeats {
+            crate::history::count("repeated_requests");
+        }
+        repeats
     }
 
     fn owns_this_thread(&self) -> bool {

@@ -3,6 +3,7 @@
 mod actors;
 mod amqp;
 mod backups;
+mod claims;
 mod delays;
 mod groups;
 mod half_messages;
@@ -31,6 +32,7 @@ pub(crate) enum Workload {
     Actors,
     Amqp,
     Backups,
+    Claims,
     Delays,
     Groups,
     HalfMessages,
@@ -62,7 +64,7 @@ impl Workload {
             Workload::Amqp | Workload::Purges => "amqp",
             Workload::HalfMessages => "rocketmq-remoting",
             Workload::Mqtt => "mqtt",
-            Workload::Stomp => "stomp",
+            Workload::Stomp | Workload::Claims => "stomp",
             Workload::Backups
             | Workload::Delays
             | Workload::Groups
@@ -97,6 +99,7 @@ impl Clients {
                 Workload::Actors => spawn(actors::run(clients)),
                 Workload::Amqp => spawn(amqp::run(clients)),
                 Workload::Backups => spawn(backups::run(clients)),
+                Workload::Claims => spawn(claims::run(clients)),
                 Workload::Delays => spawn(delays::run(clients)),
                 Workload::Groups => spawn(groups::run(clients)),
                 Workload::HalfMessages => spawn(half_messages::run(clients)),
@@ -112,8 +115,21 @@ impl Clients {
 
     /// Waits until each workload has confirmed and delivered a new message.
     pub(crate) fn demand_progress(&self, world: &mut World, goal: &str) -> Result<()> {
+        self.demand_progress_unless(world, goal, |_| false)
+    }
+
+    /// Like [`Clients::demand_progress`], but also ends when the cluster has a reason to wait.
+    pub(crate) fn demand_progress_unless(
+        &self,
+        world: &mut World,
+        goal: &str,
+        may_wait: impl Fn(&World) -> bool,
+    ) -> Result<()> {
         self.ledgers.lock().iter().for_each(|ledger| ledger.forget_progress());
-        world.run_until(goal, |_| {
+        world.run_until(goal, |world| {
+            if may_wait(world) {
+                return Ok(());
+            }
             self.ledgers.lock().iter().try_for_each(|ledger| ledger.check_progress())
         })
     }

@@ -32,7 +32,7 @@ const SECONDS_MAX: &str = "300";
 
 /// The counters of the workloads and rare paths that the fixed seeds have to reach.
 const REACHED: &str = "actors amqp delays groups half_messages kafka purges void_requests mqtt1 mqtt2 shares stomp transactions \
-    aborts compactions demotions hung_disks majorities promotions repairs restores snapshots takeovers truncations uploads";
+    aborts awaited_replicas compactions demotions frees shrunk_logs hung_disks majorities promotions repairs repeated_requests restores snapshots takeovers truncations uploads";
 
 const ACCEPT_LATE: &str = "--accept-late-requests";
 

@@ -94,7 +94,7 @@ def produce(servers: Servers, settings: list[str], load: Load, seconds: int) -> 
     until("the first acknowledgements", lambda: not subprocess.run([*command, probe], capture_output=True, check=False).returncode)
 
     outcome = generate(servers.nodes[0].bootstrap, topic, load, seconds)
-    servers.walser("topic", "delete", topic)
+    servers.walser("topic", "delete", "--yes", topic)
     return outcome
 
 

@@ -42,7 +42,7 @@ def paper(names: list[str], scale: float) -> publishing.Table:
                     topic = f"batch-{batch}-{repeat}"
                     servers.create(topic, 1, *["durability=relaxed"] * (name == "Walser"))
                     found += servers.load("paper", topic, batch, int(count * scale * share))
-                    servers.walser("topic", "delete", topic)
+                    servers.walser("topic", "delete", "--yes", topic)
                 rows.append([str(batch), name, *(publishing.spread([it[key] for it in found[1:]]) for key in ("produced", "consumed"))])
                 print(rows[-1], flush=True)
     return rows

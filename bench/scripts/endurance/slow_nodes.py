@@ -78,13 +78,13 @@ def kafka_writers(servers: Servers, *settings: str) -> Writers:
         partitions = json.loads(servers.walser("topic", "describe", topic).stdout)[0]["partitions"]
         if len({it["leader"] for it in partitions}) == len(NODES):
             return topic
-        servers.walser("topic", "delete", topic)
+        servers.walser("topic", "delete", "--yes", topic)
         time.sleep(1)
         return ""
 
     def writers(name: str, _: int, cleanup: ExitStack) -> list[Send]:
         topic = until("a leader on each node", lambda: spread_topic(name), RETURN_SECONDS_MAX)
-        cleanup.callback(servers.walser, "topic", "delete", topic)
+        cleanup.callback(servers.walser, "topic", "delete", "--yes", topic)
         cleanup.callback(until, "the node to return", lambda: servers.is_in_sync(topic), RETURN_SECONDS_MAX)
         return [writer(topic, partition) for partition in NODES]
 

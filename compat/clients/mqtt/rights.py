@@ -44,7 +44,7 @@ def rights(lab: Lab) -> None:
     for rule in ("allow device --read --write --mqtt dev/%c/#", "allow * --read --mqtt news/%u", "allow app --read --write --topic mqtt",
                  "deny app --read --write --mqtt dev/+/secret"):
         lab.walser("acl", *rule.split())
-    lab.walser("config", "set", "mqtt.rules=orders/=orders")
+    lab.walser("config", "set", "--yes", "mqtt.rules=orders/=orders")
     for user in ("device", "app"):
         lab.walser("user", "create", user, "--password-stdin", stdin=PASSWORD)
     time.sleep(1)
@@ -92,7 +92,7 @@ def rights(lab: Lab) -> None:
     for _ in range(5):
         device.publish("dev/7/secret", bytes(10_000))
     expect("whether the quota has slowed it down", time.monotonic() - began > 2, True)
-    lab.walser("user", "delete", "device")
+    lab.walser("user", "delete", "--yes", "device")
     time.sleep(1)
     device.send(device.message("dev/7/temp", b"late"))
     device.is_ended(NOT_AUTHORIZED)
@@ -162,7 +162,7 @@ def hidden(lab: Lab) -> None:
     join("forgotten", "whole", "ended", 0).disconnect()
     flood("ended/secret", count)
     writer.publish("ended/open", b"open")
-    lab.walser("mqtt", "forget", "forgotten")
+    lab.walser("mqtt", "forget", "--yes", "forgotten")
     other.patience = 30
     expect("the message behind those of a session that has ended", other.receive().payload, b"open")
 
@@ -213,12 +213,12 @@ def retired(lab: Lab) -> None:
     tls = start(lab)
     lab.walser("user", "create", "outer", "--password-stdin", stdin=PASSWORD)
     lab.walser("acl", "allow", "outer", "--read", "--topic", "sensors")
-    lab.walser("config", "set", "mqtt.rules=plant/=sensors,plant/valves/=valves")
+    lab.walser("config", "set", "--yes", "mqtt.rules=plant/=sensors,plant/valves/=valves")
     time.sleep(1)
     writer, names = knock(lab, tls, "writer", "admin"), [f"plant/valves/{it}" for it in range(9)]
     expect("reasons", {writer.publish(it, b"secret", retain=True) for it in names}, {0})
     until("the retained messages", lambda: len(lab.walser("mqtt", "retained", "plant/#")) == len(names))
-    lab.walser("config", "set", "mqtt.rules=plant/=sensors")
+    lab.walser("config", "set", "--yes", "mqtt.rules=plant/=sensors")
     lab.walser("topic", "delete", "valves", "--yes")
     time.sleep(1)
     reader = knock(lab, tls, "reader", "outer")

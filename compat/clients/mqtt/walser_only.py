@@ -33,7 +33,7 @@ def records(lab: Lab) -> None:
     expect("headers", [it for it in ("records-5-sensor", "text/plain", "unit") if it not in json.dumps(record["headers"])], [])
 
     lab.walser("topic", "create", "orders", "--partitions=3")
-    lab.walser("config", "set", "mqtt.rules=orders/=orders")
+    lab.walser("config", "set", "--yes", "mqtt.rules=orders/=orders")
     time.sleep(1)
     lines = [{"key": "42", "value": "paid", "headers": {"mqtt.retain": "1"}}, {"value": "keyless"}, {"key": "a#", "value": "odd"}]
     lab.walser("topic", "produce", "orders", "--json", stdin="".join(json.dumps(it) + "\n" for it in lines))
@@ -99,7 +99,7 @@ def operating(lab: Lab) -> None:
     client.is_ended(0x98)
     expect("the will", watcher.payloads(1), [b"gone"])
     expect("Session Present", scene.lasting("a/b").connack.has_session, True)
-    lab.walser("mqtt", "forget", "operating-5-a/b")
+    lab.walser("mqtt", "forget", "--yes", "operating-5-a/b")
     until("the end of the share", lambda: lab.walser("mqtt", "status")["shared_subscriptions"] == 0)
     expect("a missing session", "no MQTT session" in lab.run("mqtt", "describe", "operating-5-a/b").stderr, True)
     expect("a wildcard in a name", lab.run("mqtt", "publish", "a/#", "x").returncode, 2)
@@ -173,7 +173,7 @@ def newcomers(lab: Lab) -> None:
     spy.disconnect()
     publisher.publish("new/secret", b"before")
     time.sleep(1)
-    lab.walser("config", "set", "mqtt.rules=open/=new")
+    lab.walser("config", "set", "--yes", "mqtt.rules=open/=new")
     time.sleep(1)
     publisher.publish("open/news", b"after")
     expect("messages under the new prefix", scene.lasting("spy").payloads(1), [b"after"])

@@ -282,7 +282,7 @@ async def timer_rights(scene: Scene) -> None:
         await connection.close()
         await until_quiet(worker)
     await (await scene.listen(subject, on=await connect(scene, ada))).wait(1)
-    scene.lab.walser("user", "delete", ada)
+    scene.lab.walser("user", "delete", "--yes", ada)
     await until_quiet(worker)
     before = len(denied[0].messages)
     scene.lab.walser("acl", "remove", eve)

@@ -66,7 +66,7 @@ def outlive_retention(stage: Stage) -> None:
 
     stage.progress("the log start", lambda: int(partition()["start"] or 0), 2)
     # The delivered record has to stay until the reader has found the new leader.
-    stage.walser("topic", "alter", "brief", "--config", "retention.ms=3600000")
+    stage.walser("topic", "alter", "--yes", "brief", "--config", "retention.ms=3600000")
     address = next(it["address"] for it in stage.walser("cluster", "status")["nodes"] if it["node"] == partition()["leader"])
 
     def arrive() -> None:

@@ -100,8 +100,8 @@ def rights(lab: Lab) -> None:
     lab.walser("quota", "set", "writer", "--produce", "1KB/s")
     large = {"topic": writer.topic, "body": bytes(500_000), "system_properties": {"message_id": "large"}}
     until("the quota", lambda: writer.call("SendMessage", None, messages=[large]).status.code == 42900)
-    lab.walser("user", "delete", "writer")
+    lab.walser("user", "delete", "--yes", "writer")
     until("the end of the login", lambda: is_shut_out(writer))
     heir = user(lab, "heir", "--read --topic guarded --group guarded")
-    lab.walser("user", "delete", "reader")
+    lab.walser("user", "delete", "--yes", "reader")
     until("the messages that a deleted user has leased for an hour", lambda: "allowed" in bodies(heir.poll()))

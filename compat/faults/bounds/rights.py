@@ -139,7 +139,7 @@ def holdings_end(scene: Scene) -> None:
     granted(11, name + timeout + sized("", 2) + name + one + name + sized("", 4), 0)
     producer = name + granted(22, name + timeout, 4)[6:]
     granted(24, producer + one + sized("plant", 2) + one + bytes(4), -2)
-    scene.node.walser("user", "delete", "app")
+    scene.node.walser("user", "delete", "--yes", "app")
     time.sleep(1)
     admin = scene.kafka("admin")
     assert b"Empty" in ask(admin, 15, one + name) or b"Dead" in ask(admin, 15, one + name), "the member stays"
@@ -204,7 +204,7 @@ def hidden_messages_pass(scene: Scene) -> None:
     send("1/firmware", 1)
     time.sleep(1)
     assert scene.talk("mqtt", frames.mqtt_connect("admin", LASTING), b"1/firmware"), "a member that was away has lost its message"
-    scene.node.walser("mqtt", "forget", "admin")
+    scene.node.walser("mqtt", "forget", "--yes", "admin")
     for key, count in ("2/firmware", 9000), ("3/firmware", 9000), ("4/temp", 1):
         send(key, count)
     got = until(member, b"4/temp")

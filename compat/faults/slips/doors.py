@@ -37,7 +37,7 @@ def deleted_user(site: Site) -> None:
     device.disconnect()
     site.device("switch")[0].publish("home/lamp", b"on", qos=1).wait_for_publish()
 
-    says(site.do("user delete kim"), "allow User:kim all on topic *", "delayed messages in topic later",
+    says(site.do("user delete kim --yes"), "allow User:kim all on topic *", "delayed messages in topic later",
          "dead-letter exchange of queue 'work'", "mqtt-session 'lamp'")
     assert "inherits" not in str(site.do("user create kim")), "the new user has the old ACLs"
 

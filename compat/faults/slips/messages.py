@@ -87,7 +87,7 @@ def recreated_topic(site: Site) -> None:
     create()
     old_id, offset = next_record("")
     expect("the first event", (old_id.partition("/")[2], offset), ("0:1", 0))
-    site.do("topic delete news")
+    site.do("topic delete news --yes")
     create()
     site.restart()
     new_id, offset = next_record("0:1")
@@ -106,13 +106,13 @@ def previews(site: Site) -> None:
     definitions = site.work / "definitions.json"
     definitions.write_text(json.dumps({"queues": [], "policies": [{"name": "p", "pattern": "^inv", "definition": {"max-length": 1}}]}))
     for line in ("topic delete invoices --dry-run", "topic trim invoices --all --dry-run", f"amqp import {definitions} --dry-run",
-                 "config set --topic invoices cleanup.policy=compact --dry-run", "topic alter invoices --config retention.ms=1h",
+                 "config set --topic invoices cleanup.policy=compact --dry-run", "topic alter invoices --config retention.ms=1h --yes",
                  "topic alter invoices --config retention.ms=1 --dry-run", "amqp queue purge invoices --dry-run",
                  "amqp queue delete invoices --dry-run", "amqp policy set none ^inv max-length=0 --dry-run",
-                 "amqp policy set short ^inv max-length=5"):
+                 "amqp policy set short ^inv max-length=5 --yes"):
         says(site.do(line), "queue 'invoices' on topic invoices: 3 waiting")
     for line in ("group seek audit --to end --dry-run", "config set log.retention.ms=1000 --dry-run", "group delete audit --dry-run",
-                 "group delete audit"):
+                 "group delete audit --yes"):
         says(site.do(line), "group 'audit' on topic invoices: 3 waiting")
 
     expect("whether a longer retention warns", "warning" in site.do("topic alter invoices --config retention.ms=2h"), False)
@@ -138,7 +138,7 @@ def deleted_policy(site: Site) -> None:
     until("the deletion", lambda: site.attempt("amqp policy delete letters").returncode == 0)
     site.restart()
     until("the kept letters", lambda: all(site.depth(it) == (0, 40) for it in queues), PATIENCE_SECONDS / 4)
-    site.do("amqp queue purge work-purged")
+    site.do("amqp queue purge work-purged --yes")
     site.do("topic produce work-purged", "later\n")
     until("the purge, and the expiry of a later message", lambda: site.depth("work-purged") == (0, 0))
 

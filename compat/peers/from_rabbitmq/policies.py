@@ -8,7 +8,7 @@ from peers.from_rabbitmq.servers import Lab, depth, drain, send, settles, take
 
 def set_policy(lab: Lab, name: str, *words: str) -> None:
     """Sets a policy for the queue with its name, and waits until the clients' node knows it."""
-    lab.walser("amqp", "policy", "set", name, f"^{name}$", *words)
+    lab.walser("amqp", "policy", "set", "--yes", name, f"^{name}$", *words)
     settles(f"the policy of {name}", lambda: lab.server().api(f"GET queues/%2F/{name}").get("policy"), name)
 
 

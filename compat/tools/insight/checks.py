@@ -160,7 +160,7 @@ def routes(lab: Lab) -> None:
     lab.talk("nats", b'CONNECT {"verbose":false}\r\nSUB prices.* 1\r\nPING\r\n', b"PONG")
     expect("NATS", [[it[::2] for it in route("--protocol=nats", subject)] for subject in ("prices.tea", "price.tea", "tea")],
            [[("subscriber", True)], [("subject", False), ("subscriber", False)], [("subject", False)]])
-    lab.walser("group", "seek", "audit", "eu", "--to=end")
+    lab.walser("group", "seek", "--yes", "audit", "eu", "--to=end")
     expect("Kafka", route("eu"), [("group", "audit", True), ("queue", "eu", True), ("topic", "eu", True)])
 
 
@@ -194,7 +194,7 @@ def traces(lab: Lab) -> None:
     lab.device("away").subscribe("rooms/+").leave()
     lab.walser("mqtt", "publish", "rooms/1", "warm", "--qos=1")
     lab.device("elsewhere").subscribe("halls/+")
-    lab.walser("group", "seek", "archive", "mqtt", "--to=end")
+    lab.walser("group", "seek", "--yes", "archive", "mqtt", "--to=end")
     lab.walser("group", "seek", "billing", "mqtt", "--to=start")
     lab.settles("an MQTT message", lambda: [it[1:] for it in fate("rooms/1")],
                 [("stored", None), ("done", "archive"), ("waiting", "billing"), ("waiting", "away")])

@@ -53,7 +53,7 @@ def there_and_back(pair: Pair) -> None:
     pair.mirror()
     back = ("mirror", "copy-back", "old", f"--target-config={pair.sources / 'old.properties'}")
     refused(new.run(*back, "--yes"), "Only a promoted mirror")
-    new.walser("mirror", "promote", "old")
+    new.walser("mirror", "promote", "--yes", "old")
 
     spread(new, range(100, 200), new.begin("shop")).commit_transaction()
     spread(new, range(90_000, 90_050), new.begin("shop")).abort_transaction()
@@ -87,7 +87,7 @@ def two_runs(pair: Pair) -> None:
     old.create("orders")
     old.write("orders", range(5))
     pair.mirror()
-    new.walser("mirror", "promote", "old")
+    new.walser("mirror", "promote", "--yes", "old")
     new.write("orders", range(5, 10))
 
     back = ("mirror", "copy-back", "old", f"--target-server={old.brokers.bootstrap}", "--yes")
@@ -106,7 +106,7 @@ def late_at_source(pair: Pair) -> None:
     old.create("orders")
     old.write("orders", range(5))
     pair.mirror()
-    new.walser("mirror", "promote", "old")
+    new.walser("mirror", "promote", "--yes", "old")
     old.write("orders", [99])
     new.write("orders", range(5, 10))
     new.commit("billing", "orders", 7)
@@ -123,7 +123,7 @@ def topics_left(pair: Pair) -> None:
     old.create("orders-eu")
     new.walser("mirror", "create", "old", "--topics=orders*")
     until("both copies", lambda: len(new.walser("mirror", "status", "old")["partitions"]) == 2)
-    new.walser("mirror", "promote", "old")
+    new.walser("mirror", "promote", "--yes", "old")
     new.walser("topic", "delete", "orders-eu", "--yes")
     new.create("orders-eu")
     new.create("refunds")
@@ -142,7 +142,7 @@ def table_back(pair: Pair) -> None:
     old.write("prices", [1], key="gone")
     old.write("prices", [2], key="kept")
     pair.mirror()
-    new.walser("mirror", "promote", "old")
+    new.walser("mirror", "promote", "--yes", "old")
 
     def compact(side: Side, number: int, removed: set[int]) -> None:
         writer = kafka.Producer(side.client)
@@ -192,7 +192,7 @@ def checklist(pair: Pair) -> None:
     new.walser("mirror", "create", "old", "--topics=orders", "--groups=copied-*")
     until("the offset", lambda: new.committed("copied-gone", "orders")[0] == 4)
     pair.equal("orders")
-    old.walser("group", "delete", "copied-gone")
+    old.walser("group", "delete", "--yes", "copied-gone")
     old.trim("orders", 3)
 
     with closing(old.reader("copied-active")) as member:
@@ -204,5 +204,5 @@ def checklist(pair: Pair) -> None:
               "group_deleted": "copied-gone", "records_deleted": "orders has 3 offsets", "topic_left_out": "other", "never_follows": "users"}
     expect("the checklist", {kind: wanted.get(kind, "?") in text for kind, text in found.items()}, dict.fromkeys(wanted, True))
 
-    done = new.run("mirror", "promote", "old")
+    done = new.run("mirror", "promote", "--yes", "old")
     expect("the promotion of a script", (done.returncode, "warning: the group forgotten" in done.stderr), (0, True))

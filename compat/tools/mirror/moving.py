@@ -73,14 +73,14 @@ def moving(pair: Pair) -> None:
     new.commit("billing", "orders", 432)
     until("the end of a trial's offset", lambda: new.committed("billing", "orders")[0] == 427)
     new.commit("billing", "orders.empty", 10)
-    until("the refusal of the promotion", lambda: (it := new.run("mirror", "promote", "old", "--wait=4s")).returncode
+    until("the refusal of the promotion", lambda: (it := new.run("mirror", "promote", "--yes", "old", "--wait=4s")).returncode
           and "billing has an offset for orders.empty-0 only here" in it.stderr)
     with closing(new.reader("replay")) as trial:
         trial.subscribe(["orders.empty"])
         until("the member", lambda: (trial.poll(0.1), trial.assignment())[1])
-        new.walser("group", "delete", "billing")
+        new.walser("group", "delete", "--yes", "billing")
         until("the wait for the member", lambda: "replay has members here" in new.reasons())
-    expect("the stage", new.walser("mirror", "promote", "old")["stage"], "promoted")
+    expect("the stage", new.walser("mirror", "promote", "--yes", "old")["stage"], "promoted")
     for topic in ("orders", "orders.empty"):
         new.write(topic, range(420, 425))
     expect("the offset that went back", new.committed("replay", "orders")[0], 200)
@@ -108,18 +108,18 @@ def settings(pair: Pair) -> None:
     expect("the settings", [new.setting("orders", it) for it in ("retention.ms", "max.message.bytes", "min.insync.replicas")],
            ["9999999999", "5000000", "1"])
     new.walser("config", "set", "--topic=orders", "max.message.bytes=6000000")
-    old.walser("config", "set", "--topic=orders", "retention.ms=1000", "segment.ms=600000")
+    old.walser("config", "set", "--yes", "--topic=orders", "retention.ms=1000", "segment.ms=600000")
     until("the change that waits", lambda: "retention.ms=1000 at the source" in new.reasons())
     expect("the settings", [new.setting("orders", it) for it in ("retention.ms", "max.message.bytes", "segment.ms")],
            ["9999999999", "6000000", "600000"])
-    refused(done := new.run("mirror", "promote", "old", "--wait=2s"), "taken is not copied")
+    refused(done := new.run("mirror", "promote", "--yes", "old", "--wait=2s"), "taken is not copied")
     expect("whether it names a setting, for which it does not wait", "retention.ms" in done.stderr, False)
     new.walser("mirror", "create", "second", "--source=old", "--topics=orders,ordres", "--groups=biling")
     until("the mistyped patterns", lambda: re.findall("'(.*?)' matches no", new.reasons("second")) == ["biling", "ordres"])
     until("the owner of the topic", lambda: "belongs to the mirror old" in new.reasons("second"))
     new.walser("mirror", "delete", "second")
     new.walser("mirror", "set", "old", "--exclude=taken")
-    expect("the copied topics", {it["topic"] for it in new.walser("mirror", "promote", "old")["partitions"]}, {"orders"})
+    expect("the copied topics", {it["topic"] for it in new.walser("mirror", "promote", "--yes", "old")["partitions"]}, {"orders"})
     for words, error in ((("x", "--topics=a|b"), "is no pattern"), (("../old", "--topics=a"), "ASCII letters"), (("x", "--topics=a"), "cannot read"),
                          (("new", "--topics=a"), "id of this cluster"), (("old", "--topics=a"), "already")):
         refused(new.run("mirror", "create", *words), error)
@@ -184,7 +184,7 @@ def secured(pair: Pair) -> None:
         old.walser("schema", "delete", "taken-value", "--yes", *more)
     old.walser("acl", "remove", "shop", "--topic=orders", "--write")
     last = register(old, "orders-value", *"abd")
-    new.walser("mirror", "promote", "old")
+    new.walser("mirror", "promote", "--yes", "old")
     rules = json.dumps(new.walser("acl", "list"))
     expect("the copied rule and the own one", ("orders" in rules, "local" in rules), (False, True))
     expect("the ids", [register(new, "orders-value", *it) for it in ("abd", "abc")], [last, 1_005])

@@ -65,10 +65,10 @@ def overtaken(pair: Pair) -> None:
     until("the first records", lambda: len(ends := [it["end"] for it in new.status()["partitions"]]) == 3 and all(ends))
     new.walser("mirror", "pause", "old")
     for topic in topics:
-        old.walser("config", "set", f"--topic={topic}", f"retention.ms={HOUR_MS}")
+        old.walser("config", "set", "--yes", f"--topic={topic}", f"retention.ms={HOUR_MS}")
     until("the retention", lambda: all(old.read(it)[0] > 300 for it in topics))
     for topic in topics[:2]:
-        new.walser("config", "set", f"--topic={topic}", f"retention.ms={HOUR_MS}")
+        new.walser("config", "set", "--yes", f"--topic={topic}", f"retention.ms={HOUR_MS}")
     new.walser("mirror", "set", "old", "--rate=none")
     new.walser("mirror", "resume", "old")
 
@@ -109,7 +109,7 @@ def compacted(pair: Pair) -> None:
     new.restart()
     expect("the doubt after a crash", new.status()["partitions"][0]["may_lack_deletions"], True)
     new.walser("mirror", "set", "old", "--rate=none")
-    expect("the partition", [it["may_lack_deletions"] for it in new.walser("mirror", "promote", "old")["partitions"]], [False])
+    expect("the partition", [it["may_lack_deletions"] for it in new.walser("mirror", "promote", "--yes", "old")["partitions"]], [False])
     expect("the records", set(new.read("prices")), set(old.read("prices")))
 
 

@@ -43,7 +43,7 @@ def standby(pair: Pair) -> None:
         node.stop()
     old.walser("amqp", "queue", "declare", "orders")
     refused(old.run("mirror", "reverse", "new", "--dry-run"), "the queue 'orders'")
-    old.walser("amqp", "queue", "delete", "orders")
+    old.walser("amqp", "queue", "delete", "--yes", "orders")
     expect("what is set aside", [it["set_aside"] for it in old.walser("mirror", "reverse", "new", "--dry-run")], [200, 0, 10, 0])
     old.walser("mirror", "reverse", "new", "--yes")
     until("the records of the standby", lambda: 599 in old.read("orders"))
@@ -58,7 +58,7 @@ def standby(pair: Pair) -> None:
     expect("the copies that are set aside", copies, [True] * len(old.nodes))
     until("the end of the warning of late records", lambda: "after the promotion" not in new.reasons())
     new.walser("mirror", "delete", "old")
-    old.walser("mirror", "promote", "new")
+    old.walser("mirror", "promote", "--yes", "new")
     expect("whether the retention is the topic's own", "retention.ms" in old.walser("topic", "describe", "orders")[0]["settings"], False)
     expect("a topic that is copied anew, and a group that has moved early", (old.read("windows"), old.committed("early", "orders")[0]),
            (list(range(5, 10)), 350))

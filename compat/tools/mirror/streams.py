@@ -86,7 +86,7 @@ def streams(pair: Pair) -> None:
             for node in nodes:
                 node.start()
             new.brokers.settle()
-    until("the promotion", lambda: new.run("mirror", "promote", "old", "--wait=20s").returncode == 0, PATIENCE_SECONDS)
+    until("the promotion", lambda: new.run("mirror", "promote", "--yes", "old", "--wait=20s").returncode == 0, PATIENCE_SECONDS)
     partitions = new.status()["partitions"]
     for it in partitions:
         if not it["topic"].endswith("-repartition"):

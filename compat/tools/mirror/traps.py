@@ -46,7 +46,7 @@ def producers(pair: Pair) -> None:
         old.write("orders", [6], old.begin("shop")).commit_transaction()
     pair.mirror()
     pair.equal("orders")
-    new.walser("mirror", "promote", "old")
+    new.walser("mirror", "promote", "--yes", "old")
     taken = {int.from_bytes(it[43:51]) for it in new.stored("orders")[0].values()}
     for number in range(10, 20):
         if number == 12:
@@ -75,7 +75,7 @@ def forced(pair: Pair) -> None:
     old.write("orders", range(10, 20))
     pair.mirror()
     pair.equal("orders")
-    refused(new.run("mirror", "promote", "old", "--wait=2s"), "orders-0 has an open transaction")
+    refused(new.run("mirror", "promote", "--yes", "old", "--wait=2s"), "orders-0 has an open transaction")
     new.walser("mirror", "resume", "old")
     new.walser("mirror", "pause", "old")
     new.walser("mirror", "set", "old", "--rate=1KiB")
@@ -138,7 +138,7 @@ def tombstones(pair: Pair) -> None:
     until("the gap, which shows before the stop", lambda: "the source has deleted the offsets 9 to 9" in new.reasons())
     new.walser("mirror", "resume", "old", "--skip-missing")
     until("the record after it", lambda: new.read("orders") == [1, 6, 7, 8, 9, 11])
-    new.walser("mirror", "promote", "old")
+    new.walser("mirror", "promote", "--yes", "old")
 
 
 def trims(pair: Pair) -> None:

@@ -18,13 +18,13 @@ def held_up(pair: Pair) -> None:
     writer = old.write("orders", range(5), old.begin("shop"))
     pair.mirror()
     pair.equal("orders")
-    refused(new.run("mirror", "promote", "old", "--wait=1ms"), "goes on")
+    refused(new.run("mirror", "promote", "--yes", "old", "--wait=1ms"), "goes on")
     for count in (1, 2):
         until("the seal", lambda: "sealed" in [it["state"] for it in new.status()["partitions"]])
         old.write("refunds", [count])
         until("the later record", lambda: count in new.read("refunds"))  # noqa: B023
     writer.commit_transaction()
-    new.walser("mirror", "promote", "old")
+    new.walser("mirror", "promote", "--yes", "old")
     expect("the records", (new.read("orders"), new.read("refunds")), (list(range(5)), [1, 2]))
 
 
@@ -38,10 +38,10 @@ def unconfirmed(pair: Pair) -> None:
     absent = next(it for it in old.nodes if it is not old.leader("orders"))
     absent.stop()
     old.write("orders", [1], kafka.Producer(old.client | {"acks": 1}))
-    new.run("mirror", "promote", "old", "--wait=1ms")
+    new.run("mirror", "promote", "--yes", "old", "--wait=1ms")
     until("the obstacle", lambda: "have not confirmed" in new.reasons())
     absent.start()
-    new.walser("mirror", "promote", "old")
+    new.walser("mirror", "promote", "--yes", "old")
     expect("the records", new.read("orders"), [0, 1])
 
 
@@ -62,7 +62,7 @@ def emptied(pair: Pair) -> None:
     pair.mirror()
     for topic in topics:
         pair.equal(topic)
-        new.walser("config", "set", f"--topic={topic}", "retention.ms=3600000")
+        new.walser("config", "set", "--yes", f"--topic={topic}", "retention.ms=3600000")
     until("retention", lambda: not new.read("same") and not new.read("other"))
     old.brokers.kill()
     shutil.rmtree(data)
@@ -74,9 +74,9 @@ def emptied(pair: Pair) -> None:
     new.walser("mirror", "resume", "old")
     until("the stop", lambda: "other stopped" in new.reasons())
     expect("the records", (new.read("same"), new.read("other")), (list(range(100, 110)), []))
-    new.walser("config", "set", "--topic=same", "retention.ms=1")
+    new.walser("config", "set", "--yes", "--topic=same", "retention.ms=1")
     until("retention", lambda: not new.read("same"))
-    new.walser("config", "set", "--topic=same", "retention.ms=3600000")
+    new.walser("config", "set", "--yes", "--topic=same", "retention.ms=3600000")
     time.sleep(1)
     new.restart()
     old.write("same", [110])

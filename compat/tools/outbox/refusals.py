@@ -108,7 +108,7 @@ def outage(site: Site) -> None:
     relay.kill()
     site.relay()
 
-    site.walser("mirror", "promote", "old")
+    site.walser("mirror", "promote", "--yes", "old")
     site.create("later", 2)
     insert(600, 899)
     until("an empty queue", lambda: not database.execute(f"SELECT FROM {QUEUE} LIMIT 1").rowcount)

@@ -91,7 +91,7 @@ def deleted_renewer(shell: Shell) -> None:
     expect(preview, f"{token}, which logs in as User:admin")
     expect(worker("TopicCommand --list"), "orders")
 
-    shell.walser("user delete app")
+    shell.walser("user delete app --yes")
     expect(worker("TopicCommand --list", 1), "Authentication failed")
 
 

@@ -101,7 +101,7 @@ def restore(site: Site) -> None:
     until("the abort", lambda: numbers(site.reader("plain", kafka.OFFSET_STORED)) == list(range(950, 1_010)))
     for topic, count in (("tiered", 900), ("prices", 1_100), ("plain", 1_010), ("later", 0)):
         expect(f"the records of {topic}", numbers(site.reader(topic)), list(range(count)))
-    site.walser("config", "set", "--topic=tiered", "retention.ms=1")
+    site.walser("config", "set", "--yes", "--topic=tiered", "retention.ms=1")
     time.sleep(1.5)
     expect("the start, and the finding", (site.offset("tiered", EARLIEST), "retention_held" in site.findings()), (0, True))
     site.walser("config", "set", "log.retention.hold=false")
@@ -336,7 +336,7 @@ def denials(site: Site) -> None:
 
     locked = {"WALSER_BACKUP_PASSWORD": "open sesame"}
     done(site, "create", **locked)
-    site.walser("amqp", "queue", "delete", "failed")
+    site.walser("amqp", "queue", "delete", "--yes", "failed")
     expect("whether the name of the deleted queue is denied", is_denied("failed"), False)
     refused(backup(site, "restore", "--topics=failed", "--as=again", WALSER_USER="eve", **locked), "permission")
 

@@ -319,7 +319,7 @@ def overtaken(site: Site) -> None:
 
 
 def hasty(site: Site) -> None:
-    """The grace period begins again after a step of the clock, and while a cluster of release 0.4.0 writes heartbeats."""
+    """The grace period begins again after a step of the clock."""
     preload.require_dynamic(brokers.Broker.binary)
     Faults().save(clock := site.work / "faults")
     site.nodes[0].variables |= {"LD_PRELOAD": str(SHIM.ready() / "machine.so"), "MACHINE_FAULTS": str(clock)}
@@ -337,12 +337,7 @@ def hasty(site: Site) -> None:
         until("its withdrawal", lambda: earlier.isdisjoint(announcements(site)))  # noqa: B023
     expect("the objects that are lost after the steps", objects - site.objects().keys(), set())
 
-    heartbeat = f"{min(objects).rsplit('/', 4)[0]}/heartbeats/1"
-    with beside(lambda: site.store.ask("PUT", heartbeat, b"15000 1 1")):
-        until("the finding", lambda: "bucket_shared" in site.findings())
-        site.walser("config", "set", "remote.storage.delete.grace.ms=2000")
-        time.sleep(4)
-        expect("the objects that are lost beside the heartbeats", objects - site.objects().keys(), set())
+    site.walser("config", "set", "remote.storage.delete.grace.ms=2000")
     until("the deletion", lambda: not site.objects())
 
 

@@ -154,7 +154,7 @@ def retention(site: Site) -> None:
     # Retention may still move the start, but not this far.
     trim(site, "clicks", 1_515)
     expect("the records", numbers(site.reader("clicks")), list(range(1_515, 3_000)))
-    site.walser("config", "set", "--topic=clicks", "retention.ms=1")
+    site.walser("config", "set", "--yes", "--topic=clicks", "retention.ms=1")
     until("retention by time", lambda: site.offset("clicks", EARLIEST) == 3_000 and not site.objects() and not site.objects(".manifest"))
     site.walser("config", "set", "--topic=clicks", "retention.ms=-1", "local.retention.bytes=1")
     for first in (3_000, 3_500):
@@ -187,7 +187,7 @@ def settings(site: Site) -> None:
     site.walser("config", "set", "--topic=kept", "remote.storage.enable=true", "remote.log.copy.disable=false")
     site.moved("kept", 800)
     expect("the records of the second generation", numbers(site.reader("kept")), list(range(start, 1_000)))
-    site.walser("config", "set", "--topic=kept", "remote.log.copy.disable=true", "retention.ms=1")
+    site.walser("config", "set", "--yes", "--topic=kept", "remote.log.copy.disable=true", "retention.ms=1")
     until("retention without uploads", lambda: site.offset("kept", EARLIEST) == 1_000)
 
 

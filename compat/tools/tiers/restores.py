@@ -81,7 +81,7 @@ def renamed(site: Site) -> None:
     writer.flush()
     site.write("orders", range(100, 110))
     site.reader("orders").commit(offsets=[kafka.TopicPartition("orders", 0, 90)], asynchronous=False)
-    site.walser("config", "set", "--topic=orders", "retention.ms=1h")
+    site.walser("config", "set", "--yes", "--topic=orders", "retention.ms=1h")
     done(site, "create")
 
     words = ("restore", "--topics=orders", "--as=earlier", f"--until={datetime.fromtimestamp(began + 41, UTC).isoformat()}")
@@ -157,7 +157,7 @@ def resumed(site: Site) -> None:
     refused(site.command("backup", "restore", *elsewhere, "--topics=again"), "no topic matches 'again'")
 
     # The topic has no limit of its own, and the restore has not lifted this one yet.
-    site.walser("config", "set", "log.retention.bytes=1")
+    site.walser("config", "set", "--yes", "log.retention.bytes=1")
     site.restart()
     time.sleep(1)
     done(site, "restore", "--topics=orders", "--as=again")

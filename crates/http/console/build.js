@@ -23,6 +23,7 @@ const { outputFiles } = await build({
   banner: { js: `/*! Includes Preact.\n${readFileSync("node_modules/preact/LICENSE", "utf8")}*/` },
   target,
   format: "esm",
+  charset: "utf8",
   bundle: true,
   minify: true,
   outdir: "dist",

@@ -44,7 +44,7 @@ pub(crate) use access::{
 };
 pub(crate) use cert::{AuthorityVerb, CertVerb, IssueCertArgs, Local, ReplaceAuthorityArgs};
 pub(crate) use cluster::{
-    CheckArgs, ClusterStatusArgs, ClusterVerb, Consent, NodeArgs, RebalanceArgs,
+    AdoptArgs, CheckArgs, ClusterStatusArgs, ClusterVerb, Consent, NodeArgs, RebalanceArgs,
     RecoverClusterArgs, RemoveNodeArgs, TokenArgs,
 };
 pub(crate) use config::{ConfigVerb, ExplainArgs, ListKeysArgs, ResourceArgs, SetArgs};

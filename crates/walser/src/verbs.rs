@@ -17,6 +17,7 @@ pub(crate) mod export;
 pub(crate) mod group;
 pub(crate) mod import;
 pub(crate) mod insight;
+mod member_marker;
 pub(crate) mod message;
 #[cfg(feature = "mirror")]
 pub(crate) mod mirror;

@@ -234,7 +234,7 @@ fn the_messages_of_a_queue_return_through_a_copy() {
     site.out("amqp queue declare billing");
     site.broker.out_with(&["topic", "produce", "billing"], "a\nb\n");
     site.out("backup create URL");
-    site.out("amqp queue delete billing");
+    site.out("amqp queue delete billing --yes");
 
     site.refuses("backup restore URL --topics billing", "belonged to an AMQP queue");
     site.refuses("backup restore URL --topics billing --as billing", "belonged to an AMQP queue");

@@ -45,7 +45,7 @@ fn default_port() -> u16 {
 #[test]
 fn every_variable_is_a_setting_and_changes_its_default() {
     let all = [variables(DOCKERFILE, "ENV "), variables(UNIT, "Environment=")];
-    for (variable, value) in all.iter().flatten() {
+    for (variable, value) in all.iter().flatten().filter(|(name, _)| *name != "XDG_STATE_HOME") {
         let own = variable.replace("KAFKA_", "WALSER_");
         let key = BROKER_KEYS.iter().find(|key| key.variable().as_ref() == Some(&own));
         let key = key.unwrap_or_else(|| panic!("{variable}={value} sets nothing"));
@@ -77,7 +77,10 @@ fn the_dockerfile_agrees_with_its_settings() {
 #[test]
 fn the_unit_agrees_with_its_settings() {
     let config = configuration(&variables(UNIT, "Environment="));
-    let dir = format!("/var/lib/{}", only(UNIT, "StateDirectory="));
+    let state_dirs = only(UNIT, "StateDirectory=");
+    let (data, member) = state_dirs.split_once(' ').unwrap();
+    assert!(UNIT.contains(&format!("XDG_STATE_HOME=/var/lib/{member}\n")));
+    let dir = format!("/var/lib/{data}");
     assert_eq!(config.log_dirs[0].to_str(), Some(dir.as_str()));
     assert_eq!(only(UNIT, "WorkingDirectory="), dir);
     assert_eq!(config.listeners[0].port, default_port());

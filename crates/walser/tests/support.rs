@@ -81,6 +81,8 @@ pub fn disk() -> std::sync::Arc<dyn env::Disk> {
 /// The binary, without what the surroundings may set.
 pub fn walser() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_walser"));
+    // The markers of members stay out of the developer's home.
+    command.env("XDG_STATE_HOME", env!("CARGO_TARGET_TMPDIR"));
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         if text.starts_with("WALSER_") || text.starts_with("KAFKA_") || text == "CLUSTER_ID" {

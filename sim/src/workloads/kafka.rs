@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use client::{
     Admin, ClientOptions, Cluster, Connection, ConsumedRecord, Consumer, ConsumerOptions, Delivery,
     Isolation, NewRecord, NewTopic, OffsetReset, OffsetSpec, Producer, ProducerOptions,
@@ -161,5 +161,5 @@ pub(super) async fn leader(cluster: &Cluster, topic: &str, partition: i32) -> Re
 }
 
 pub(super) fn check(error_code: i16) -> Result<()> {
-    ErrorCode::from_wire(error_code).ok().map_err(|code| anyhow!("the broker answers {code:?}"))
+    Ok(ErrorCode::from_wire(error_code).ok()?)
 }

@@ -55,12 +55,12 @@ async fn consume(mut line: Line, ledger: &Ledger) -> Result<()> {
     }
 }
 
-async fn connect(line: &mut Line) -> Result<()> {
+pub(super) async fn connect(line: &mut Line) -> Result<()> {
     line.write_all(b"CONNECT\naccept-version:1.2\nhost:/\n\n\0").await?;
     read(line, "CONNECTED").await.map(drop)
 }
 
-async fn read(line: &mut Line, command: &str) -> Result<String> {
+pub(super) async fn read(line: &mut Line, command: &str) -> Result<String> {
     let mut bytes = Vec::new();
     in_time(line.read_until(0, &mut bytes)).await?;
     ensure!(bytes.pop() == Some(0), "the connection has ended");

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use client::{Cluster, Connection, CoordinatorKind};
-use env::clock::sleep;
+use env::clock::{Deadline, sleep};
 use records::{BatchBuilder, Codec, ProducerEpoch, ProducerId, Timestamp};
+use wire::ErrorCode;
 use wire::messages::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic};
 use wire::messages::end_txn::EndTxnRequest;
 use wire::messages::init_producer_id::InitProducerIdRequest;
@@ -22,7 +23,13 @@ use crate::{dice, history};
 const TOPIC: &str = "payments";
 const PARTITIONS: [i32; 2] = [0, 1];
 const ANSWER_WITHIN: Duration = Duration::from_secs(4);
-const ATTEMPTS_MAX: usize = 5;
+const TRANSACTION_TIMEOUTS_MS: [i32; 2] = [1_000, 10_000];
+/// A request is repeated for as long as such a transaction can last.
+const RETRY_TIME: Duration = Duration::from_secs(10);
+
+/// Kafka's defaults. Under heavy packet loss, one request takes seconds, so the short times above would fail every transaction.
+const USUAL_ANSWER_WITHIN: Duration = Duration::from_secs(30);
+const USUAL_TRANSACTION_TIMEOUT_MS: i32 = 60_000;
 
 pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     let ledger = clients.ledger("transactions", Promise::Once);
@@ -61,6 +68,7 @@ struct Producer {
     name: &'static str,
     /// KIP-890: each transaction has its own epoch, and a write adds its partition.
     bumps_epochs: bool,
+    answer_within: Duration,
     id: i64,
     epoch: i16,
     /// Each transaction has one record in each partition, so they share this.
@@ -75,13 +83,18 @@ impl Producer {
         bumps_epochs: bool,
     ) -> Result<Producer> {
         let cluster = clients.connect(Site::Main).await;
+        let (answer_within, transaction_timeout_ms) = if clients.plan.has_heavy_packet_loss() {
+            (USUAL_ANSWER_WITHIN, USUAL_TRANSACTION_TIMEOUT_MS)
+        } else {
+            (ANSWER_WITHIN, dice::pick(&TRANSACTION_TIMEOUTS_MS))
+        };
         let request = InitProducerIdRequest {
             transactional_id: Some(name.into()),
-            transaction_timeout_ms: dice::pick(&[1_000, 10_000]),
+            transaction_timeout_ms,
             ..Default::default()
         };
-        let answer =
-            cluster.coordinator(CoordinatorKind::Transaction, name).await?.send(&request).await?;
+        let coordinator = cluster.coordinator(CoordinatorKind::Transaction, name).await?;
+        let answer = coordinator.send_within(&request, answer_within).await?;
         check(answer.error_code)?;
 
         Ok(Producer {
@@ -89,6 +102,7 @@ impl Producer {
             topic,
             name,
             bumps_epochs,
+            answer_within,
             id: answer.producer_id,
             epoch: answer.producer_epoch,
             sequence: 0,
@@ -142,7 +156,8 @@ impl Producer {
             }],
             ..Default::default()
         };
-        let answer = self.coordinator().await?.send_version(&request, 3, ANSWER_WITHIN).await?;
+        let answer =
+            self.coordinator().await?.send_version(&request, 3, self.answer_within).await?;
         let results = &answer.results_by_topic_v3_and_below[0].results_by_partition;
         results.iter().try_for_each(|result| check(result.partition_error_code))
     }
@@ -168,7 +183,7 @@ impl Producer {
 
         let version = if self.bumps_epochs { 12 } else { 11 };
         let leader = kafka::leader(&self.cluster, self.topic, index).await?;
-        let answer = leader.send_version(&request, version, ANSWER_WITHIN).await?;
+        let answer = leader.send_version(&request, version, self.answer_within).await?;
         check(answer.responses[0].partition_responses[0].error_code)
     }
 
@@ -181,8 +196,11 @@ impl Producer {
         };
         let version = if self.bumps_epochs { 5 } else { 4 };
         let attempt = || async {
-            let answer =
-                self.coordinator().await?.send_version(&request, version, ANSWER_WITHIN).await?;
+            let answer = self
+                .coordinator()
+                .await?
+                .send_version(&request, version, self.answer_within)
+                .await?;
             check(answer.error_code).map(|()| answer)
         };
 
@@ -200,11 +218,13 @@ impl Producer {
         Ok(self.cluster.coordinator(CoordinatorKind::Transaction, self.name).await?)
     }
 
-    /// Repeats a request a few times, with fresh metadata.
+    /// Repeats a request with fresh metadata, as real clients do, unless its error is final.
     async fn insist<T, F: Future<Output = Result<T>>>(&self, attempt: impl Fn() -> F) -> Result<T> {
-        for _ in 1..ATTEMPTS_MAX {
+        let deadline = Deadline::after(RETRY_TIME);
+        while !deadline.has_passed() {
             match attempt().await {
                 Ok(answer) => return Ok(answer),
+                Err(error) if is_final(&error) => return Err(error),
                 Err(error) => tracing::debug!("{} repeats a request: {error}", self.name),
             }
             self.cluster.forget_topic(self.topic);
@@ -213,4 +233,8 @@ impl Producer {
         }
         attempt().await
     }
+}
+
+fn is_final(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<ErrorCode>().is_some_and(|code| !code.is_retriable())
 }

@@ -148,7 +148,7 @@ def forged(scene: Scene) -> None:
     data = request(frames.SEND, frames.send_fields(scene.name), b"pay 10", keys)
     expect("the code of the signed send", code(data), frames.OK)
     expect("whether another body is accepted", code(data.replace(b"pay 10", b"pay 99")) == frames.OK, False)
-    scene.walser.lab.walser("user", "delete", scene.name)
+    scene.walser.lab.walser("user", "delete", "--yes", scene.name)
     until("the end of the login", lambda: code(data) != frames.OK)
 
 

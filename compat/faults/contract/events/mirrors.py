@@ -39,7 +39,7 @@ def there_and_back(is_forced: bool, stage: Stage, node: Machine) -> None:
     stage.rest()
     # What is delayed or in a transaction still reaches its log.
     time.sleep(5)
-    insist(stage, standby, "promoted", "mirror", "promote", "main")
+    insist(stage, standby, "promoted", "mirror", "promote", "main", "--yes")
     node.output("mirror", "reverse", "standby", "--yes")
     stage.whole()
     began = time.monotonic()
@@ -54,7 +54,7 @@ def there_and_back(is_forced: bool, stage: Stage, node: Machine) -> None:
         node.walser("mirror", "promote", "standby", "--force", "--yes", "--wait=1ms")
         stage.cluster.kill()
         stage.whole()
-    insist(stage, node, "promoted", "mirror", "promote", "standby")
+    insist(stage, node, "promoted", "mirror", "promote", "standby", "--yes")
     standby.kill()
 
 

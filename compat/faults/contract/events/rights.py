@@ -108,7 +108,7 @@ def change_password(_: Stage, node: Machine, user: str) -> None:
 
 def delete(_: Stage, node: Machine, user: str) -> None:
     """Its rules end with it."""
-    node.output("user", "delete", user)
+    node.output("user", "delete", user, "--yes")
 
 
 def make_again(stage: Stage, node: Machine, user: str) -> None:

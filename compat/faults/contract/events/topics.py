@@ -57,7 +57,7 @@ def make_again(stage: Stage, node: Machine) -> None:
     """The new topics grow past the ends of the old ones before the waiting readers return."""
     dropped, before = lose_backlog(stage), stage.drops()
     handed_over = {it.topic for it in node.metadata().partitions if it.epoch > 0}
-    node.output("topic", "delete", *topics_of(stage))
+    node.output("topic", "delete", "--yes", *topics_of(stage))
     stage.give_up(Span(0, time.monotonic()), [it for it in stage.ways if it.topics() and it.name != "retained"])
 
     def still_known() -> str:
@@ -180,7 +180,7 @@ def alter_internal(stage: Stage, node: Machine) -> None:
 def delete_internal(stage: Stage, node: Machine) -> None:
     """A tool removes the topics that it does not know."""
     for topic in table.INTERNAL_TOPICS:
-        if users_of(stage, topic) and node.walser("topic", "delete", topic).returncode == 0:
+        if users_of(stage, topic) and node.walser("topic", "delete", "--yes", topic).returncode == 0:
             stage.blame(guarantees.DELIVERED, f"a client has deleted {topic}", users_of(stage, topic))
     restart(stage)
 

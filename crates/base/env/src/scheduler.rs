@@ -19,6 +19,8 @@ pub trait Scheduler: Sync {
 
     /// See [`accepts_late_requests`].
     fn accepts_late_requests(&self) -> bool;
+    /// See [`repeats_request`].
+    fn repeats_request(&self) -> bool;
 }
 
 static SCHEDULER: OnceLock<&dyn Scheduler> = OnceLock::new();
@@ -40,6 +42,13 @@ pub fn limit<T>(usual: T, tiny: T) -> T {
 #[must_use]
 pub fn accepts_late_requests() -> bool {
     installed().is_some_and(Scheduler::accepts_late_requests)
+}
+
+/// Whether a simulation sends the next request twice, to check that its declared effect allows that.
+#[inline]
+#[must_use]
+pub fn repeats_request() -> bool {
+    installed().is_some_and(Scheduler::repeats_request)
 }
 
 #[inline]

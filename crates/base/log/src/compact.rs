@@ -22,6 +22,7 @@
 //! appends or readers.
 
 mod filter;
+mod free;
 pub(crate) mod hash;
 mod key_map;
 mod meter;
@@ -35,9 +36,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use parking_lot::Mutex;
-use records::{Offset, Timestamp};
+use records::Offset;
 
-use self::filter::{Filter, RetainedRecords};
+use self::filter::{Filter, Selection};
 use self::hash::Secret;
 use self::key_map::{KeyMap, LOOKED_UP_TOGETHER, MapSize};
 use self::meter::Meter;
@@ -51,6 +52,9 @@ use crate::section::Section;
 use crate::segment::{Segment, SegmentCache};
 use crate::slice::Wait;
 use crate::transactions::aborted::Entry;
+
+/// A set of offsets.
+pub type OffsetSet = rangemap::RangeSet<Offset>;
 
 /// The size of the key map.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -94,6 +98,16 @@ pub struct Compacted {
     pub segments_before: usize,
     /// The number of new segments.
     pub segments_after: usize,
+}
+
+impl Compacted {
+    /// Counts a group of segments, and the one that replaces it.
+    fn count(&mut self, group: &[Arc<Segment>], cleaned: &rewrite::CleanedSegment) {
+        self.bytes_before += group.iter().map(|old| u64::from(old.extent().size)).sum::<u64>();
+        self.bytes_after += u64::from(cleaned.extent.size);
+        self.segments_before += group.len();
+        self.segments_after += 1;
+    }
 }
 
 impl Log {
@@ -208,24 +222,11 @@ impl Log {
         }
 
         let settings = self.config();
-        let now = Timestamp(self.env.clock.wall_ms());
-        let retention = i64::try_from(settings.delete_retention_ms).unwrap_or(i64::MAX);
         let keep_all_marks = AtomicI64::new(0);
         let mut has_skipped = had_holes || (self.has_skipped_damage() && first_dirty > log_start);
-        let epoch_changes = self.epochs.read().changes().collect();
-        let mut filter = Filter {
-            map: &map,
-            transactions: Transactions::from(&aborted, Offset::ZERO),
-            last_of: self.writer.lock().producers.last_of_each(limit),
-            epoch_changes,
-            now,
-            horizon: now.plus_ms(retention),
-            marks_kept_from: &self.compaction.marks_kept_from,
-            compression: settings.compression,
-            decompressed_bytes_max: settings.decompressed_bytes_max,
-            kept: RetainedRecords::default(),
-            together: Vec::with_capacity(LOOKED_UP_TOGETHER),
-        };
+        let marks_kept_from = &self.compaction.marks_kept_from;
+        let mut filter =
+            Filter::new(self, Selection::Latest(&map), &aborted, limit, marks_kept_from);
         let mut done =
             Compacted { from: plan.first_dirty, keys: map.len(), ..Compacted::default() };
         for group in plan::groups(segments, map.end(), &settings) {
@@ -244,10 +245,7 @@ impl Log {
             let cleaned = self
                 .rewrite(group, &aborted, &mut filter, &settings, &mut meter)
                 .map_err(|error| self.unless_changed(group, error))?;
-            done.bytes_before += group.iter().map(|old| u64::from(old.extent().size)).sum::<u64>();
-            done.bytes_after += u64::from(cleaned.extent.size);
-            done.segments_before += group.len();
-            done.segments_after += 1;
+            done.count(group, &cleaned);
             self.replace(group, &cleaned, &settings)?;
         }
         done.end = map.end();

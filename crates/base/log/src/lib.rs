@@ -67,7 +67,7 @@ mod walk;
 pub use append::AppendInfo;
 pub use cleaner::failures::CompactionFailure;
 pub use cleaner::{Candidate, Cleaner, CleanerOutcome};
-pub use compact::{Cleanable, Compacted, CompactionConfig};
+pub use compact::{Cleanable, Compacted, CompactionConfig, OffsetSet};
 pub use config::{Cleanup, Compression, Durability, IndexedHeaders, LogConfig, Tiering};
 pub use damage::Damage;
 pub use disk_budget::DiskBudget;

@@ -70,6 +70,8 @@ pub struct RemoteConfig {
     pub delete_grace_ms: i64,
     /// `remote.storage.delete.paused`.
     pub is_delete_paused: bool,
+    /// `remote.storage.owner.id`.
+    pub owner_id: String,
     /// `remote.storage.ahead.found.ms`.
     pub ahead_found_ms: i64,
     /// `log.retention.hold`.
@@ -108,6 +110,7 @@ impl RemoteConfig {
             interval: Duration::from_millis(read.ms("remote.log.manager.task.interval.ms")),
             check_interval: Duration::from_millis(read.ms("remote.storage.check.interval.ms")),
             delete_grace_ms: read.parsed("remote.storage.delete.grace.ms"),
+            owner_id: read.text("remote.storage.owner.id").unwrap_or_default().to_owned(),
             is_delete_paused: read.boolean("remote.storage.delete.paused"),
             ahead_found_ms: read.parsed("remote.storage.ahead.found.ms"),
             holds_retention: read.boolean("log.retention.hold"),

@@ -11,8 +11,8 @@ use crate::reader::Reader;
 pub struct SlowNodeConfig {
     /// The settings `slow.node.*`.
     pub limits: Latencies,
-    /// `crash.recovery.wait.ms`.
-    pub crash_recovery_wait: Duration,
+    /// `crash.recovery.wait.ms`, unless that sets no limit.
+    pub crash_recovery_wait: Option<Duration>,
 }
 
 impl SlowNodeConfig {
@@ -25,7 +25,11 @@ impl SlowNodeConfig {
                 timer: time("slow.node.delay.ms"),
                 round_trip: time("slow.node.delay.ms"),
             },
-            crash_recovery_wait: time("crash.recovery.wait.ms"),
+            crash_recovery_wait: read
+                .parsed::<i64>("crash.recovery.wait.ms")
+                .try_into()
+                .ok()
+                .map(Duration::from_millis),
         }
     }
 }

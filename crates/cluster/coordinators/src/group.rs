@@ -166,6 +166,19 @@ impl Group {
             .map_or_else(|| self.uses_consumer_protocol(), |topics| topics.contains(topic))
     }
 
+    /// Whether a member has subscribed to `topic`, and will commit offsets for it. A share group has queues instead.
+    pub(crate) fn reads_without_queue(&self, topic: &str) -> bool {
+        match &self.managed {
+            Some(managed) => {
+                managed.kind != crate::managed::Kind::Share && managed.is_subscribed(topic)
+            }
+            None => {
+                self.active_member_list().is_some_and(|list| list.is_subscribed(topic))
+                    || self.subscribed.as_ref().is_some_and(|topics| topics.contains(topic))
+            }
+        }
+    }
+
     fn transition(&mut self, state: GroupState, wall: Timestamp) {
         self.previous = self.state;
         self.state = state;

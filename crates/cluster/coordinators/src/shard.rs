@@ -58,6 +58,16 @@ pub struct GroupShard {
 }
 
 impl GroupShard {
+    /// The first offset of a partition that some consumer group has not committed. `None` if no group reads it.
+    #[must_use]
+    pub fn first_unread(&self, topic: &str, partition: i32) -> Option<records::Offset> {
+        let first_of = |group: &Group| match group.offsets.get(topic, partition) {
+            Some(committed) => Some(committed.offset),
+            None => group.reads_without_queue(topic).then_some(records::Offset::ZERO),
+        };
+        self.groups.values().filter_map(first_of).min()
+    }
+
     /// An empty shard, to replay a log into. Refuses requests until [`GroupShard::loaded`] is called.
     #[must_use]
     pub fn new(config: GroupConfig) -> Self {

@@ -66,3 +66,15 @@ impl CallError {
         !matches!(self, CallError::OutcomeUnknown(_))
     }
 }
+
+impl CallError {
+    /// This failure of a repeated request, whose first attempt may have taken effect.
+    pub(crate) fn after_unknown_outcome(self) -> CallError {
+        match self {
+            CallError::NotSent(cause) | CallError::OutcomeUnknown(cause) => {
+                CallError::OutcomeUnknown(cause)
+            }
+            CallError::Rejected(rejection) => CallError::OutcomeUnknown(Cause::Aborted(rejection)),
+        }
+    }
+}

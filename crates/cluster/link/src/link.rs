@@ -166,6 +166,12 @@ impl Link {
         request: &R,
         validity: Validity,
     ) -> Result<R::Response, CallError> {
+        if Request::effect(request).may_repeat() && env::scheduler::repeats_request() {
+            // The first response counts as lost.
+            drop(Box::pin(self.send_untyped(to, request, validity)).await);
+            let repeated = Box::pin(self.send_untyped(to, request, validity)).await;
+            return repeated.map_err(CallError::after_unknown_outcome)?.typed::<R>();
+        }
         self.send_untyped(to, request, validity).await?.typed::<R>()
     }
 

@@ -28,7 +28,7 @@ mod tend;
 mod tier_settings;
 mod tiers;
 mod topics;
-mod topology;
+pub(crate) mod topology;
 mod trouble;
 
 use std::collections::BTreeMap;
@@ -264,7 +264,9 @@ pub fn decide(
             Outcome::TopologyChanged(decision.map(|change| {
                 let mut records = topology::keep_letters(image, request);
                 let retention = crate::decide::topology::retain_streams(image, change.as_ref());
+                let handover = topology::hand_over_topic(image, request, change.as_ref());
                 records.extend(change);
+                records.extend(handover);
                 records.extend(retention);
                 records.extend(topology::attribute(image, request, author.as_ref()));
                 draft.write(records);

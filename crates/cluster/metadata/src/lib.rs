@@ -85,5 +85,5 @@ pub use steering::{
 };
 pub use subjects::service::Mode;
 pub use templates::CatalogRequest;
-pub use tiers::{CrossingTransaction, Generation, Remote, Tier};
+pub use tiers::{CrossingTransaction, Generation, LOCATION_SETTING, Remote, Tier};
 pub use topic_name::check_topic_name;

@@ -524,6 +524,21 @@ impl Operation {
         Operation::AlterConfigs { alterations: vec![alteration] }
     }
 
+    /// The operation that records where a node runs. If its directory `has_moved`, the cluster deletes no objects from then on.
+    #[must_use]
+    pub fn record_location(node: NodeId, location: String, has_moved: bool) -> Operation {
+        let set = |resource, key: &str, value| ConfigAlteration {
+            resource,
+            change: ConfigChange::Incremental(vec![(key.to_owned(), ConfigEdit::Set(value))]),
+        };
+        let pause =
+            set(ConfigResource::ClusterDefault, "remote.storage.delete.paused", "true".to_owned());
+        let mut alterations =
+            vec![set(ConfigResource::Broker(node), crate::tiers::LOCATION_SETTING, location)];
+        alterations.extend(has_moved.then_some(pause));
+        Operation::AlterConfigs { alterations }
+    }
+
     /// The operation that keeps the cluster from deleting objects, because its bucket has unknown uploads. Those up to the wall time
     /// `found_ms` cause no further pause.
     #[must_use]

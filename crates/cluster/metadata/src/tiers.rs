@@ -16,6 +16,9 @@ use crate::steering::PartitionAtEpoch;
 /// The topic setting that switches tiering on.
 pub(crate) const ENABLE: &str = "remote.storage.enable";
 
+/// The setting of a node that has the place where it last ran.
+pub const LOCATION_SETTING: &str = "remote.storage.location";
+
 /// The part of a partition that is in the bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Remote {

@@ -32,6 +32,6 @@ pub use self::parameters::{
 };
 pub use self::request::TopologyRequest;
 pub use self::routing::{Envelope, Hop};
-pub use self::state::{Change, Queue, Topology};
+pub use self::state::{Change, EarlierTtl, Queue, Topology};
 pub use self::stream::{Retention, age_ms};
 pub use crate::limits::ARGUMENTS_BYTES_MAX;

@@ -145,11 +145,11 @@ impl link::Request for Request {
             | Request::End { .. }
             | Request::Recall { .. } => Effect::Conditional,
             Request::Store { .. }
-            | Request::Prepare { .. }
             | Request::PrepareAgain { .. }
             | Request::CommitOffset { .. }
             | Request::Register { .. }
             | Request::Seek { .. } => Effect::IdempotentWrite,
+            Request::Prepare { .. } => Effect::Write,
             Request::Owned { task, .. } => task.effect(),
         }
     }

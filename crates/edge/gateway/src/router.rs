@@ -196,7 +196,7 @@ impl Router {
                 }
                 Ok(leader) => match self.try_leader(place, leader, request, deadlines, epoch).await
                 {
-                    Err(error) if effect.may_repeat() => error,
+                    Err(error) if retry.effect().may_repeat() => error,
                     outcome => return outcome,
                 },
                 Err(error) => error,

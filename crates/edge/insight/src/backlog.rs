@@ -81,6 +81,16 @@ pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Backlog>> {
     Ok(Listing::of(agent, all, page, answers.missing))
 }
 
+/// The number of open dead letters in each topic that has some, as far as the caller may see it.
+pub async fn open_letters(agent: &Agent) -> Result<std::collections::BTreeMap<String, i64>> {
+    let survey = agent.gateway().surveyor().survey().await;
+    let seen =
+        survey.image.topics().filter(|it| agent.may(Action::Describe, Resource::topic(&it.name)));
+    let counts = seen
+        .filter_map(|topic| Some((topic.name.to_string(), survey.topic(topic.id).open_letters?)));
+    Ok(counts.filter(|(_, count)| *count > 0).collect())
+}
+
 /// Merges the parts that several nodes report for the same reader and topic, and adds up their counts. The result is sorted by kind and
 /// name.
 pub(crate) fn joined(mut parts: Vec<Reader>) -> Vec<Reader> {

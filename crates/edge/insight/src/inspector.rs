@@ -149,6 +149,8 @@ impl Inspector {
 
     /// Collects the readers of all protocols, and asks the leaders for the timestamp of each reader's oldest message.
     async fn count(&self, all: bool) -> Vec<Reader> {
+        // Another node may have announced that it has taken over some of these readers.
+        self.remote.node().quorum.announced_image().await;
         let protocols = self.protocols.read().clone();
         let counting = Vec::from_iter(protocols.iter().map(|it| it.readers(self, all)));
         let mut readers = Vec::from_iter(join_all(counting).await.into_iter().flatten());
@@ -164,6 +166,7 @@ impl Inspector {
 
     /// Asks all protocols on this node for the state of a message at each of their readers.
     pub(crate) async fn standings(&self, location: &MessageLocation) -> Vec<DeliveryStatus> {
+        self.remote.node().quorum.announced_image().await;
         let protocols = self.protocols.read().clone();
         let asking = Vec::from_iter(protocols.iter().map(|it| it.standings(self, location)));
         join_all(asking)

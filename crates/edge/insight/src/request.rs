@@ -18,6 +18,8 @@ pub enum InsightRequest {
     Close(String),
     /// [`backlog::list`]
     Backlog(backlog::ViewQuery),
+    /// [`backlog::open_letters`]
+    OpenLetters,
     /// [`peek::list`]
     Peek(peek::ViewQuery),
     /// [`route::explain`]
@@ -62,6 +64,7 @@ impl AdminRequest for InsightRequest {
             InsightRequest::Connections(query) => json(&connections::list(&agent, query).await),
             InsightRequest::Close(id) => json(&connections::close(&agent, &id).await),
             InsightRequest::Backlog(query) => json(&backlog::list(&agent, query).await),
+            InsightRequest::OpenLetters => json(&backlog::open_letters(&agent).await),
             InsightRequest::Peek(query) => json(&peek::list(&agent, query).await),
             InsightRequest::Route(question) => json(&route::explain(&agent, question).await),
             InsightRequest::Trace(query) => json(&trace::follow(&agent, query).await),

@@ -114,6 +114,8 @@ pub(crate) struct Settled {
     remaining: u64,
     /// Repeat the request with this cursor until it is null.
     cursor: Option<String>,
+    /// The cursor at which this request began. After a dry run, begin with it to leave out the dead letters that have arrived since.
+    first_cursor: Option<String>,
 }
 
 /// One request's scan of the open dead letters of a topic.
@@ -175,9 +177,14 @@ impl<'a> LetterScan<'a> {
     }
 
     /// Frees the search slot, and charges the fetch quota. Returns the cursor for the next request, or `None` if nothing is left.
-    async fn finish(self) -> Option<String> {
-        drop(self.place);
+    async fn finish(mut self) -> Option<String> {
+        self.place = None;
         self.call.agent.pay(QuotaKind::Fetch, self.bytes).await;
+        self.cursor()
+    }
+
+    /// The cursor for the offsets that are not read yet, or `None` if nothing is left.
+    fn cursor(&self) -> Option<String> {
         let rest = self.letters.rest().0;
         let starts =
             cursor::format(rest.iter().map(|(place, range)| (place.partition, range.start.0)))?;
@@ -307,6 +314,7 @@ async fn settle(
     let mut scan =
         LetterScan::open(call, &topic, Wanted { reason, group, source, limit: None, cursor })
             .await?;
+    let first_cursor = scan.cursor();
     scan.letters.begin(action, broker::admin::Mode::of_flag(dry_run)).await?;
 
     let taking = async {
@@ -325,5 +333,5 @@ async fn settle(
     failure.map_or(Ok(()), Err)?;
     let (settled, skipped) = (counts.settled, counts.skipped + counts.unstamped);
     let remaining = scan.letters.rest().1;
-    Ok(Json(Settled { settled, skipped, remaining, cursor: scan.finish().await }))
+    Ok(Json(Settled { settled, skipped, remaining, first_cursor, cursor: scan.finish().await }))
 }

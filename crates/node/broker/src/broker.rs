@@ -226,6 +226,7 @@ impl Broker {
         tasks.spawn(self.marks.clone().settle_compacted());
         tasks.spawn(self.cluster.clone().elect_when_allowed());
         tasks.spawn(crate::balancer::run(self.cluster.clone()));
+        tasks.spawn(replicas.clone().run_freeing());
         tasks.spawn(replicas.clone().watch_disks());
         tasks.spawn(replicas.clone().watch_followers());
         tasks.spawn(replicas::repair::run(replicas.clone()));

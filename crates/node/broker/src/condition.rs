@@ -118,11 +118,12 @@ impl Cluster {
         self.replicas.log_dirs.dirs().any(|it| it.is_full() || it.fenced().is_some())
     }
 
-    /// The problems that only this node knows: those with the bucket, and the damage that it has found.
+    /// The problems that only this node knows: those with the bucket, slow links and reads, and the damage that it has found.
     #[must_use]
     pub fn own_problems(&self) -> Vec<Problem> {
         let node = self.node.id;
         let mut problems = self.bucket_problems();
+        problems.extend(self.slow_parts());
         if let damaged @ 1.. = self.replicas.damaged_count() {
             problems.push(warning(
                 "damaged",
@@ -352,16 +353,11 @@ fn partitions(image: &Image) -> Vec<Problem> {
     let is_after_crash = all.any(|it| it.leader.is_none() && image.lacks_second_replica(it));
 
     if waiting_count > 0 {
-        let limit = if is_after_crash {
-            " Some go on by themselves after crash.recovery.wait.ms."
-        } else {
-            ""
-        };
         let nodes: Vec<String> = awaited.iter().map(|node| format!("node {node}")).collect();
         let nodes = if nodes.is_empty() { "their replicas".to_owned() } else { nodes.join(" or ") };
         problems.push(critical(
             "offline",
-            format!("Partitions without a leader: {waiting_count}, including those of internal topics. They wait for {nodes}.{limit}"),
+            format!("Partitions without a leader: {waiting_count}, including those of internal topics. They wait for {nodes}."),
             "Start the nodes that have their records. If these are gone for good, recover the partitions, which may lose records.",
             recover,
         ));
@@ -371,7 +367,7 @@ fn partitions(image: &Image) -> Vec<Problem> {
         problems.push(warning(
             "crash_wait",
             "After a crash, some partitions wait for a second replica.".to_owned(),
-            "They go on without it after crash.recovery.wait.ms. Raise that setting if a disk was rolled back to a snapshot.",
+            "Start it. If it is gone for good, run 'walser topic recover', which loses records only if the first replica's disk was rolled back.",
         ));
     }
 

@@ -45,7 +45,7 @@ pub use waiting::WaitingNode;
 
 // Types of the layers below for front ends, which do not depend on those layers.
 pub use drivers::delay::{Delays, PendingRefusal};
-pub use drivers::{Drivers, coordinator, groups, queues, transactions};
+pub use drivers::{Drivers, claims, coordinator, groups, queues, transactions};
 pub use log::{
     AppendError, LogDir, LogError, Marker, ProducedBatch, ProducerEntry, RecordFault, Region,
     Slice, Wait,

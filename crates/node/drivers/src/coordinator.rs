@@ -159,6 +159,12 @@ impl<M: Machine> Coordinator<M> {
         self.shards.read().values().cloned().collect()
     }
 
+    /// The shards that the metadata on this node still gives to this broker.
+    pub fn led_shards(&self) -> Vec<Arc<Shard<M>>> {
+        let image = self.quorum.image();
+        self.shards.read().values().filter(|shard| !shard.has_ended_in(&image)).cloned().collect()
+    }
+
     /// Returns once this broker coordinates a shard. Only one task may wait here.
     pub async fn until_leading(&self) {
         while self.shards.read().is_empty() {
@@ -586,6 +592,12 @@ impl<M: Machine> Shard<M> {
     /// The leader epoch in which this broker coordinates the shard.
     pub fn epoch(&self) -> LeaderEpoch {
         self.epoch
+    }
+
+    /// The number of its partition.
+    #[must_use]
+    pub fn number(&self) -> i32 {
+        self.partition.id().index
     }
 
     /// Calls `look` with the machine, unless the shard is being replayed.

@@ -10,10 +10,10 @@ use metadata::TopicId;
 use metadata::internal::InternalTopic;
 use parking_lot::RwLock;
 use records::{LeaderEpoch, Offset};
-use replicas::offsets::OffsetRefusal;
 use replicas::{Observer, Replicas, Topic, TopicRef};
 use replication::Partition;
 
+use crate::claims::{ClaimsReport, Register};
 use crate::coordinator::{Coordinator, Machine};
 use crate::delay::Delays;
 use crate::drops::Drops;
@@ -38,8 +38,8 @@ pub struct Drivers {
     pub queues: Arc<Queues>,
     /// Queues that deliver single records under leases.
     pub leases: Arc<Leases>,
-    /// How far MQTT has searched its topics for retained messages.
-    pub retained: crate::retained::RetainedScans,
+    /// What the readers of this node's partitions need.
+    pub register: Arc<Register>,
     /// The coordinator of each internal topic.
     coordinators: RwLock<Vec<Arc<dyn AnyCoordinator>>>,
 }
@@ -49,6 +49,7 @@ trait AnyCoordinator: Any + Send + Sync {
     fn runs_on(&self, topic: &Topic) -> bool;
     fn follow(self: Arc<Self>, topic: &Topic);
     fn resign(&self);
+    fn report_claims(&self, report: &mut ClaimsReport);
     fn retry_loads(&self);
 }
 
@@ -60,6 +61,15 @@ impl<M: Machine> AnyCoordinator for Coordinator<M> {
     fn follow(self: Arc<Self>, topic: &Topic) {
         let count = u32::try_from(topic.partition_count()).unwrap_or(u32::MAX);
         self.follow_leadership(&topic.partitions(), count);
+    }
+
+    fn report_claims(&self, report: &mut ClaimsReport) {
+        for shard in self.shards().iter().filter(|shard| self.is_current(shard)) {
+            shard.look(|machine| {
+                machine.report_claims(report);
+                report.cover(M::TOPIC, shard.number());
+            });
+        }
     }
 
     fn resign(&self) {
@@ -86,7 +96,7 @@ impl Drivers {
             transactions.coordinator.clone(),
             queues.coordinator.clone(),
         ]);
-        let retained = crate::retained::RetainedScans::default();
+        let register = Arc::new(Register::new(replicas.clone(), delays.clone(), queues.clone()));
         Drivers {
             replicas,
             groups,
@@ -95,7 +105,7 @@ impl Drivers {
             delays,
             queues,
             leases,
-            retained,
+            register,
             coordinators,
         }
     }
@@ -112,10 +122,10 @@ impl Drivers {
         }
     }
 
-    /// Calls `look` with each machine of one kind that is loaded.
+    /// Calls `look` with each machine of one kind that is loaded, unless another node has taken it over.
     pub fn look<M: Machine>(&self, mut look: impl FnMut(&M)) {
         let of_kind = |it: &Arc<dyn AnyCoordinator>| {
-            (&**it as &dyn Any).downcast_ref().map(Coordinator::<M>::shards)
+            (&**it as &dyn Any).downcast_ref().map(Coordinator::<M>::led_shards)
         };
         let shards = self.coordinators.read().iter().find_map(of_kind);
         shards.iter().flatten().for_each(|it| it.look(&mut look));
@@ -125,38 +135,13 @@ impl Drivers {
         self.coordinators.read().iter().find(|it| it.runs_on(topic)).cloned()
     }
 
-    /// Deletes the records below an offset in the background, as far as none of them waits for its delivery. It tries again
-    /// for a while after a failure, because a drained queue makes no later call.
-    pub fn trim(&self, partition: Arc<Partition>, end: Offset) {
-        const PAUSE: std::time::Duration = std::time::Duration::from_secs(1);
-        const FAILURES_MAX: u32 = 10;
-
-        let replicas = self.replicas.clone();
-        let delays = self.delays.clone();
-        let epoch = partition.leader_epoch();
-        // In a later epoch, the offsets may be those of other records.
-        let trim = move || {
-            if partition.leader_epoch() == epoch {
-                delays.trim(&partition, end.min(partition.high_watermark()))
-            } else {
-                Ok(false)
-            }
-        };
-        env::spawn(async move {
-            let mut failures = 0;
-            while failures < FAILURES_MAX {
-                if !replicas.holds_trims() {
-                    match replicas.cold_reads.run(trim.clone()).await {
-                        Ok(Ok(true)) => {}
-                        Ok(Ok(false) | Err(OffsetRefusal::Log(LogError::Closed))) | Err(_) => {
-                            return;
-                        }
-                        Ok(Err(_)) => failures += 1,
-                    }
-                }
-                env::clock::sleep(PAUSE * (1 + failures)).await;
-            }
-        });
+    /// Enters the claims of all readers whose progress this node has.
+    pub(crate) fn report_claims(&self, report: &mut ClaimsReport) {
+        // A node that is cut off may have lost its shards without hearing of it.
+        if !self.replicas.node.is_cut_off() {
+            let coordinators = self.coordinators.read().clone();
+            coordinators.iter().for_each(|coordinator| coordinator.report_claims(report));
+        }
     }
 
     /// The last leader epoch in which a partition may have lost the end of its log; zero if there was none.
@@ -172,6 +157,7 @@ impl Drivers {
         tasks.spawn(self.transactions.clone().end_transactions());
         tasks.spawn(self.transactions.clone().abort_forgotten());
         tasks.spawn(self.queues.clone().run_queues());
+        tasks.spawn(self.register.clone().run());
         let leases = self.leases.clone();
         tasks.spawn(async move { leases.sweep().await });
     }
@@ -195,15 +181,17 @@ impl Observer for Drivers {
             self.queues.forget_topic(topic);
             self.delays.count_deleted(topic);
             self.drops.forget(topic.id);
-            self.retained.forget(topic.id);
+            self.register.forget(topic.id);
         }
         self.delays.drop_resigned();
     }
 
     fn retention_limit(&self, partition: &Partition, log: &Log) -> Result<Offset, LogError> {
-        let limit = self.delays.retention_limit(partition, log)?;
-        let limit = self.retained.retention_limit(&self.replicas.node, partition, log, limit)?;
-        self.queues.retention_limit(partition, log, limit)
+        self.register.retention_limit(partition, log)
+    }
+
+    fn upload_limit(&self, partition: &Partition, log: &Log) -> Result<Offset, LogError> {
+        self.delays.upload_limit(partition, log)
     }
 
     fn retry_loads(&self) {

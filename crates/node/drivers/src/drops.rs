@@ -105,7 +105,7 @@ impl Drops {
     /// Notes that a client has deleted the records below an offset.
     pub(crate) fn note_request(&self, partition: &Arc<Partition>, start: Offset) {
         self.requested.lock().insert(key(partition), start);
-        self.note_shortened(partition);
+        self.note_shortened(Some(partition.clone()));
     }
 
     /// Why the records below `end` are gone: a client's request, or retention. Only the node that took a request remembers it.
@@ -117,8 +117,8 @@ impl Drops {
     }
 
     /// Notes that the start of a partition's log has moved, or is about to.
-    pub(crate) fn note_shortened(&self, partition: &Arc<Partition>) {
-        self.shortened.lock().insert(key(partition), partition.clone());
+    pub(crate) fn note_shortened(&self, partition: Option<Arc<Partition>>) {
+        self.shortened.lock().extend(partition.map(|partition| (key(&partition), partition)));
         self.has_shortened.notify_one();
     }
 

@@ -163,6 +163,14 @@ impl Machine for GroupShard {
     type Reply = GroupReply;
     type Task = Infallible;
 
+    fn report_claims(&self, report: &mut crate::claims::ClaimsReport) {
+        for (topic, number) in report.wanted() {
+            let first = self.first_unread(&topic.name, number);
+            let unread = first.map(|first| first..records::Offset::MAX);
+            report.add((topic.id, number), crate::claims::Claimant::Groups, None, unread);
+        }
+    }
+
     fn create(config: Self::Config) -> GroupShard {
         let (config, cluster) = config;
         GroupShard::new(config).in_cluster(cluster)

@@ -4,6 +4,7 @@
 //! All their state is in logs, so another leader goes on where this one stopped. They know no protocol.
 
 mod accounts;
+pub mod claims;
 pub mod coordinator;
 pub mod delay;
 mod drivers;
@@ -13,7 +14,6 @@ pub mod groups;
 mod positions;
 pub mod queues;
 mod requests;
-pub mod retained;
 mod serving;
 pub mod transactions;
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::claims::{ClaimsReport, FindClaims};
 use crate::drivers::Drivers;
 use crate::groups::Groups;
 use crate::queues::{CountQueues, Queues};
@@ -13,11 +14,19 @@ use crate::transactions::{JoinTransaction, Transactions};
 
 impl Drivers {
     /// Begins to serve the requests of all nodes' drivers, including these.
-    pub fn serve(&self) {
+    pub fn serve(self: &Arc<Drivers>) {
         self.serve_queues();
         self.serve_transactions();
 
         let link = self.replicas.node.link();
+        link.serve(self, async |drivers: Arc<Drivers>, request: FindClaims, _| {
+            let mut report = ClaimsReport::new(drivers.replicas.node.image(), request);
+            let reporting = env::blocking(move || {
+                drivers.report_claims(&mut report);
+                report.finish()
+            });
+            reporting.await.unwrap_or_default()
+        });
         link.serve(&self.groups, async |groups: Arc<Groups>, request: UsedBefore, _| {
             groups.used_before_here(&request.group, request.topic, request.recovery).await
         });

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use metadata::ConfigResource;
+use records::{Offset, Record};
 
-use crate::append::{Acks, acknowledged, append};
+use crate::append::acknowledged;
 use crate::node::Node;
 use crate::replicas::Replicas;
 use crate::topic_table::{Topic, TopicRef};
@@ -47,14 +48,37 @@ pub fn check_dead_letter_topic(node: &Node, name: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Appends a batch of dead letters at the leader of its partition.
+/// How many offsets before the end a writer searches for the dead letters that an earlier leader of their queue has written.
+const SEARCHED_OFFSETS: i64 = 100_000;
+
+/// Which dead letters of a partition may already have been written.
+#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
+pub enum EarlierLetters {
+    /// Those from this offset on.
+    Since(i64),
+    /// Any of the recent ones, because another node has tried before.
+    Recent,
+}
+
+/// Asks for the end of a partition of a dead-letter topic.
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+pub(crate) struct FindLettersEnd {
+    topic: metadata::TopicId,
+    partition: i32,
+}
+
+link::request!(FindLettersEnd, "letters.end", Read, Data => Result<i64, String>);
+
+/// Appends those dead letters of a batch that its partition lacks.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(crate) struct AppendLetters {
     topic: metadata::TopicId,
     partition: i32,
     batch: Bytes,
+    earlier: EarlierLetters,
 }
-link::request!(AppendLetters, "letters.append", Write, Data => Result<(), String>);
+
+link::request!(AppendLetters, "letters.append", IdempotentWrite, Data => Result<(), String>);
 
 impl Replicas {
     /// Returns the topic `name` if it accepts dead letters. Creates a missing topic if it `is_required`, or if the settings allow that.
@@ -85,23 +109,42 @@ impl Replicas {
         }
     }
 
-    /// Appends a batch on whichever broker leads the partition, and waits for all in-sync replicas.
+    /// The offset from which a partition of a dead-letter topic can have the letters that are written after this call.
     #[env::boxed]
-    pub async fn append_anywhere(
-        &self,
-        topic: &Topic,
-        number: i32,
-        batch: Bytes,
-    ) -> Result<(), Failure> {
-        let leader =
-            self.node.image().topic_by_id(topic.id).and_then(|it| it.partition(number)?.leader);
-        let leader = leader.ok_or("the partition of the dead-letter topic has no leader")?;
-        let request = AppendLetters { topic: topic.id, partition: number, batch };
+    pub async fn letters_end(&self, topic: &Topic, partition: i32) -> Result<i64, Failure> {
+        let request = FindLettersEnd { topic: topic.id, partition };
         let timeout = self.node.config().share_write_timeout;
-        Ok(self.node.link().call(leader, &request, timeout).await??)
+        Ok(self.node.link().call(self.leader_of(topic, partition)?, &request, timeout).await??)
     }
 
-    /// Appends dead letters to a partition that this node leads, and waits for all in-sync replicas.
+    /// Writes the dead letters of a batch that the partition lacks, at its leader, and waits for all in-sync replicas.
+    #[env::boxed]
+    pub async fn write_letters(
+        &self,
+        topic: &Topic,
+        partition: i32,
+        batch: Bytes,
+        earlier: EarlierLetters,
+    ) -> Result<(), Failure> {
+        let request = AppendLetters { topic: topic.id, partition, batch, earlier };
+        let timeout = self.node.config().share_write_timeout;
+        Ok(self.node.link().call(self.leader_of(topic, partition)?, &request, timeout).await??)
+    }
+
+    fn leader_of(&self, topic: &Topic, partition: i32) -> Result<metadata::NodeId, Failure> {
+        let image = self.node.image();
+        let leader = image.topic_by_id(topic.id).and_then(|it| it.partition(partition)?.leader);
+        Ok(leader.ok_or("the partition of the dead-letter topic has no leader")?)
+    }
+
+    /// Answers [`FindLettersEnd`]. Records above the high watermark may be replaced, so later letters can get their offsets.
+    pub(crate) fn find_letters_end(&self, request: &FindLettersEnd) -> Result<i64, String> {
+        let topic = self.topic(TopicRef::Id(request.topic));
+        let partition = topic.and_then(|topic| topic.partition(request.partition));
+        partition.map(|partition| partition.high_watermark().0).map_err(|error| error.to_string())
+    }
+
+    /// Answers [`AppendLetters`].
     pub(crate) async fn append_letters(
         self: Arc<Self>,
         request: AppendLetters,
@@ -109,11 +152,30 @@ impl Replicas {
         let appending = async {
             let partition =
                 self.topic(TopicRef::Id(request.topic))?.partition(request.partition)?;
-            let appended = append(&partition, &request.batch, Acks::All, None)?;
-            Ok::<_, Failure>(
-                acknowledged(&partition, appended.acknowledged_at, appended.epoch).await?,
-            )
+            let from = match request.earlier {
+                EarlierLetters::Since(offset) => Offset(offset),
+                EarlierLetters::Recent => partition.high_watermark() - SEARCHED_OFFSETS,
+            };
+
+            let epoch = partition.leader_epoch();
+            let appending = self.append_missing(partition.clone(), request.batch, from, identity);
+            let end = appending.await?;
+            Ok::<_, Failure>(acknowledged(&partition, end, epoch).await?)
         };
         appending.await.map_err(|failure| failure.to_string())
     }
+}
+
+/// What two dead letters for the same record and group have in common. The cause is left out, because a new leader has to guess it.
+fn identity(letter: &Record<'_>) -> Vec<u8> {
+    const NAMES: [&[u8]; 6] = [
+        b"__dlq.errors.group",
+        b"__dlq.errors.topic",
+        b"__dlq.errors.topic.id",
+        b"__dlq.errors.partition",
+        b"__dlq.errors.offset",
+        records::id::FIRST_ID.as_bytes(),
+    ];
+    let headers = letter.headers.filter(|(name, _)| NAMES.contains(name));
+    Vec::from_iter(headers.map(|(_, value)| value.unwrap_or_default())).join(&0)
 }

@@ -14,6 +14,7 @@ pub mod entries;
 pub mod error;
 pub mod flush;
 mod foreign_names;
+mod freeing;
 pub mod full_disk;
 pub mod indexer;
 pub mod late_starts;
@@ -52,7 +53,7 @@ mod visible;
 pub mod watermarks;
 
 pub use cold_reads::ColdReads;
-pub use letters::check_dead_letter_topic;
+pub use letters::{EarlierLetters, check_dead_letter_topic};
 pub use node::{Intent, Node, address};
 pub use observer::Observer;
 pub use replicas::Replicas;

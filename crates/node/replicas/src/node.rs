@@ -108,7 +108,7 @@ impl Node {
     }
 
     /// Whether this node decides now what retention deletes of a partition.
-    pub(crate) fn may_apply_retention(&self, partition: &replication::Partition) -> bool {
+    pub fn may_apply_retention(&self, partition: &replication::Partition) -> bool {
         let is_held = self.config.load().remote.holds_retention || self.is_restoring(partition);
         self.may_delete_segments(partition) && !is_held
     }

@@ -16,6 +16,9 @@ pub trait Observer: Send + Sync {
     fn forget(&self, topic: &Topic);
     /// The offset from which retention must not delete any record of the partition.
     fn retention_limit(&self, partition: &Partition, log: &Log) -> Result<Offset, LogError>;
+    /// The offset from which the partition has records that must stay on its disks.
+    fn upload_limit(&self, partition: &Partition, log: &Log) -> Result<Offset, LogError>;
+
     /// Called when a disk that was full may have room again.
     fn retry_loads(&self);
 }

@@ -34,6 +34,7 @@ pub struct Replicas {
     pub replicator: Arc<Replicator>,
     /// The threads that compact its logs.
     pub cleaners: Cleaners,
+    pub(crate) freeing: crate::freeing::FreeingQueue,
     /// Runs reads that have to wait for a disk.
     pub cold_reads: ColdReads,
     /// Downloads records from the bucket.
@@ -76,7 +77,8 @@ impl Replicas {
         Replicas {
             topics: TopicTable::default(),
             cleaners: Cleaners::new(&node.env, log_dirs.dirs()),
-            cold_reads: ColdReads::default(),
+            freeing: crate::freeing::FreeingQueue::default(),
+            cold_reads: ColdReads::new(node.env.clock.clone()),
             downloads: bucket
                 .map(|it| Cache::new(&node.env, it, config.remote.cache_bytes))
                 .unwrap_or_default(),

@@ -105,7 +105,13 @@ impl Replicas {
         link.serve(self, async |replicas: Arc<Self>, FindMarker, _| {
             replicas.marker_at(replicas.node.id)
         });
+        link.serve(self, |replicas, request, _| {
+            std::future::ready(replicas.queue_freeing(request))
+        });
         link.serve(self, |replicas, letters, _| replicas.append_letters(letters));
+        link.serve(self, |replicas, request, _| {
+            std::future::ready(replicas.find_letters_end(&request))
+        });
     }
 
     /// Asks a node for its disk usage and, with `with_sizes`, the sizes of its replicas. `None` if it does not answer in time.

@@ -4,13 +4,15 @@
 //! [`uploads`] stores objects, [`retention`] moves the log start offset, and [`sweep`] deletes the objects below it, on the
 //! controller's node and after a grace period. [`reads`] serves readers, and [`check`] looks for lost objects. While
 //! `remote.storage.read.only` is set, a round changes nothing in the bucket or in the metadata. [`ahead`] pauses the deletions if
-//! another cluster has uploaded to the same folder. [`marker`] keeps uploaded records on the disks while a replica has another bucket.
+//! another cluster has uploaded to the same folder, and [`location`] if a data directory runs in a new place.
+//! [`marker`] keeps uploaded records on the disks while a replica has another bucket.
 //!
 //! Invariant: a segment is deleted only below the end that the metadata has, and an object only below the start there.
 
 mod ahead;
 mod check;
 mod garbage;
+mod location;
 mod marker;
 pub(crate) mod notes;
 pub(crate) mod reads;

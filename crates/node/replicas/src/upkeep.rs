@@ -209,19 +209,8 @@ impl Upkeep {
 
         log.expire_producers();
 
-        let uploaded_end = self.replicas.deletable_end(partition, log.log_start());
-        let may_delete = match uploaded_end {
-            Some(_) => self.node.may_delete_segments(partition),
-            None => self.node.may_apply_retention(partition),
-        };
-        let limit = if may_delete {
-            self.observer.retention_limit(partition, &log)?
-        } else {
-            log.log_start()
-        };
-        log.apply_retention_beside(limit, uploaded_end)?;
-        partition.announce_log_start();
-        Ok(())
+        let limit = || self.observer.retention_limit(partition, &log);
+        self.replicas.apply_retention(partition, &log, limit)
     }
 
     /// Whether it is time to open a closed compacted log for the cleaner. The cleaner considered the
@@ -235,6 +224,26 @@ impl Upkeep {
         let (_, spread) = id.topic_id.0.as_u64_pair();
         let spread = spread.wrapping_add(u64::from(id.index.unsigned_abs()).wrapping_mul(SPREAD));
         is_turn(now_ms, interval, reopen_period_ms(&config, interval), spread)
+    }
+}
+
+impl Replicas {
+    /// Deletes the segments of a partition that have expired, up to `limit`. Only a leader asks for that limit.
+    pub fn apply_retention(
+        &self,
+        partition: &Arc<Partition>,
+        log: &log::Log,
+        limit: impl FnOnce() -> Result<records::Offset, log::LogError>,
+    ) -> Result<(), log::LogError> {
+        let uploaded_end = self.deletable_end(partition, log.log_start());
+        let may_delete = match uploaded_end {
+            Some(_) => self.node.may_delete_segments(partition),
+            None => self.node.may_apply_retention(partition),
+        };
+        let limit = if may_delete { limit()? } else { log.log_start() };
+        log.apply_retention_beside(limit, uploaded_end)?;
+        partition.announce_log_start();
+        Ok(())
     }
 }
 

@@ -12,6 +12,7 @@ pub(crate) mod delays;
 pub(crate) mod denials;
 mod dispatcher;
 pub(crate) mod inspect;
+mod other_readers;
 mod reservations;
 pub(crate) mod round;
 pub(crate) mod routing;

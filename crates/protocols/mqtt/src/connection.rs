@@ -111,6 +111,8 @@ enum BlockingRequest {
     Subscribe { id: u16, requests: Vec<Option<SubscriptionRequest>> },
     /// Prepares the topic that stores messages with this MQTT topic name.
     CreateTopicFor(String),
+    /// Asks for room for a retained message with this name and size.
+    FindRetainedRoom(String, usize),
 }
 
 impl From<Fault> for End {
@@ -224,6 +226,10 @@ impl Client {
         match request {
             BlockingRequest::Subscribe { id, requests } => self.subscribe(id, requests).await?,
             BlockingRequest::CreateTopicFor(name) => self.session.prepare(&name).await?,
+            BlockingRequest::FindRetainedRoom(name, bytes) => {
+                let remote = self.session.remote().clone();
+                self.intake.has_retained_room = Some(remote.has_retained_room(&name, bytes).await?);
+            }
         }
         self.deadlines.restart_keep_alive(self.negotiated.keep_alive_seconds);
         Ok(())

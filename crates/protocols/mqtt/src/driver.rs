@@ -12,7 +12,7 @@ pub(crate) mod inspect;
 pub(crate) mod lease;
 pub(crate) mod leaving;
 pub(crate) mod mapping;
-pub(crate) mod retention;
+mod retained_room;
 mod rpc;
 mod scan;
 pub(crate) mod serving;

@@ -29,7 +29,6 @@ pub use self::admin::routes::routes;
 pub use self::connection::server::Server;
 use self::driver::client::ShardClient;
 use self::driver::fanout::Fanout;
-pub use self::limits::batch_bytes_for;
 pub use self::metrics::METRICS;
 
 /// Starts what every node runs for MQTT. Any node may lead its partitions, so that does not depend on a listener.
@@ -41,7 +40,6 @@ pub fn attach(gateway: &Gateway) {
     remote.run(&client.sessions.coordinator);
     insight::add(gateway, Arc::new(driver::inspect::Sessions(client.clone())));
     remote.spawn(fanout.clone().keep());
-    remote.spawn(driver::retention::run(client.clone()));
     remote.spawn(driver::session_driver::run(client.clone()));
 
     // The first poll tells all connections to end. The rest of the future only waits, so it can be dropped.

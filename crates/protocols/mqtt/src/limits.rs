@@ -79,13 +79,3 @@ pub(crate) const LARGE_SESSIONS_BYTES_MAX: usize = 128 << 20;
 /// What waits in memory for one subscriber, which shares it with all others. Beyond it, the subscriber reads the log.
 pub(crate) const INBOX_BYTES_MAX: usize = 8 << 20; // internal
 pub(crate) const INBOX_CHUNKS_MAX: usize = 1_024; // internal
-
-/// Size of a packet, unless `mqtt.max.packet.bytes` is set. It fits the default message size limit of topics.
-/// Mosquitto: 2,000,000 bytes, and no limit in 2.0.
-pub(crate) const USUAL_PACKET_BYTES_MAX: u32 = 1 << 20;
-
-/// The `max.message.bytes` with which a topic takes packets of this size. A record adds the client id and other headers.
-#[must_use]
-pub fn batch_bytes_for(packet_bytes: u32) -> u32 {
-    packet_bytes.saturating_add(64 << 10)
-}

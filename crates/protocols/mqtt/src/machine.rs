@@ -20,6 +20,7 @@ mod kept;
 mod life;
 mod message;
 mod owners;
+mod promises;
 mod request;
 mod retained;
 mod scopes;
@@ -34,8 +35,9 @@ pub use self::kept::RetainedMessage;
 pub use changes::{Changes, Work};
 pub use index::{Backlog, Prefixes, Retainable, ScanStart, ScannedRecord, Waiting};
 pub use message::{Epochs, Marks, Message, Properties, mark_of};
+pub use promises::ALLOWANCE_MS;
 pub use request::{Census, Claim, Limits, Release, Reply, Request, Resumed, Save, Summary};
-pub use retained::{Branch, Page};
+pub use retained::{Branch, Page, RETAINED_OVERHEAD};
 pub use session::{
     Holder, Membership, PackedBatch, Peer, PendingRetained, Progress, SentMessage, SessionTask,
     Source, Subscription, Will,

@@ -11,7 +11,7 @@ pub(crate) mod publishing;
 mod rewinding;
 pub(crate) mod subscribing;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -497,9 +497,40 @@ impl Session {
 
         let progress = if self.release.expiry_seconds > 0 { progress } else { None };
         let subscriptions = std::mem::take(&mut self.has_unsaved_subscriptions)
-            .then(|| self.subscriptions.iter().map(|it| it.subscription.clone()).collect());
+            .then(|| self.subscriptions.iter().map(|it| self.to_stored(it)).collect());
         self.saves += 1;
         Box::new(Save { token: self.token, number: self.saves, subscriptions, progress })
+    }
+
+    /// A subscription as the next connection needs it: it begins after the records that are held back.
+    fn to_stored(
+        &self,
+        SubscriptionSlot { slot, subscription }: &SubscriptionSlot,
+    ) -> Subscription {
+        let mut stored = subscription.clone();
+        for held in self.held_back.iter().filter(|held| held.slot == *slot) {
+            stored.since.retain(|(partition, _)| *partition != held.partition);
+            stored.since.push((held.partition, held.end));
+            stored.since.sort_unstable();
+        }
+        stored
+    }
+
+    /// The retained messages that the next connection has to send. It skips the records that are held back, so it asks the shards
+    /// for those too.
+    fn owed_retained(&self) -> Vec<PendingRetained> {
+        let mut owed = BTreeMap::new();
+        for OwedRetained { slot, owed: pending, .. } in self.catch_up.iter().flat_map(|it| &it.owed)
+        {
+            owed.entry(*slot).or_insert_with(|| pending.clone());
+        }
+        for held in self.held_back.iter().filter(|held| held.sends_retained) {
+            if let Some(subscription) = self.subscription(held.slot) {
+                let filter = subscription.filter.clone();
+                owed.insert(held.slot, PendingRetained { filter, after: String::new() });
+            }
+        }
+        owed.into_values().collect()
     }
 
     /// Completes the connection's progress with the cursors, their epochs, and the retained messages that are owed.
@@ -514,7 +545,8 @@ impl Session {
 
         self.inbox.cursors(&mut cursors);
         cursors.extend(self.current.as_ref().and_then(CurrentChunk::cursor));
-        let owed = self.catch_up.iter().flat_map(|it| &it.owed).map(|it| it.owed.clone()).collect();
+        self.held_back.retain(|held| cursors.get(&held.partition).is_none_or(|at| *at < held.end));
+        let owed = self.owed_retained();
         Progress { cursors: cursors.into_iter().collect(), owed, epochs, ..progress }
     }
 

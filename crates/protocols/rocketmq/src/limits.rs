@@ -86,7 +86,7 @@ pub(crate) const SESSION_ITEMS_MAX: usize = 500_000;
 /// Checks of an open transaction before it is quarantined.
 /// RocketMQ: 15.
 pub(crate) const CHECKS_MAX: i16 = 15;
-/// Time that an open transaction waits for a producer that can answer a check. The transaction blocks retention during this time.
+/// Time that an open transaction waits for a producer that can answer a check.
 /// RocketMQ: none found.
 pub(crate) const UNATTENDED_MS_MAX: i64 = 24 * 3_600_000;
 /// Trace events that wait for their append. Further ones are dropped.

@@ -23,6 +23,7 @@ pub use access::without_tokens;
 pub use create::{Options, create};
 pub use error::BackupError;
 pub use index::{Backup, SavedPartition};
+pub use lock::while_restoring;
 pub use progress::Progress;
 pub use prune::{BackupRetention, PruneReport, prune};
 pub use reader::OnLoss;

@@ -1,4 +1,4 @@
-//! Mutual exclusion between backups and `prune`, without conditional writes. Each stores its own lock, and then looks for a conflicting
+//! Mutual exclusion between `prune` and backups or restores, without conditional writes. Each stores its own lock, and then looks for a conflicting
 //! one.
 //!
 //! A lock is an empty object whose name has a time. Its owner keeps storing newer ones, and stops its work well before others would
@@ -16,6 +16,7 @@ use env::{Backoff, Env};
 use parking_lot::Mutex;
 
 use crate::error::BackupError;
+use crate::index::Backup;
 use crate::progress::Progress;
 
 const FOLDER: &str = "locks";
@@ -29,6 +30,7 @@ const DEAD_MS: i64 = 300_000;
 pub(crate) enum Purpose {
     Create,
     Prune,
+    Restore,
     /// A backup has failed, and the next one can use its objects.
     Resume,
 }
@@ -38,9 +40,40 @@ impl Purpose {
         match self {
             Purpose::Create => ".create",
             Purpose::Prune => ".prune",
+            Purpose::Restore => ".restore",
             Purpose::Resume => ".resume",
         }
     }
+}
+
+/// Runs a restore, and keeps `prune` out meanwhile. With credentials that may only read, it runs without a lock.
+pub async fn while_restoring<T>(
+    env: &Env,
+    bucket: &Bucket,
+    progress: &Progress,
+    restore: impl Future<Output = T>,
+) -> Result<T, BackupError> {
+    // A lock would create a mistyped directory.
+    if Backup::ids(bucket).await?.is_empty() {
+        return Ok(restore.await);
+    }
+    let impatient = bucket.with_patience(Duration::ZERO);
+    let lock = match Lock::take(env, &impatient, Purpose::Restore, progress).await {
+        Ok(lock) => lock,
+        Err(BackupError::Conflict(_)) => {
+            Lock::take(env, bucket, Purpose::Restore, progress).await?
+        }
+        Err(_) => return Ok(restore.await),
+    };
+
+    // A restore notices a missing object, so it goes on after its lock has expired.
+    let outcome = tokio::select! {
+        biased;
+        outcome = restore => outcome,
+        never = lock.renew() => never,
+    };
+    lock.release().await;
+    Ok(outcome)
 }
 
 /// A lock in the bucket.
@@ -61,7 +94,7 @@ impl LockObject {
     }
 
     fn parse(name: String) -> Option<LockObject> {
-        let purpose = [Purpose::Create, Purpose::Prune, Purpose::Resume]
+        let purpose = [Purpose::Create, Purpose::Prune, Purpose::Restore, Purpose::Resume]
             .into_iter()
             .find(|it| name.ends_with(it.ending()))?;
         let time_ms = name.rsplit('/').next()?.split('-').next()?.parse().ok()?;
@@ -143,8 +176,8 @@ impl<'a> Lock<'a> {
         .await
     }
 
-    /// Stores a new lock object at intervals, and deletes this process's expired ones. Never returns.
-    async fn renew(&self) {
+    /// Stores a new lock object at intervals, and deletes this process's expired ones.
+    async fn renew(&self) -> ! {
         loop {
             env::clock::sleep(RENEW_EVERY).await;
             if let Ok(time_ms) = self.store(&self.bucket).await {
@@ -216,5 +249,21 @@ mod tests {
         assert!(take(Purpose::Create).await.is_err());
         prune.release().await;
         assert!(take(Purpose::Create).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_restore_keeps_prune_out_and_lets_backups_run() {
+        let env = Sim::new(1).env();
+        let progress = Progress::default();
+        let bucket = Bucket::open(&env, &BucketConfig::at("file:///backups"))
+            .unwrap()
+            .with_patience(Duration::ZERO);
+        let take = |purpose| Lock::take(&env, &bucket, purpose, &progress);
+
+        let restore = take(Purpose::Restore).await.unwrap();
+        assert!(take(Purpose::Prune).await.is_err());
+        take(Purpose::Create).await.unwrap().release().await;
+        restore.release().await;
+        assert!(take(Purpose::Prune).await.is_ok());
     }
 }

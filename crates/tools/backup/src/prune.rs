@@ -92,8 +92,9 @@ async fn run(
     let complete = kept.iter().filter(|it| it.lacks().is_empty());
     let complete_ms =
         complete.max_by_key(|it| (it.is_of_cluster(), it.time_ms())).map(|it| it.time_ms());
-    let is_unfinished =
-        |it: &LockObject| it.purpose != Purpose::Prune && Some(it.time_ms) > complete_ms;
+    let is_unfinished = |it: &LockObject| {
+        matches!(it.purpose, Purpose::Create | Purpose::Resume) && Some(it.time_ms) > complete_ms
+    };
     let (unfinished, mut locks): (Vec<_>, Vec<_>) =
         LockObject::all(bucket).await?.into_iter().partition(is_unfinished);
     locks.retain(|it| !it.is_alive(env.clock.wall_ms()));

@@ -34,7 +34,7 @@ pub(crate) enum UserVerb {
     List(Remote),
     /// Delete a user with its ACLs, quotas and tokens, and close its connections. This also works
     /// for a user that logs in with a certificate or with OAuth.
-    Delete(super::preview::WithDryRun<UserArgs>),
+    Delete(super::preview::WithConsent<UserArgs>),
     /// Revoke the delegation tokens that a user owns, has requested or may renew, and close their connections. This also works for a user
     /// that logs in with a certificate or with OAuth.
     RevokeTokens {

@@ -31,6 +31,10 @@ pub(crate) enum ClusterVerb {
     /// The replicas of a running node move to other nodes first, and then the node stops. The removal continues if you interrupt
     /// this command. A node that is down is removed at once, and other nodes rebuild its replicas.
     Remove(RemoveNodeArgs),
+    /// Let this cluster write and delete objects in its bucket, after its disks were moved, copied or rolled back.
+    ///
+    /// Do not run this on a clone while its original is still needed. The clone would delete the original's history.
+    Adopt(AdoptArgs),
     /// Rebuild a working cluster from the surviving nodes after the majority is permanently lost.
     ///
     /// Start all surviving nodes first, and pass one of them as --bootstrap-server. The command shows what each partition may lose,
@@ -122,7 +126,7 @@ pub(crate) struct RecoverClusterArgs {
 }
 
 /// How a person agrees to a step that may lose records.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct Consent {
     /// Do not ask for confirmation. Required when there is no terminal.
     #[arg(short, long)]
@@ -139,4 +143,13 @@ pub(crate) struct TokenArgs {
     pub(crate) minutes: u32,
     #[command(flatten)]
     pub(crate) local: Local,
+}
+
+/// The arguments of `cluster adopt`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct AdoptArgs {
+    #[command(flatten)]
+    pub(crate) consent: Consent,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
 }

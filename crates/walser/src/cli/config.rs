@@ -71,9 +71,8 @@ pub(crate) struct SetArgs {
     /// Change only the node with this id.
     #[arg(long, value_name = "NODE", group = "whose")]
     pub(crate) broker: Option<i32>,
-    /// Have the broker check the changes without making them.
-    #[arg(long)]
-    pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) consent: super::preview::LossConsent,
     #[command(flatten)]
     pub(crate) remote: Remote,
 }

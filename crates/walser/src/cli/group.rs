@@ -24,7 +24,7 @@ pub(crate) enum GroupVerb {
     ///
     /// The groups must have no members, so stop their consumers first.
     #[command(visible_alias = "rm")]
-    Delete(super::preview::WithDryRun<DeleteGroupsArgs>),
+    Delete(super::preview::WithConsent<DeleteGroupsArgs>),
 }
 
 #[derive(Args, Debug)]
@@ -54,9 +54,8 @@ pub(crate) struct SeekArgs {
     /// since 1970), an age (15m, 7d), or a distance from the group's offset (+1, -100).
     #[arg(long, value_name = "PLACE", allow_hyphen_values = true)]
     pub(crate) to: SeekTarget,
-    /// Show the changes without making them.
-    #[arg(long)]
-    pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) consent: super::preview::LossConsent,
     #[command(flatten)]
     pub(crate) remote: Remote,
 }

@@ -22,7 +22,7 @@ pub(crate) enum TopicVerb {
     /// Show a topic's settings, partitions and end offsets.
     Describe(DescribeTopicsArgs),
     /// Change a topic's settings or add partitions.
-    Alter(super::preview::WithDryRun<AlterTopicArgs>),
+    Alter(super::preview::WithConsent<AlterTopicArgs>),
     /// Delete topics and their records.
     #[command(visible_alias = "rm")]
     Delete(DeleteTopicsArgs),
@@ -145,7 +145,7 @@ pub(crate) struct DeleteTopicsArgs {
     /// Delete all topics whose names begin with this text, except internal ones. Lists the topics and asks for confirmation first.
     #[arg(long, value_name = "TEXT", conflicts_with = "names", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) prefix: Option<String>,
-    /// Do not ask for confirmation. Without a terminal, --prefix requires this option.
+    /// Do not ask for confirmation. Without a terminal, --prefix requires this option, and so does a topic with waiting messages.
     #[arg(short, long)]
     pub(crate) yes: bool,
     /// List the topics without deleting them.

@@ -19,7 +19,7 @@ use self::place::{choose, fail_on_problems, password, selection, time};
 pub(super) use self::showing::warn_of_waits;
 use self::showing::with_progress;
 use crate::cli::OutputFormat;
-use crate::cli::backup::{BackupVerb, ChosenArgs, CreateArgs, ListArgs, PruneArgs};
+use crate::cli::backup::{BackupVerb, ChosenArgs, CreateArgs, ListArgs, PruneArgs, RestoreArgs};
 use crate::failure::Failure;
 use crate::output::{self, Rows, size};
 
@@ -52,10 +52,7 @@ pub(crate) fn run(verb: &BackupVerb) -> Result<(), Failure> {
             BackupVerb::Create(args) => create(args, bucket, progress).await,
             BackupVerb::List(args) => list(args, bucket).await,
             BackupVerb::Verify(args) => verify(args, bucket, progress).await,
-            BackupVerb::Restore(args) if args.topics.is_empty() => {
-                cluster::restore(args, bucket, progress).await
-            }
-            BackupVerb::Restore(args) => topics::restore(args, bucket, progress).await,
+            BackupVerb::Restore(args) => restore(args, bucket, progress).await,
             BackupVerb::Prune(args) => prune(args, bucket, progress).await,
         }
     });
@@ -67,6 +64,20 @@ pub(crate) fn run(verb: &BackupVerb) -> Result<(), Failure> {
             never = warn_of_waits(bucket, progress) => never,
         }
     })
+}
+
+async fn restore(args: &RestoreArgs, bucket: &Bucket, progress: &Progress) -> Result<(), Failure> {
+    let work = Box::pin(async {
+        if args.topics.is_empty() {
+            cluster::restore(args, bucket, progress).await
+        } else {
+            topics::restore(args, bucket, progress).await
+        }
+    });
+    if args.dry_run {
+        return work.await;
+    }
+    backup::while_restoring(&Env::system(), bucket, progress, work).await?
 }
 
 /// Adds a row with the [`COLUMNS`] of one backup.

@@ -1,5 +1,6 @@
 //! `walser cluster`: dispatches its subcommands, and implements `status`.
 
+mod adopt;
 mod check;
 mod findings;
 mod remove;
@@ -31,6 +32,7 @@ pub(crate) async fn run(verb: ClusterVerb) -> Result<(), Failure> {
         ClusterVerb::Drain(args) => super::balance::serve(&args, Service::Drained).await,
         ClusterVerb::Undrain(args) => super::balance::serve(&args, Service::Serving).await,
         ClusterVerb::Rebalance(args) => super::balance::rebalance(&args).await,
+        ClusterVerb::Adopt(args) => adopt::run(&args).await,
         ClusterVerb::Remove(args) => remove::run(&args).await,
         ClusterVerb::Recover(args) => recover::cluster::run(&args).await,
         ClusterVerb::Token(args) => super::cert::token(&args),

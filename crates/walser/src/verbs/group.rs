@@ -15,7 +15,7 @@ use self::standing::{OffsetsAndLags, standing, unknown};
 use super::topic::delete::print_deleted;
 use super::topics::offsets;
 use super::{connect, similar};
-use crate::cli::preview::WithDryRun;
+use crate::cli::preview::{LossConsent, WithConsent};
 use crate::cli::{
     DeleteGroupsArgs, DescribeGroupsArgs, GroupVerb, ListGroupsArgs, OutputFormat, Position,
     SeekArgs, SeekTarget,
@@ -30,7 +30,7 @@ pub(crate) async fn run(verb: GroupVerb) -> Result<(), Failure> {
         GroupVerb::Describe(args) => describe(&args).await,
         GroupVerb::Lag(args) => lag::run(&args).await,
         GroupVerb::Seek(args) => seek(&args).await,
-        GroupVerb::Delete(WithDryRun { args, dry_run }) => delete(&args, dry_run).await,
+        GroupVerb::Delete(WithConsent { args, consent }) => delete(&args, consent).await,
     }
 }
 
@@ -229,17 +229,17 @@ async fn seek(args: &SeekArgs) -> Result<(), Failure> {
         crate::verbs::waiting::Backlogs::named(&args.remote, "group", &args.group)
             .await
             .with_messages()
-            .warn("this skips messages of");
+            .confirm("this skips messages of", args.consent)?;
     }
 
     match kind {
-        _ if args.dry_run => {}
+        _ if args.consent.dry_run => {}
         GroupKind::Share => admin.set_share_offsets(&args.group, &to).await?,
         _ => admin.set_group_offsets(&args.group, &to).await?,
     }
 
     rows.print(args.remote.output)?;
-    if args.dry_run {
+    if args.consent.dry_run {
         eprintln!("nothing was changed: --dry-run");
     }
     Ok(())
@@ -334,7 +334,7 @@ async fn positions(
 
 /// Deletes the named groups, after a warning about the messages that they have not consumed. A failure for one group does not stop the
 /// others.
-async fn delete(args: &DeleteGroupsArgs, dry_run: bool) -> Result<(), Failure> {
+async fn delete(args: &DeleteGroupsArgs, consent: LossConsent) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let admin = Admin::new(&cluster);
     let mut deleted = Vec::new();
@@ -343,9 +343,9 @@ async fn delete(args: &DeleteGroupsArgs, dry_run: bool) -> Result<(), Failure> {
         crate::verbs::waiting::Backlogs::named(&args.remote, "group", name)
             .await
             .with_messages()
-            .warn("a new group with this name may skip the messages of");
+            .confirm("a new group with this name may skip the messages of", consent)?;
     }
-    if super::waiting::ends_as_dry_run(dry_run) {
+    if super::waiting::ends_as_dry_run(consent.dry_run) {
         return Ok(());
     }
 

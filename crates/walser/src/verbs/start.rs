@@ -39,6 +39,8 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
         )));
     }
 
+    let member_marker = super::member_marker::MemberMarker::of(&env, &config);
+    member_marker.iter().try_for_each(|marker| marker.check(&config))?;
     crate::logging::set_json(config.logs_json());
     warn_of(&config);
     for (setting, bytes) in config.settings().lowered_defaults() {
@@ -77,7 +79,14 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
         let program = output::program();
         let bootstrap = bootstrap(&running);
         output::print(&format!("next       {program} topic create hello{bootstrap}\n"))?;
-        until_stopped(running, signals, args.removal_marker.as_deref()).await
+        let quorum = running.gateway().remote().node().quorum.clone();
+        let serving = until_stopped(running, signals, args.removal_marker.as_deref());
+        let Some(marker) = &member_marker else { return serving.await };
+        tokio::select! {
+            biased;
+            never = marker.keep(&quorum) => match never {},
+            outcome = serving => outcome,
+        }
     });
 
     if outcome.is_err() {

@@ -27,24 +27,35 @@ impl Silence {
 
     /// Looks once more, and returns whether the silence has lasted long enough.
     pub(super) async fn has_lasted(&mut self, remote: &Remote) -> bool {
-        if is_any_port_open(&remote.bootstrap_server).await || others_catch_up(remote).await {
+        if may_have_open_port(&remote.bootstrap_server).await || others_catch_up(remote).await {
             *self = Silence::begin();
         }
         self.0.has_passed()
     }
 }
 
-/// A broker that is slow or refuses the login is still there, so only TCP counts.
-async fn is_any_port_open(addresses: &str) -> bool {
+/// A broker that is slow or refuses the login is still there, so only TCP counts. A name server that fails says nothing about brokers.
+async fn may_have_open_port(addresses: &str) -> bool {
     let env = Env::system();
     for item in addresses.split(',').map(str::trim) {
         let address = item.split_once("://").map_or(item, |(_, address)| address);
+        match timeout(ANSWER_WITHIN, env.net.resolve(address)).await {
+            Some(Ok(_)) => {}
+            Some(Err(error)) if !is_temporary(&error) => continue,
+            _ => return true,
+        }
         if let Some(Ok(_)) = timeout(ANSWER_WITHIN, broker::security::connect(&env, address)).await
         {
             return true;
         }
     }
     false
+}
+
+/// Whether a look-up has failed with `EAI_AGAIN`. The standard library keeps only its text, which differs between glibc and musl.
+fn is_temporary(error: &std::io::Error) -> bool {
+    let text = error.to_string();
+    text.contains("Temporary failure") || text.contains("Try again")
 }
 
 /// Asks the node in `WALSER_BOOTSTRAP_SERVER`, which is the stopping one. `false` if that does not answer.

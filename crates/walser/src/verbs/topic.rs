@@ -15,7 +15,7 @@ use serde_json::json;
 use wire::ErrorCode;
 
 use super::{config, connect, consume, produce, similar};
-use crate::cli::preview::WithDryRun;
+use crate::cli::preview::{LossConsent, WithConsent};
 use crate::cli::{
     AlterTopicArgs, Assignment, CreateTopicArgs, ListTopicsArgs, OutputFormat, TopicVerb,
 };
@@ -28,7 +28,7 @@ pub(crate) async fn run(verb: TopicVerb) -> Result<(), Failure> {
         TopicVerb::Create(args) => create(&args).await,
         TopicVerb::List(args) => list(&args).await,
         TopicVerb::Describe(args) => describe::run(&args).await,
-        TopicVerb::Alter(WithDryRun { args, dry_run }) => alter(&args, dry_run).await,
+        TopicVerb::Alter(WithConsent { args, consent }) => alter(&args, consent).await,
         TopicVerb::Delete(args) => delete::run(&args).await,
         TopicVerb::Trim(args) => trim::run(&args).await,
         TopicVerb::Produce(args) => produce::run(&args).await,
@@ -133,7 +133,8 @@ async fn list(args: &ListTopicsArgs) -> Result<(), Failure> {
 }
 
 /// Changes a topic's settings, replication factor and partition count, in this order. A dry run only validates the settings.
-async fn alter(args: &AlterTopicArgs, dry_run: bool) -> Result<(), Failure> {
+async fn alter(args: &AlterTopicArgs, consent: LossConsent) -> Result<(), Failure> {
+    let dry_run = consent.dry_run;
     let cluster = connect(&args.remote).await?;
     let admin = Admin::new(&cluster);
     let name = &args.name;
@@ -155,7 +156,7 @@ async fn alter(args: &AlterTopicArgs, dry_run: bool) -> Result<(), Failure> {
     // Change settings first: they are validated together, and an invalid one changes nothing.
     if !changes.is_empty() {
         let resource = ConfigResource::topic(name.as_str());
-        config::risks::warn(&args.remote, &cluster, &resource, &changes).await;
+        config::risks::confirm(&args.remote, &cluster, &resource, &changes, consent).await?;
         admin.alter_configs(&resource, &changes, dry_run).await?;
     }
     if super::waiting::ends_as_dry_run(dry_run) {

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::recover::Node;
 use super::{connect, credentials, waiting};
-use crate::cli::preview::WithDryRun;
+use crate::cli::preview::{LossConsent, WithConsent};
 use crate::cli::remote::Remote;
 use crate::cli::{Credentials, OutputFormat, PasswordArgs, UserArgs, UserVerb};
 use crate::failure::Failure;
@@ -52,7 +52,7 @@ pub(crate) async fn run(verb: UserVerb) -> Result<(), Failure> {
             set_password(&args, expected, disconnect).await
         }
         UserVerb::List(remote) => list(&remote).await,
-        UserVerb::Delete(WithDryRun { args, dry_run }) => delete(&args, dry_run).await,
+        UserVerb::Delete(WithConsent { args, consent }) => delete(&args, consent).await,
         UserVerb::RevokeTokens { name, all, remote } => {
             revoke_tokens(if all { None } else { name }, &remote).await
         }
@@ -158,7 +158,8 @@ async fn list(remote: &Remote) -> Result<(), Failure> {
 }
 
 /// Deletes a user, after warnings about what this ends and what it leaves.
-async fn delete(UserArgs { name, remote }: &UserArgs, dry_run: bool) -> Result<(), Failure> {
+async fn delete(UserArgs { name, remote }: &UserArgs, consent: LossConsent) -> Result<(), Failure> {
+    let dry_run = consent.dry_run;
     let node = Node::reach(remote).await?;
     let checked: Option<()> =
         node.administer_if_walser(UserRequest::CheckDeletion(name.clone())).await?;
@@ -178,11 +179,11 @@ async fn delete(UserArgs { name, remote }: &UserArgs, dry_run: bool) -> Result<(
     let remains: UserRemains =
         waiting::ask(remote, InsightRequest::Remains(name.clone())).await.unwrap_or_default();
     let outcome = json!({"user": name, "dry_run": dry_run, "remains": remains});
-    waiting::Backlogs(remains.sessions).warn("this drops the messages of");
     waiting::warn("this revokes these delegation tokens", remains.tokens);
     waiting::warn("this removes these permissions and quotas", remains.rights);
     waiting::warn("this ends", remains.logins);
     waiting::warn("these stay", remains.effects);
+    waiting::Backlogs::from(remains.sessions).confirm("this drops the messages of", consent)?;
     if waiting::ends_as_dry_run(dry_run) {
         return report(remote, &outcome, "");
     }

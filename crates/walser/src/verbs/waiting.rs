@@ -1,6 +1,6 @@
 //! Shows whose messages wait, before a command drops them. The counts are those of `walser backlog`.
 //!
-//! The lines go to standard error and ask nothing, so scripts keep working. A broker without that view adds no line.
+//! Such a command goes on only after a yes at its prompt, or with `--yes`.
 
 use std::time::Duration;
 
@@ -10,7 +10,10 @@ use insight::{Backlog, Listing};
 use serde::de::DeserializeOwned;
 
 use super::recover::Node;
+use crate::cli::Consent;
+use crate::cli::preview::LossConsent;
 use crate::cli::remote::Remote;
+use crate::failure::Failure;
 use crate::output::{self, thousands};
 
 /// A node that hangs must not hold up the command that repairs it.
@@ -19,11 +22,19 @@ const READERS_MAX: usize = 100_000;
 const LINES_MAX: usize = 20;
 
 /// Asks for a view that only adds to a command's output. `None` if the broker lacks it, refuses it or takes too long.
-#[env::boxed(?Send)]
 pub(super) async fn ask<T: DeserializeOwned>(
     remote: &Remote,
     request: InsightRequest,
 ) -> Option<T> {
+    ask_in_time(remote, request).await.flatten()
+}
+
+/// Like [`ask`], but the outer `None` means that the broker takes too long.
+#[env::boxed(?Send)]
+async fn ask_in_time<T: DeserializeOwned>(
+    remote: &Remote,
+    request: InsightRequest,
+) -> Option<Option<T>> {
     let asking = async { Node::reach(remote).await.ok()?.administer(request).await.ok() };
     let answer = env::clock::timeout(ANSWER_WITHIN, asking).await;
     if answer.is_none() {
@@ -31,23 +42,41 @@ pub(super) async fn ask<T: DeserializeOwned>(
             "warning: a node does not answer in time, so the affected consumers and users are not listed"
         );
     }
-    answer.flatten()
+    answer
 }
 
 /// The backlogs of the consumers that the user may see, the longest first.
 #[derive(Default)]
-pub(super) struct Backlogs(pub(super) Vec<Backlog>);
+pub(super) struct Backlogs {
+    pub(super) items: Vec<Backlog>,
+    /// A node has not answered, so further consumers may have messages.
+    is_incomplete: bool,
+}
+
+impl From<Vec<Backlog>> for Backlogs {
+    fn from(items: Vec<Backlog>) -> Backlogs {
+        Backlogs { items, is_incomplete: false }
+    }
+}
+
+/// Asks whether a command may drop the messages that it has listed, unless it has `--yes` or changes nothing.
+pub(super) fn confirm_loss(consent: LossConsent) -> Result<(), Failure> {
+    let LossConsent { yes, dry_run } = consent;
+    super::has_consent(&Consent { yes, dry_run }, "go on?").map(drop)
+}
 
 impl Backlogs {
     async fn list(remote: &Remote, wanted: ViewQuery) -> Backlogs {
         let request = InsightRequest::Backlog(ViewQuery { limit: Some(READERS_MAX), ..wanted });
-        let Some(listing) = ask::<Listing<Backlog>>(remote, request).await else {
-            return Backlogs::default();
+        let listing = match ask_in_time::<Listing<Backlog>>(remote, request).await {
+            Some(Some(listing)) => listing,
+            answer => return Backlogs { items: Vec::new(), is_incomplete: answer.is_none() },
         };
-        if !listing.missing_nodes.is_empty() {
+        let is_incomplete = !listing.missing_nodes.is_empty();
+        if is_incomplete {
             eprintln!("warning: a node does not answer, so some consumers may not be listed");
         }
-        Backlogs(listing.items)
+        Backlogs { items: listing.items, is_incomplete }
     }
 
     pub(super) async fn all(remote: &Remote) -> Backlogs {
@@ -67,7 +96,7 @@ impl Backlogs {
     }
 
     pub(super) fn filter(mut self, is_wanted: impl FnMut(&Backlog) -> bool) -> Backlogs {
-        self.0.retain(is_wanted);
+        self.items.retain(is_wanted);
         self
     }
 
@@ -76,14 +105,25 @@ impl Backlogs {
         self.filter(|it| it.waiting != Some(0) || it.in_flight > Some(0) || it.delayed > 0)
     }
 
+    /// Whether a consumer has messages, or may have some.
+    pub(super) fn may_have_messages(self) -> bool {
+        self.is_incomplete || !self.with_messages().items.is_empty()
+    }
+
     /// A line for each reader, up to a limit.
     pub(super) fn lines(&self) -> Vec<String> {
-        shortened(Vec::from_iter(self.0.iter().map(line)))
+        shortened(Vec::from_iter(self.items.iter().map(line)))
+    }
+
+    /// Prints the readers below a heading. If any of them has messages, the command needs consent.
+    pub(super) fn confirm(self, heading: &str, consent: LossConsent) -> Result<(), Failure> {
+        self.warn(heading);
+        if self.may_have_messages() { confirm_loss(consent) } else { Ok(()) }
     }
 
     /// Prints the readers below a heading, if there are any.
     pub(super) fn warn(&self, heading: &str) {
-        warn(heading, Vec::from_iter(self.0.iter().map(line)));
+        warn(heading, Vec::from_iter(self.items.iter().map(line)));
     }
 }
 

@@ -115,3 +115,27 @@ fn a_clone_that_is_many_uploads_behind_pauses_its_deletions() {
 fn a_clone_that_lacks_the_records_of_one_upload_pauses_its_deletions() {
     check(1);
 }
+
+#[test]
+fn a_disk_in_a_new_place_deletes_no_object_until_it_is_adopted() {
+    let mut fleet = clone_behind_by(0);
+    fleet.stop(1);
+    fleet.settings.push("remote.storage.owner.id=elsewhere");
+    fleet.start(&[1]);
+    until("the pause", || fleet.problem(1, "bucket_ahead").is_some());
+
+    let uploaded = || has_records(&bucket(&fleet));
+    fleet.out(1, "topic delete t --yes");
+    env::thread::rest(std::time::Duration::from_secs(2));
+    assert!(uploaded(), "the clone has deleted the history of its original");
+
+    assert_eq!(fleet.run(1, "cluster adopt").code, 2, "it needs a confirmation");
+    fleet.out(1, "cluster adopt --yes");
+    until("the deletion", || !uploaded());
+}
+
+/// Whether a folder of the bucket, or one below it, has an object with records.
+fn has_records(folder: &std::path::Path) -> bool {
+    let entries = disk().read_dir(folder).unwrap_or_default();
+    entries.iter().any(|it| it.name.ends_with(".batches") || has_records(&folder.join(&it.name)))
+}

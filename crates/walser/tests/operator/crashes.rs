@@ -115,7 +115,7 @@ fn a_longer_history_that_appears_after_the_wait_is_set_aside() {
     let mut fleet = back_from_a_snapshot_beside_a_node_that_is_behind("");
     assert!(fleet.problem(1, "crash_wait").is_some());
     let checked = fleet.run(1, "cluster check");
-    assert!(checked.out.contains("crash.recovery.wait.ms"), "{}", checked.out);
+    assert!(checked.out.contains("walser topic recover"), "{}", checked.out);
     fleet.out(1, "config set crash.recovery.wait.ms=100");
     fleet.write(1, "t", 100..101);
 

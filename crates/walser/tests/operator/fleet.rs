@@ -94,9 +94,15 @@ impl Fleet {
         self.sandbox.path(&node.to_string())
     }
 
+    /// What a node keeps on its machine, outside its data directory.
+    fn state_folder(&self, node: i32) -> PathBuf {
+        self.sandbox.path(&format!("state-{node}"))
+    }
+
     fn command(&self, node: i32) -> Command {
         let mut command = walser();
         command.arg("start").arg("--data-dir").arg(self.folder(node));
+        command.env("XDG_STATE_HOME", self.state_folder(node));
         let join: Vec<String> = self.join.iter().map(|member| self.address(*member)).collect();
         command.args(["--join".to_owned(), join.join(",")].iter().filter(|_| !join.is_empty()));
 
@@ -180,6 +186,12 @@ impl Fleet {
     }
 
     pub fn wipe(&self, node: i32) {
+        self.wipe_data(node);
+        let _ = disk().remove_dir_all(&self.state_folder(node));
+    }
+
+    /// Empties a node's data directory, and leaves the rest of its machine.
+    pub fn wipe_data(&self, node: i32) {
         disk().remove_dir_all(&self.folder(node)).unwrap();
     }
 

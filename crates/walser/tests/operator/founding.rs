@@ -93,6 +93,20 @@ fn founded_without_a_join_list() -> Fleet {
 }
 
 #[test]
+fn a_member_with_an_empty_directory_founds_no_cluster_even_if_nobody_calls() {
+    let mut fleet = founded_without_a_join_list();
+    fleet.kill(&[1, 2, 3]);
+    fleet.wipe_data(1);
+
+    let refused = fleet.refused(1);
+    assert!(refused.err.contains("--join") && !refused.out.contains("ready"), "{refused:?}");
+
+    fleet.join = vec![1, 2, 3];
+    fleet.start(&[1, 2, 3]);
+    fleet.until_whole(1, 3);
+}
+
+#[test]
 fn a_founder_without_a_join_list_stops_after_it_has_lost_its_disk() {
     let mut fleet = founded_without_a_join_list();
     fleet.stop(1);

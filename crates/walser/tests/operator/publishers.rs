@@ -226,7 +226,7 @@ fn what_a_session_loses_with_a_rule_a_topic_or_a_compaction_is_counted() {
 
     // It waits until the shards have seen all records.
     fleet.out(1, "mqtt retained #");
-    fleet.out(1, "config set mqtt.rules=b/=b,c/=c");
+    fleet.out(1, "config set mqtt.rules=b/=b,c/=c --yes");
     fleet.out(1, "topic delete b --yes");
     let until_counted = |reason: &str, count: u32| {
         let line = format!("walser_mqtt_dropped_total{{reason=\"session_{reason}\"}} {count}\n");

@@ -255,7 +255,9 @@ fn a_trim_deletes_what_was_agreed_and_lowers_the_lag() {
 #[test]
 fn a_seek_with_a_sign_moves_from_where_the_group_is() {
     let (_home, broker) = filled();
-    let seek = |to: &str| broker.json(&["group", "seek", "g", "t:0", "--to", to])[0]["to"].clone();
+    let seek = |to: &str| {
+        broker.json(&["group", "seek", "g", "t:0", "--to", to, "--yes"])[0]["to"].clone()
+    };
     assert_eq!(["5", "+1", "-2", "+99"].map(seek), [5, 6, 4, 10]);
     refused(&broker, "group seek g t:1 --to +1", 5, "no offset there");
     refused(&broker, "group seek g --to +1h", 2, "without +");

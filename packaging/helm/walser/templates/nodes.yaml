@@ -103,6 +103,10 @@ spec:
             {{- include "walser.clientEnv" . | nindent 12 }}
             {{- if .Values.tieredStorage.url }}
             {{- include "walser.s3Env" . | nindent 12 }}
+            # A copy of the volumes lacks this secret, so it deletes nothing in the bucket.
+            - name: WALSER_REMOTE_STORAGE_OWNER_ID
+              valueFrom:
+                secretKeyRef: {name: {{ printf "%s-owner" (include "walser.name" .) | quote }}, key: password}
             {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}

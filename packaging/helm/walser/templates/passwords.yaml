@@ -2,6 +2,7 @@
 {{- $wanted := dict "admin" (not .Values.admin.existingSecret) }}
 {{- $_ := set $wanted "monitor" (and .Values.monitoring.enabled (not .Values.monitoring.existingSecret)) }}
 {{- $_ := set $wanted "backup" (and .Values.backup.url (not .Values.backup.existingSecret)) }}
+{{- $_ := set $wanted "owner" (not (empty .Values.tieredStorage.url)) }}
 {{- range $purpose, $isWanted := $wanted }}
 {{- if and $isWanted (not (lookup "v1" "Secret" $.Release.Namespace (printf "%s-%s" (include "walser.name" $) $purpose))) }}
 ---
@@ -13,7 +14,7 @@ metadata:
     helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-weight: "-1"
 data:
-  {{- if ne $purpose "backup" }}
+  {{- if has $purpose (list "admin" "monitor") }}
   username: {{ b64enc $purpose }}
   {{- end }}
   password: {{ randAlphaNum 32 | b64enc }}

@@ -20,10 +20,14 @@ use records::{
     TimestampType, recompress_section,
 };
 
+use super::OffsetSet;
+use super::free::needed_count;
 use super::key_map::{HashedKey, KeyMap, LOOKED_UP_TOGETHER};
 use super::transactions::Transactions;
 use crate::config::Compression;
+use crate::log::Log;
 use crate::section::Section;
+use crate::transactions::aborted::Entry;
 
 /// For each producer, its epoch and the last offset of the data batch whose header has to stay, if the log knows one.
 pub(crate) type LastBatchByProducer = BTreeMap<ProducerId, (ProducerEpoch, Option<Offset>)>;
@@ -39,9 +43,18 @@ pub(crate) enum Outcome {
     Dropped,
 }
 
+/// Which records stay.
+#[derive(Clone, Copy)]
+pub(crate) enum Selection<'a> {
+    /// The last one of each key.
+    Latest(&'a KeyMap),
+    /// Those at these offsets.
+    Offsets(&'a OffsetSet),
+}
+
 /// Decides about batches in offset order.
 pub(crate) struct Filter<'a> {
-    pub map: &'a KeyMap,
+    pub selection: Selection<'a>,
     pub transactions: Transactions,
     pub last_of: LastBatchByProducer,
     /// The offsets at which one leader epoch follows another, in order.
@@ -103,7 +116,33 @@ impl RetainedRecords {
     }
 }
 
-impl Filter<'_> {
+impl<'a> Filter<'a> {
+    /// A filter for the batches of `log` below `limit`.
+    pub fn new(
+        log: &Log,
+        selection: Selection<'a>,
+        aborted: &[Entry],
+        limit: Offset,
+        marks_kept_from: &'a AtomicI64,
+    ) -> Filter<'a> {
+        let settings = log.config();
+        let now = Timestamp(log.env.clock.wall_ms());
+        let retention = i64::try_from(settings.delete_retention_ms).unwrap_or(i64::MAX);
+        let epoch_changes = log.epochs.read().changes().collect();
+        Filter {
+            selection,
+            transactions: Transactions::from(aborted, Offset::ZERO),
+            last_of: log.writer.lock().producers.last_of_each(limit),
+            epoch_changes,
+            now,
+            horizon: now.plus_ms(retention),
+            marks_kept_from,
+            compression: settings.compression,
+            decompressed_bytes_max: settings.decompressed_bytes_max,
+            kept: RetainedRecords::default(),
+            together: Vec::with_capacity(LOOKED_UP_TOGETHER),
+        }
+    }
     /// Decides what happens to the next batch. `is_last` means that it is the last batch of the new segment. An error says why the
     /// batch cannot be read.
     pub fn next(&mut self, batch: &Batch<'_>, is_last: bool) -> Result<Outcome, String> {
@@ -114,10 +153,15 @@ impl Filter<'_> {
         } else {
             self.transactions.data(header)
         };
-        if header.last_offset() >= self.map.end() {
+        let nothing_left = match self.selection {
             // The key map does not cover this batch, so nothing is known about its keys.
-            return Ok(Outcome::Verbatim);
-        }
+            Selection::Latest(map) if header.last_offset() >= map.end() => {
+                return Ok(Outcome::Verbatim);
+            }
+            Selection::Offsets(_) if is_control => return Ok(Outcome::Verbatim),
+            Selection::Offsets(needed) => nothing_left || needed_count(header, needed) == 0,
+            Selection::Latest(_) => nothing_left,
+        };
         let delete_horizon =
             header.attributes.has_delete_horizon().then_some(header.base_timestamp);
         let kept_from = Offset(self.marks_kept_from.load(Ordering::Acquire));
@@ -176,8 +220,7 @@ impl Filter<'_> {
         }
     }
 
-    /// Collects in `self.kept` the records of the batch that stay: the latest one of each key, and tombstones only with
-    /// `keep_tombstones`.
+    /// Collects in `self.kept` the records of the batch that stay. Tombstones stay only with `keep_tombstones`.
     fn select_records(
         &mut self,
         batch: &Batch<'_>,
@@ -186,6 +229,10 @@ impl Filter<'_> {
     ) -> Result<(), String> {
         let header = &batch.header;
         let is_control = header.attributes.is_control();
+        let map = match self.selection {
+            Selection::Latest(map) => Some(map),
+            Selection::Offsets(_) => None,
+        };
         self.kept.clear();
         let mut records = batch.records(section);
         let mut at = 0;
@@ -196,12 +243,13 @@ impl Filter<'_> {
             {
                 let record = record.map_err(|error| error.to_string())?;
                 let end = section.len() - records.rest().len();
+                let key = record.key.zip(map).filter(|_| !is_control);
                 self.together.push(Candidate {
                     at: at..end,
                     offset: header.base_offset.plus(i64::from(record.offset_delta)),
                     timestamp: record.timestamp(header),
-                    is_tombstone: record.value.is_none(),
-                    key: if is_control { None } else { record.key.map(|key| self.map.hashed(key)) },
+                    is_tombstone: record.value.is_none() && map.is_some(),
+                    key: key.map(|(key, map)| map.hashed(key)),
                 });
                 at = end;
             }
@@ -210,12 +258,19 @@ impl Filter<'_> {
                 return Ok(());
             }
 
-            self.map.fetch(self.together.iter().filter_map(|record| record.key));
+            if let Some(map) = map {
+                map.fetch(self.together.iter().filter_map(|record| record.key));
+            }
             for record in &self.together {
-                let is_latest = |key| self.map.get(key).is_none_or(|last| record.offset >= last);
-                let stays = is_control
-                    || (record.key.is_some_and(is_latest)
-                        && (!record.is_tombstone || keep_tombstones));
+                let stays = match self.selection {
+                    Selection::Offsets(needed) => needed.contains(&record.offset),
+                    Selection::Latest(map) => {
+                        let is_latest = |key| map.get(key).is_none_or(|last| record.offset >= last);
+                        is_control
+                            || (record.key.is_some_and(is_latest)
+                                && (!record.is_tombstone || keep_tombstones))
+                    }
+                };
                 if stays {
                     self.kept.push(record);
                 }

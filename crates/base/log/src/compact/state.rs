@@ -19,6 +19,8 @@ pub(crate) struct CompactionState {
     pub(crate) has_skipped: AtomicBool,
     /// Makes the names of replaced files unique.
     replaced: AtomicU64,
+    /// The offsets from which records were freed since the log was opened.
+    pub(super) freed: Mutex<rangemap::RangeSet<Offset>>,
     pub(super) running: Mutex<()>,
 }
 
@@ -30,6 +32,7 @@ impl Default for CompactionState {
             marks_kept_from: AtomicI64::new(i64::MAX),
             has_skipped: AtomicBool::new(false),
             replaced: AtomicU64::new(0),
+            freed: Mutex::default(),
             running: Mutex::new(()),
         }
     }
@@ -43,6 +46,7 @@ impl CompactionState {
         let lowered = |known: i64| Some(known.clamp(0, end.0.max(0)));
         let _ = self.cleaned_end.fetch_update(Ordering::AcqRel, Ordering::Acquire, lowered);
         self.free_of_transactions.fetch_min(end.0, Ordering::AcqRel);
+        self.freed.lock().remove(end..Offset::MAX);
     }
 
     /// Whether the log is being compacted.

@@ -607,3 +607,81 @@ fn what_is_appended_during_a_run_stays() {
     assert_eq!(bench.log.log_end(), end);
     assert_eq!(shown(&bench), expected);
 }
+
+fn needed(ranges: &[(i64, i64)]) -> crate::OffsetSet {
+    ranges.iter().map(|(start, end)| Offset(*start)..Offset(*end)).collect()
+}
+
+fn free(bench: &Bench, needed: &crate::OffsetSet) -> Compacted {
+    bench.log.free(needed, bench.log.durable_end(), &FullSpeed).unwrap()
+}
+
+#[test]
+fn freeing_keeps_the_needed_records_at_their_offsets() {
+    let bench = Bench::new(LogConfig { segment_bytes: 1_000, ..LogConfig::default() });
+    for _ in 0..30 {
+        put(&bench, &[("a", Some("1")), ("b", None), ("c", Some(&"3".repeat(100)))]);
+    }
+    seal(&bench);
+    let needed = needed(&[(1, 2), (45, 47), (90, i64::MAX)]);
+
+    let freed = free(&bench, &needed);
+
+    assert_eq!(shown(&bench), ["1 b=-", "45 a=1", "46 b=-"]);
+    assert_eq!(freed.segments_after, 1, "sparse segments are merged");
+    assert_eq!(
+        bench.log.freed_among(&(Offset(40)..Offset(50))),
+        [Offset(40)..Offset(45), Offset(47)..Offset(50)]
+    );
+    assert_eq!(free(&bench, &needed).segments_before, 0, "a second run has nothing to gain");
+}
+
+#[test]
+fn a_log_that_is_needed_from_its_start_on_is_not_rewritten() {
+    let bench = Bench::new(LogConfig { segment_bytes: 1_000, ..LogConfig::default() });
+    bench.append_times(60, "a message");
+    seal(&bench);
+
+    for start in 0..60 {
+        bench.log.advance_log_start(Offset(start)).unwrap();
+        assert_eq!(free(&bench, &needed(&[(start, i64::MAX)])).segments_before, 0, "from {start}");
+    }
+}
+
+#[test]
+fn a_freed_log_takes_at_most_twice_its_needed_bytes_and_outlasts_a_crash() {
+    const SEGMENT_BYTES: u32 = 4_000;
+    for seed in 0..20 {
+        let config = LogConfig { segment_bytes: SEGMENT_BYTES, ..LogConfig::default() };
+        let bench = Bench::on(Sim::new(seed), config.clone());
+        let random = bench.sim.env().random;
+        let value = "x".repeat(200);
+        let mut stuck = Vec::new();
+
+        for _ in 0..200 {
+            let values = vec![value.as_str(); 1 + (random.next_u64() % 8) as usize];
+            let appended = bench.append(&values);
+            let offsets = appended.first.0..=appended.last.0;
+            stuck.extend(offsets.filter(|_| random.next_u64().is_multiple_of(5 + 10 * seed)));
+        }
+        seal(&bench);
+        let ranges = Vec::from_iter(stuck.iter().map(|offset| (*offset, offset + 1)));
+        free(&bench, &needed(&ranges));
+
+        let needed_bytes = 300 * stuck.len() as u64;
+        let size = bench.log.size_bytes();
+        assert!(
+            size <= 2 * needed_bytes + 2 * u64::from(SEGMENT_BYTES),
+            "seed {seed}: {size} bytes for {needed_bytes}"
+        );
+
+        let Bench { sim, log, .. } = bench;
+        sim.disk.crash(CrashLoss::Random(seed));
+        drop(log);
+        let kept = shown(&Bench::on(sim, config));
+        let is_kept = |offset: &i64| {
+            kept.iter().any(|it| it.starts_with(&format!("{offset} ")) && it.ends_with(&value))
+        };
+        assert!(stuck.iter().all(is_kept), "seed {seed} has lost a needed record");
+    }
+}

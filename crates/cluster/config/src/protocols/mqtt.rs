@@ -31,6 +31,8 @@ pub struct MqttConfig {
     pub in_flight_max: u16,
     /// `mqtt.max.packet.bytes`.
     pub packet_bytes_max: u32,
+    /// `mqtt.max.queued.ms`.
+    pub queued_ms_max: u64,
     /// `mqtt.max.retained.bytes`.
     pub retained_bytes_max: usize,
     /// `mqtt.max.session.expiry.seconds`.
@@ -52,6 +54,19 @@ pub struct MqttConfig {
 }
 
 impl MqttConfig {
+    /// The `max.message.bytes` with which a topic takes packets of this size. A record adds the client id and other headers.
+    #[must_use]
+    pub fn batch_bytes_for(packet_bytes: u32) -> u32 {
+        packet_bytes.saturating_add(64 << 10)
+    }
+
+    /// The `max.message.bytes` that a mapped topic needs, if `mqtt.max.packet.bytes` was raised above its default.
+    #[must_use]
+    pub fn raised_batch_bytes(&self) -> Option<u32> {
+        const USUAL_PACKET_BYTES_MAX: u32 = 1 << 20;
+        (self.packet_bytes_max > USUAL_PACKET_BYTES_MAX)
+            .then(|| MqttConfig::batch_bytes_for(self.packet_bytes_max))
+    }
     /// Reads the `mqtt.*` settings. Adds invalid topic mappings and filters to `errors`.
     pub(crate) fn read(read: Reader<'_>, errors: &mut Vec<ConfigError>) -> MqttConfig {
         let text = |name| read.text(name).unwrap_or_default();
@@ -93,6 +108,7 @@ impl MqttConfig {
             connections_max: read.parsed("mqtt.max.connections"),
             in_flight_max: read.parsed("mqtt.max.inflight"),
             packet_bytes_max: read.parsed("mqtt.max.packet.bytes"),
+            queued_ms_max: read.parsed("mqtt.max.queued.ms"),
             retained_bytes_max: read.parsed("mqtt.max.retained.bytes"),
             expiry_seconds_max: read.parsed("mqtt.max.session.expiry.seconds"),
             sessions_max: read.parsed("mqtt.max.sessions"),

@@ -88,6 +88,12 @@ impl Queue {
         self.end
     }
 
+    /// The offsets that are not done, in order.
+    pub fn unfinished(&self) -> impl Iterator<Item = Range<Offset>> {
+        let open = self.open.since(Offset::ZERO).map(|run| run.offsets.clone());
+        open.chain([self.end..Offset::MAX])
+    }
+
     /// Counts the records from an offset to [`Queue::end`] that are not done.
     #[must_use]
     pub fn tally(&self, from: Offset) -> Tally {

@@ -39,6 +39,15 @@ impl Ledger {
         self.done
     }
 
+    /// The offsets that are not done, in order. Some ranges may be empty.
+    pub(super) fn unfinished(&self) -> impl Iterator<Item = Range<Offset>> {
+        let done = self.ranges.iter().filter(|(_, (_, progress))| *progress == Progress::Done);
+        let done = done.map(|(first, (end, _))| *first..*end).chain([Offset::MAX..Offset::MAX]);
+        done.scan(self.start.unwrap_or_default(), |from, done| {
+            Some(std::mem::replace(from, done.end)..done.start)
+        })
+    }
+
     pub(super) fn ranges(&self) -> Vec<StateRange> {
         let range = |(&first, &(end, progress))| StateRange { offsets: first..end, progress };
         self.ranges.iter().map(range).collect()

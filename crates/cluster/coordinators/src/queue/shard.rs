@@ -177,6 +177,16 @@ impl StateShard {
         self.written > bytes_min.max(4 * self.bytes)
     }
 
+    /// Each queue with its name, the leader epoch of its progress, and the offsets that it has not finished.
+    pub fn claims(
+        &self,
+    ) -> impl Iterator<Item = (&Arc<str>, QueueId, LeaderEpoch, impl Iterator<Item = Range<Offset>>)>
+    {
+        self.queues.iter().map(|((name, id), stored)| {
+            (name, *id, stored.leader_epoch, stored.ledger.unfinished())
+        })
+    }
+
     /// The first offset that each share group has not finished in each partition.
     pub fn starts(&self) -> impl Iterator<Item = (&str, QueueId, Offset)> {
         let of_groups = self.queues.iter().filter(|((name, _), _)| {

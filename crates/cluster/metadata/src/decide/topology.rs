@@ -33,7 +33,9 @@ pub(crate) fn decide(
                 None => {
                     (create(&topic).map_err(|it| TopologyRefusal::Refused(it.to_string()))?, true)
                 }
-                Some(it) if may_adopt && topology.queue_of(it.id).is_none() => (it.id, false),
+                Some(it) if may_adopt && topology.queue_of(it.id).is_none() => {
+                    (it.id, topology.next_queue_start(it.id).is_some())
+                }
                 Some(it) => {
                     return Err(TopologyRefusal::Forbidden(format!(
                         "access to topic '{}' refused",
@@ -47,6 +49,7 @@ pub(crate) fn decide(
                 topic,
                 owns_topic,
                 was_consumed: false,
+                start: 0,
                 rules: QueueArguments::default(),
                 policy: None,
                 operator_policy: None,
@@ -58,6 +61,11 @@ pub(crate) fn decide(
                 image.topic_by_id(topic).into_iter().flat_map(|topic| &topic.partitions);
             let is_current = partitions.map(|partition| partition.leader_epoch.0).eq(epochs);
             return Ok(is_current.then(|| remove_queue(image, topic)));
+        }
+        TopologyRequest::KeepTopic { deletion, .. } => {
+            let is_due = decide(image, &deletion, create)?.is_some();
+            let Some(topic) = deletion.deleted_queue().filter(|_| is_due) else { return Ok(None) };
+            Change::RemoveQueue(topic)
         }
         TopologyRequest::NoteConsumer(topic, _) | TopologyRequest::ForgetConsumer(topic, _) => {
             let Some(queue) = topology.queue_of(topic) else { return Ok(None) };
@@ -88,6 +96,48 @@ fn remove_queue(image: &Image, topic: TopicId) -> MetadataRecord {
     } else {
         MetadataRecord::Topology(Box::new(Change::RemoveQueue(topic)))
     }
+}
+
+/// The records that follow `decided` if a deleted queue leaves its own topic to other readers, or a new queue takes that topic back.
+///
+/// A topic without its queue has the broker's default retention, because nothing else would delete its records.
+pub(crate) fn hand_over_topic(
+    image: &Image,
+    request: &TopologyRequest,
+    decided: Option<&MetadataRecord>,
+) -> Vec<MetadataRecord> {
+    const RETENTION_KEYS: [&str; 2] = ["retention.ms", "retention.bytes"];
+    const UNLIMITED: &str = "-1";
+
+    let Some(MetadataRecord::Topology(change)) = decided else { return Vec::new() };
+    let (topic, end) = match (request, &**change) {
+        (TopologyRequest::KeepTopic { end, .. }, Change::RemoveQueue(topic)) => {
+            (*topic, Some(*end))
+        }
+        (TopologyRequest::DeclareQueue { .. }, Change::SetQueue(queue)) if queue.owns_topic => {
+            (queue.topic, None)
+        }
+        _ => return Vec::new(),
+    };
+    // The topic of any other new queue is not in the image yet.
+    let Some(known) = image.topic_by_id(topic) else { return Vec::new() };
+    let resource = ConfigResource::Topic(known.name.to_string());
+
+    let settings = RETENTION_KEYS.into_iter().filter_map(|key| {
+        let value = image.config(&resource).and_then(|overrides| overrides.get(key));
+        let resource = resource.clone();
+        let key = key.to_owned();
+        match (end, value.map(|value| &**value)) {
+            (Some(_), Some(UNLIMITED)) => Some(MetadataRecord::RemoveConfig { resource, key }),
+            (None, None) => {
+                Some(MetadataRecord::SetConfig { resource, key, value: UNLIMITED.to_owned() })
+            }
+            _ => None,
+        }
+    });
+    let start =
+        end.map(|end| MetadataRecord::Topology(Box::new(Change::SetQueueStart(topic, end))));
+    settings.chain(start).collect()
 }
 
 /// The record that names the author of a granted route. Repeating a declaration keeps the author, unless a super user repeats it.
@@ -124,6 +174,44 @@ pub(crate) fn keep_letters(image: &Image, request: &TopologyRequest) -> Vec<Meta
                 .take(count)
                 .map(|partition| Change::KeepLetters(queue.topic, partition, provisional));
             records.extend(changes.map(Box::new).map(MetadataRecord::Topology));
+        }
+    }
+    records
+}
+
+/// The records to append to a decision that changes policies, so that waiting messages keep the TTL that they have arrived with.
+pub(crate) fn keep_ttls(
+    image: &Image,
+    decision: &[MetadataRecord],
+    now_ms: i64,
+) -> Vec<MetadataRecord> {
+    /// Messages that are older than so many changes get the oldest TTL that is left.
+    const EARLIER_TTLS_MAX: usize = 16;
+
+    let mut after = None;
+    for record in decision {
+        if let MetadataRecord::Topology(change) = record
+            && let Change::SetPolicy(_)
+            | Change::RemovePolicy(_)
+            | Change::SetOperatorPolicy(_)
+            | Change::RemoveOperatorPolicy(_) = **change
+        {
+            after.get_or_insert_with(|| image.topology().clone()).apply(change);
+        }
+    }
+
+    let mut records = Vec::new();
+    for queue in after.iter().flat_map(|after| after.queues()) {
+        let Some(before) = image.topology().queue_of(queue.topic) else { continue };
+        let ttl_ms = before.rules.message_ttl_ms;
+        if ttl_ms != queue.rules.message_ttl_ms {
+            let mut ttls = image.topology().earlier_ttls(queue.topic).to_vec();
+            ttls.push(crate::topology::EarlierTtl { until_ms: now_ms, ttl_ms });
+            ttls.drain(..ttls.len().saturating_sub(EARLIER_TTLS_MAX));
+            records.push(MetadataRecord::Topology(Box::new(Change::SetEarlierTtls(
+                queue.topic,
+                ttls,
+            ))));
         }
     }
     records

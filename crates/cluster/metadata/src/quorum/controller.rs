@@ -292,6 +292,7 @@ impl Controller {
         }
 
         let now_ms = self.node.env.clock.latest_ms();
+        records.extend(crate::decide::topology::keep_ttls(image, &records, now_ms));
         records.extend(crate::reused_offsets::records_after(image, &records, now_ms));
         (records, outcome)
     }

@@ -244,7 +244,13 @@ fn wanted_change(node: &Node) -> Option<Change> {
     let staying = members.nodes().map(|(id, _)| *id).filter(|id| !has_left(*id));
     let rack = |id: NodeId| image.broker(id).and_then(|broker| broker.rack.as_deref());
     let staying: Vec<Member<'_>> = staying
-        .map(|id| Member { node: id, rack: rack(id), is_ready: is_ready(id), silence: silence(id) })
+        .map(|id| Member {
+            node: id,
+            rack: rack(id),
+            is_ready: is_ready(id),
+            is_down: image.broker(id).is_some() && silence(id) >= SESSION_SILENCE,
+            silence: silence(id),
+        })
         .collect();
     let voters: BTreeSet<NodeId> = members.voter_ids().collect();
     if let Some(wanted) = wanted_voters(node.id, &voters, &staying) {

@@ -1,7 +1,7 @@
 //! Decides which nodes vote. Pure functions.
 //!
-//! An even number of voters survives no more failures than one less. So there is one voter until three nodes can
-//! vote, three until five can, and five from then on. They are spread over the racks.
+//! An even number of voters survives no more failures than one less. So there is one voter until the cluster has three
+//! members, three until five can vote, and five from then on. They are spread over the racks.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,6 +21,8 @@ pub(super) struct Member<'a> {
     pub(super) rack: Option<&'a str>,
     /// Whether it is registered, answers, may vote, and has nearly all of the log.
     pub(super) is_ready: bool,
+    /// Whether it is registered, and does not answer.
+    pub(super) is_down: bool,
     /// How long it has not answered.
     pub(super) silence: Duration,
 }
@@ -36,6 +38,10 @@ pub(super) fn wanted_voters(
     // A silent voter does no more harm than a missing one.
     let mut candidates: Vec<&Member<'_>> =
         members.iter().filter(|it| it.is_ready || votes(it)).collect();
+    // A single voter is a single point of failure, so three members are three voters as soon as two of them run.
+    if candidates.len() == 2 {
+        candidates.extend(members.iter().find(|it| it.is_down && !it.is_ready && !votes(it)));
+    }
     let count = (candidates.len().checked_sub(1)? / 2 * 2 + 1).min(VOTERS_MAX);
     let shrinks = count < voters.len();
 
@@ -85,6 +91,7 @@ mod tests {
                 // Nodes from 10 on are in the rack of their tens.
                 rack: [None, Some("a"), Some("b")][usize::try_from(node / 10).unwrap()],
                 is_ready: *is_ready,
+                is_down: *silence > 1,
                 silence: Duration::from_secs(*silence),
             })
             .collect();
@@ -102,6 +109,8 @@ mod tests {
         check(&[1], &[one, two], None);
         check(&[1], &[one, two, (3, false, 0)], None);
         check(&[1], &[one, two, three], Some(&[1, 2, 3]));
+        check(&[1], &[one, (2, false, 5), three], Some(&[1, 2, 3]));
+        check(&[1], &[one, (2, false, 5), (3, false, 5)], None);
         check(&[1], &[one, (2, false, 0), three, four], Some(&[1, 3, 4]));
         check(&[1, 2, 3], &[one, two, three, four], None);
     }

@@ -36,6 +36,15 @@ impl Quorum {
         *self.inner.node.readings.limits.lock() = limits;
     }
 
+    /// The recent round trip from this node to each voter.
+    #[must_use]
+    pub fn round_trips(&self) -> Vec<(NodeId, std::time::Duration)> {
+        let node = &self.inner.node;
+        let now = node.contact.now();
+        let all = node.readings.round_trips.lock();
+        all.iter().filter_map(|(voter, latency)| Some((*voter, latency.average(now)?))).collect()
+    }
+
     /// The recent latencies of a node. An observer knows only those of the voters and its own.
     #[must_use]
     pub fn latencies_of(&self, node: NodeId) -> Option<Latencies> {

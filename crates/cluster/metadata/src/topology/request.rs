@@ -81,9 +81,26 @@ pub enum TopologyRequest {
     /// [`TopologyRequest::DeleteQueue`] for a queue whose partitions were found empty or unused in these leader epochs. It
     /// changes nothing in later ones, because clients may have used the queue at the next leader.
     DeleteUnusedQueue(TopicId, u64, Vec<i32>),
+    /// Delete a queue, and leave its own topic to the other readers of that.
+    KeepTopic {
+        /// The request that deletes the queue.
+        deletion: Box<TopologyRequest>,
+        /// The offset after the queue's last message.
+        end: i64,
+    },
 }
 
 impl TopologyRequest {
+    /// The topic of the queue that it deletes, if any.
+    #[must_use]
+    pub fn deleted_queue(&self) -> Option<TopicId> {
+        match self {
+            TopologyRequest::DeleteQueue(topic, _)
+            | TopologyRequest::DeleteUnusedQueue(topic, ..) => Some(*topic),
+            TopologyRequest::KeepTopic { deletion, .. } => deletion.deleted_queue(),
+            _ => None,
+        }
+    }
     /// The route that it sets up, if any.
     #[must_use]
     pub fn route(&self) -> Option<Route> {
@@ -179,6 +196,7 @@ impl Topology {
             },
             TopologyRequest::DeleteQueue(topic, id)
             | TopologyRequest::DeleteUnusedQueue(topic, id, _) => Ok(queue(topic, id).is_some()),
+            TopologyRequest::KeepTopic { deletion, .. } => self.is_changed_by(deletion),
             TopologyRequest::NoteConsumer(topic, id) => {
                 Ok(queue(topic, id).is_some_and(|it| !it.was_consumed))
             }

@@ -28,6 +28,9 @@ pub struct Queue {
     pub owns_topic: bool,
     /// It is an auto-delete queue, and has had a consumer.
     pub was_consumed: bool,
+    /// The offset of its first message. See [`Topology::next_queue_start`].
+    #[serde(skip)]
+    pub start: i64,
     /// What its arguments mean.
     #[serde(skip)]
     pub rules: QueueArguments,
@@ -52,6 +55,7 @@ impl Queue {
             topic,
             owns_topic: false,
             was_consumed: false,
+            start: 0,
             rules,
             policy: None,
             operator_policy: None,
@@ -67,6 +71,15 @@ impl Queue {
 
 /// A provisional [`Topology::kept_letters_end`] is this number plus the version of the metadata. No log reaches it.
 pub(crate) const PROVISIONAL_END_MIN: i64 = 1 << 62;
+
+/// The message TTL that a queue had until a policy changed it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EarlierTtl {
+    /// The time of the change.
+    pub until_ms: i64,
+    /// `None` if messages did not expire.
+    pub ttl_ms: Option<i64>,
+}
 
 /// A change of the topology. Removing something also removes its bindings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,6 +116,10 @@ pub enum Change {
     RemoveOperatorPolicy(Name),
     /// Sets or removes a parameter.
     SetParameter(Parameter),
+    /// Sets [`Topology::earlier_ttls`] for a queue's topic.
+    SetEarlierTtls(TopicId, Vec<EarlierTtl>),
+    /// Sets [`Topology::next_queue_start`] for a topic.
+    SetQueueStart(TopicId, i64),
 }
 
 /// All virtual hosts with what is in them. Clones share the parts that do not change.
@@ -119,6 +136,8 @@ pub struct Topology {
     quorum_hosts: SharedMap<Arc<str>, ()>,
     authors: SharedMap<Route, Author>,
     kept_letters: SharedMap<TopicId, BTreeMap<i32, i64>>,
+    earlier_ttls: SharedMap<TopicId, Vec<EarlierTtl>>,
+    queue_starts: SharedMap<TopicId, i64>,
 }
 
 impl Default for Topology {
@@ -135,6 +154,8 @@ impl Default for Topology {
             quorum_hosts: SharedMap::default(),
             authors: SharedMap::default(),
             kept_letters: SharedMap::default(),
+            earlier_ttls: SharedMap::default(),
+            queue_starts: SharedMap::default(),
         };
         topology.apply(&Change::AddHost(DEFAULT_HOST.into()));
         topology
@@ -196,6 +217,19 @@ impl Topology {
         Some(self.kept_letters_end(topic, partition)).filter(|end| *end >= PROVISIONAL_END_MIN)
     }
 
+    /// The TTLs that a queue had before its present one, the oldest first.
+    #[must_use]
+    pub fn earlier_ttls(&self, topic: TopicId) -> &[EarlierTtl] {
+        self.earlier_ttls.get(&topic).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// If a deleted queue has left its own topic to other readers, the offset after its last message. The next queue of that name owns
+    /// the topic again, and begins there.
+    #[must_use]
+    pub fn next_queue_start(&self, topic: TopicId) -> Option<i64> {
+        self.queue_starts.get(&topic).copied()
+    }
+
     /// All policies, sorted.
     pub fn policies(&self) -> impl Iterator<Item = &Arc<Policy>> {
         self.policies.iter().map(|it| it.1)
@@ -227,6 +261,7 @@ impl Topology {
         let mut queue = Queue {
             policy: best_policy(&self.policies, &name.host, applies),
             operator_policy: best_policy(&self.operator_policies, &name.host, applies),
+            start: self.next_queue_start(queue.topic).unwrap_or(0),
             ..queue.clone()
         };
         let keys = queue.policy_definition();
@@ -370,6 +405,10 @@ impl Topology {
                 ends.insert(*partition, *end);
                 self.kept_letters.insert(*topic, ends);
             }
+            Change::SetEarlierTtls(topic, ttls) => {
+                _ = self.earlier_ttls.insert(*topic, ttls.clone())
+            }
+            Change::SetQueueStart(topic, start) => _ = self.queue_starts.insert(*topic, *start),
             Change::SetQuorumDefault(host, true) => _ = self.quorum_hosts.insert(host.clone(), ()),
             Change::SetQuorumDefault(host, false) => _ = self.quorum_hosts.remove(host),
             Change::RemoveExchange(name) => self.remove_exchanges(vec![name.clone()]),
@@ -379,10 +418,12 @@ impl Topology {
                 self.queues.insert(name.clone(), Arc::new(self.with_policies(queue)));
             }
             Change::RemoveQueue(topic) => {
+                self.queue_starts.remove(topic);
                 let Some(name) = self.by_topic.remove(topic) else { return };
                 self.queues.remove(&name);
                 self.authors.remove(&Route::Queue(name.clone()));
                 self.kept_letters.remove(topic);
+                self.earlier_ttls.remove(topic);
                 let bindings = self
                     .bindings_to(&name.host, &Target::Queue(name.local.clone()))
                     .cloned()
@@ -479,10 +520,20 @@ impl Topology {
             .chain(self.operator_policies().map(|it| Change::SetOperatorPolicy((**it).clone())))
             .chain(self.parameters.all().map(Change::SetParameter))
             .chain(exchanges)
+            .chain(
+                self.queue_starts
+                    .iter()
+                    .map(|(topic, start)| Change::SetQueueStart(*topic, *start)),
+            )
             .chain(queues)
             .chain(self.bindings().map(|it| Change::Bind((**it).clone())))
             .chain(authors)
             .chain(kept_letters)
+            .chain(
+                self.earlier_ttls
+                    .iter()
+                    .map(|(topic, ttls)| Change::SetEarlierTtls(*topic, ttls.clone())),
+            )
     }
 }
 

@@ -2,12 +2,13 @@
 
 import { path, send, withQuery } from "../api/client";
 import { useResource } from "../api/hooks";
-import type { AmqpPolicy, AmqpQueue } from "../api/types";
+import type { AmqpPolicy, AmqpQueue, BacklogRow } from "../api/types";
 import { NONE } from "../format";
-import { Empty, Loaded, Notice } from "../ui/basics";
+import { Empty, Loaded } from "../ui/basics";
 import { Action, ActionForm, DeleteForm } from "../ui/dialog";
 import { Field, Select, useFields } from "../ui/form";
 import { type Column, Table } from "../ui/table";
+import { hasMessages, Waiting } from "../ui/waiting";
 import { ArgumentsField, argumentsOf, argumentsText } from "./amqp-routing";
 
 const SCOPES = ["all", "queues", "classic_queues", "quorum_queues", "streams", "exchanges"];
@@ -68,6 +69,14 @@ function PolicyForm({ vhost, old, taken }: { vhost: string; old?: AmqpPolicy; ta
     priority: String(old?.priority ?? 0),
     definition: argumentsText(old?.definition, "\n"),
   });
+  const mayLose = (row: BacklogRow) => {
+    try {
+      return hasMessages(row) && new RegExp(form.pattern).test(row.reader.replace(`${vhost}/`, ""));
+    } catch {
+      // The broker knows patterns that a browser does not.
+      return true;
+    }
+  };
   const run = async () => {
     if (taken?.includes(form.name)) throw new Error(`The policy ${form.name} exists. Edit it, or choose another name.`);
     const policy = { ...form, vhost, priority: Number(form.priority), definition: argumentsOf(form.definition) };
@@ -83,7 +92,7 @@ function PolicyForm({ vhost, old, taken }: { vhost: string; old?: AmqpPolicy; ta
       </div>
       <Field label="Pattern" hint="A regular expression. An empty one matches all names." {...bind("pattern")} />
       <ArgumentsField label="Definition" example="max-length=100000" {...bind("definition")} />
-      <Notice tone="warning">A new TTL or length limit also removes messages that already wait.</Notice>
+      {/max-length|expires|delivery-limit/.test(form.definition) && <Waiting kind="queue" only={mayLose} />}
     </ActionForm>
   );
 }

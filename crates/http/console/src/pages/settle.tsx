@@ -28,14 +28,26 @@ export function Settle({ verb, route, which, onSettled }: SettleProps) {
   useLayoutEffect(() => () => closing.abort(), [closing]);
 
   const run = async () => {
-    let total: Settled = { settled: 0, skipped: 0, remaining: 0, cursor: null };
+    // The real run covers only the offsets that the preview has seen.
+    let total: Settled = {
+      settled: 0,
+      skipped: 0,
+      remaining: 0,
+      cursor: preview?.first_cursor ?? null,
+      first_cursor: null,
+    };
     do {
       const step = await send<Settled>("POST", `${route}/${verb.toLowerCase()}`, {
         ...request,
         dry_run: !preview,
         cursor: total.cursor ?? undefined,
       });
-      total = { ...step, settled: total.settled + step.settled, skipped: total.skipped + step.skipped };
+      total = {
+        ...step,
+        first_cursor: total.first_cursor ?? step.first_cursor,
+        settled: total.settled + step.settled,
+        skipped: total.skipped + step.skipped,
+      };
       setProgress(total);
     } while (total.cursor !== null && !closing.signal.aborted);
     if (!preview) {

@@ -34,7 +34,9 @@ export function Topic({ name, tab }: { name: string; tab?: string }) {
           <>
             <Action text="Delete topic">
               <DeleteForm name={name} affects={<Waiting topic={name} />} route={route} next="#/topics">
-                This deletes the topic and all its records, and its AMQP queue if it has one. You cannot undo it.
+                This deletes the topic, its records and its AMQP queue, if any. You cannot undo it.
+                {name === "walser-dlq-settled" && " Its settled dead letters open again."}
+                {Boolean(topic.data.open_letters) && " Its open dead letters can no longer be redriven."}
               </DeleteForm>
             </Action>
             <Action text="Trim" title="Delete old records">

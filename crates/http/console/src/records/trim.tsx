@@ -7,7 +7,7 @@ import { Notice } from "../ui/basics";
 import { ActionForm } from "../ui/dialog";
 import { Field, optionalNumber, Select, useAnswerTo, useFields } from "../ui/form";
 import { type Column, Table } from "../ui/table";
-import { Waiting } from "../ui/waiting";
+import { hasMessages, Waiting } from "../ui/waiting";
 
 const LIMITS = [
   ["time", "Records before a time"],
@@ -33,11 +33,18 @@ export function Trim({ topic, onDone }: { topic: string; onDone(): void }) {
   const before = { time: `@${Date.parse(form.time)}`, offset: form.offset, end: "end" }[form.limit];
   const request = { before, partition: optionalNumber(form.partition) };
   const [preview, setPreview] = useAnswerTo<Trimmed>(request);
+  const route = path`topics/${topic}/trim`;
   const run = async () => {
-    const trimmed = await send<Trimmed>("POST", path`topics/${topic}/trim`, { ...request, dry_run: !preview });
-    setPreview(trimmed);
-    if (preview) onDone();
-    return preview && `Deleted ${deleted(trimmed)}.`;
+    if (!preview) {
+      setPreview(await send<Trimmed>("POST", route, { ...request, dry_run: true }));
+      return undefined;
+    }
+    // The offsets of the preview, so that records which have arrived since stay.
+    for (const { partition, start, new_start } of preview.partitions) {
+      if (new_start > start) await send("POST", route, { partition, before: `${new_start}` });
+    }
+    onDone();
+    return `Deleted ${deleted(preview)}.`;
   };
   return (
     <ActionForm verb={preview ? "Delete" : "Preview"} danger={Boolean(preview)} run={run}>
@@ -52,11 +59,8 @@ export function Trim({ topic, onDone }: { topic: string; onDone(): void }) {
       {preview && (
         <>
           <Table label="Changes" columns={COLUMNS} rows={preview.partitions} id={(it) => it.partition} pageSize={8} />
-          <Notice tone="warning">
-            This deletes {deleted(preview)}
-            {form.limit === "end" && ", and those that arrive meanwhile"}. You cannot undo it.
-          </Notice>
-          <Waiting topic={topic} />
+          <Notice tone="warning">This deletes up to {deleted(preview)}. You cannot undo it.</Notice>
+          <Waiting topic={topic} only={hasMessages} />
         </>
       )}
     </ActionForm>

@@ -39,10 +39,13 @@ export interface Consumers {
   topic?: string;
   kind?: string;
   reader?: string;
+  only?(row: BacklogRow): boolean;
 }
 
-export function Waiting({ topic, kind = "", reader }: Consumers) {
+export const hasMessages = (row: BacklogRow) => Boolean(row.waiting !== 0 || row.in_flight || row.delayed);
+
+export function Waiting({ topic, kind = "", reader, only = () => true }: Consumers) {
   const all = useResource<Page<BacklogRow>>(withQuery("backlogs", { topic, q: reader, limit: 1000 })).data?.items ?? [];
-  const rows = all.filter((row) => row.kind.includes(kind) && (reader ?? row.reader) === row.reader);
+  const rows = all.filter((row) => row.kind.includes(kind) && (reader ?? row.reader) === row.reader && only(row));
   return <Lines title="This affects:" lines={rows.map(backlogLine)} />;
 }

@@ -5,6 +5,9 @@ use metadata::{Image, Latencies, NodeId, Symptom};
 use super::{HUNG_DISK_ADVICE, Problem, warning};
 use crate::cluster::Cluster;
 
+/// Opening a log after a crash also counts as a read, and can take some seconds.
+const HUNG_READ_MIN: std::time::Duration = std::time::Duration::from_secs(30);
+
 impl Cluster {
     pub(super) fn slow_nodes(&self, image: &Image) -> Vec<Problem> {
         image.brokers().filter_map(|broker| self.slowness_of(image, broker.id)).collect()
@@ -14,6 +17,33 @@ impl Cluster {
     #[must_use]
     pub fn own_slowness(&self) -> Option<Problem> {
         self.slowness_of(&self.node.image(), self.node.id)
+    }
+
+    /// What is slow at this node although its own latencies are good: a link to one other node, or a read of one place on a disk.
+    pub(super) fn slow_parts(&self) -> Vec<Problem> {
+        let node = self.node.id;
+        let limit = for_busy_machine(self.node.config().slow_nodes.limits).round_trip;
+        let image = self.node.image();
+        let is_slow = |node| self.slowness_of(&image, node).is_some();
+
+        let mut problems = Vec::new();
+        for (other, time) in self.node.quorum.round_trips() {
+            if !limit.is_zero() && time >= limit && !is_slow(node) && !is_slow(other) {
+                let ms = time.as_millis();
+                let summary = format!(
+                    "A round trip from node {node} to node {other} takes {ms} ms. Writes to their partitions wait for that link."
+                );
+                problems.push(warning("slow_link", summary, advice(Symptom::SlowNetwork)));
+            }
+        }
+
+        let longest = self.replicas.cold_reads.longest_under_way();
+        if longest >= HUNG_READ_MIN {
+            let seconds = longest.as_secs();
+            let summary = format!("A read on node {node} has waited for its disk for {seconds} s.");
+            problems.push(warning("hung_read", summary, HUNG_DISK_ADVICE));
+        }
+        problems
     }
 
     /// The problem of `node`, if its latencies exceed the limits or it is still demoted.

@@ -77,7 +77,7 @@ impl Cluster {
 
     pub(super) fn read_only_bucket(&self) -> Option<Problem> {
         self.node.config().remote.is_read_only.then(|| Problem {
-            command: Some("walser config set remote.storage.read.only=false".to_owned()),
+            command: Some("walser cluster adopt".to_owned()),
             ..warning(
                 "bucket_read_only",
                 "The cluster only reads its bucket, as after a start from copied data directories. Tiered topics stay on the disks without retention.".to_owned(),
@@ -88,11 +88,11 @@ impl Cluster {
 
     pub(super) fn paused_deletions(&self) -> Option<Problem> {
         self.node.config().remote.is_delete_paused.then(|| Problem {
-            command: Some("walser config set remote.storage.delete.paused=false".to_owned()),
+            command: Some("walser cluster adopt".to_owned()),
             ..warning(
                 "bucket_ahead",
-                "The cluster deletes no objects, as after it has found unknown uploads in its bucket. It is a clone, has a clone, or was rolled back. The bucket grows.".to_owned(),
-                "On a clone, do nothing. Resume the deletions once no other cluster needs the objects, as after a rollback or a recovery.",
+                "The cluster deletes no objects, because a data directory runs in a new place, or the bucket has unknown uploads. It was moved, is a clone, has a clone, or was rolled back. The bucket grows.".to_owned(),
+                "On a clone, do nothing. Adopt the bucket once no other cluster needs the objects.",
             )
         })
     }

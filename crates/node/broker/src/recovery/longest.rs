@@ -190,9 +190,8 @@ impl PartitionPlan {
             return None;
         }
 
-        if image.lacks_second_replica_without(partition, &self.absent())
-            && !image.lacks_second_replica(partition)
-        {
+        // Without a second replica nothing shows that the log is whole, so transactions that it may have cut are aborted.
+        if image.lacks_second_replica_without(partition, &self.absent()) {
             election.extends = None;
         }
         Some(election)
@@ -471,7 +470,7 @@ let states = tokio::select! {
 
             let is_wait_over = |image: &Image, topic: &TopicImage, number: i32| {
                 defaults.allows_unclean(image, topic)
-                    || waits.waited((topic.id, number), now) >= wait_max
+                    || wait_max.is_some_and(|max| waits.waited((topic.id, number), now) >= max)
             };
             let is_due = |image: &Image, topic: &TopicImage, number, partition: &PartitionImage| {
                 let has_to_wait =

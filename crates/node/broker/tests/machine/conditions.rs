@@ -32,6 +32,26 @@ async fn an_append_fails_if_a_conflicting_record_lies_after_its_offset() {
     assert_eq!(append_from(3).await.expect("no conflict").info.first, Offset(4));
 }
 
+#[tokio::test]
+async fn a_repeated_append_adds_only_the_records_that_are_missing() {
+    let sim = Sim::new(1);
+    let broker = start(&sim, &[A]).await;
+    create(&broker, "t", 1, &[]).await;
+    let partition = broker.topic(TopicRef::Name("t")).expect("there").partition(0).expect("led");
+    let append = async |values: &[&str], from| {
+        let batch = batch(&broker, values).into();
+        let value = |record: &records::Record<'_>| record.value.unwrap_or_default().to_vec();
+        let appending =
+            broker.replicas().append_missing(partition.clone(), batch, Offset(from), value);
+        appending.await.expect("appended").0
+    };
+
+    assert_eq!(append(&["a", "b"], 0).await, 2);
+    assert_eq!(append(&["a", "b"], 0).await, 2, "a repetition adds nothing");
+    assert_eq!(append(&["b", "c", "d"], 0).await, 4, "only c and d are new");
+    assert_eq!(append(&["a"], 1).await, 5, "records before the offset do not count");
+}
+
 /// With a step for each, the last ones could take effect long after the request has ended.
 #[tokio::test]
 async fn the_settings_of_one_request_change_in_one_step() {

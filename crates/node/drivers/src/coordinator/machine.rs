@@ -80,6 +80,9 @@ pub trait Machine: Debug + Send + Sized + 'static {
         false
     }
 
+    /// Enters the offsets that the machine's readers have not finished.
+    fn report_claims(&self, _: &mut crate::claims::ClaimsReport) {}
+
     /// The reply to a request that does not reach the machine.
     fn refuse(request: &Self::Request, why: Unavailable) -> Self::Reply;
 

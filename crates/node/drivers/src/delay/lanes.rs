@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use env::{Env, JoinSet};
-use log::{Log, LogError};
+use log::{Log, LogError, OffsetSet};
 use metadata::TopicId;
 use parking_lot::Mutex;
 use records::{LeaderEpoch, Offset, Timestamp};
@@ -72,7 +72,7 @@ pub(super) struct Lane {
     pub(super) epoch: LeaderEpoch,
     /// `None` while it is loaded.
     pub(super) schedule: Mutex<Option<Schedule>>,
-    /// Notified when retention wants records moved, or a request needs the schedule.
+    /// Notified when a move or a snapshot is wanted, or a request needs the schedule.
     pub(super) wanted: Notify,
     /// Held by the request that works on the schedule.
     pub(super) requests: Arc<tokio::sync::Mutex<()>>,
@@ -140,34 +140,6 @@ impl Delays {
         Ok(start)
     }
 
-    /// Deletes the records below `end`, which their queue is done with, up to the first that still waits for its delivery. Waiting
-    /// records move to the end of the log if they keep a segment alive. Returns whether some are moving, so that a later call deletes
-    /// more.
-    pub(crate) fn trim(
-        &self,
-        partition: &Arc<Partition>,
-        end: Offset,
-    ) -> Result<bool, OffsetRefusal> {
-        let check = |end| self.check_deletion(partition, end);
-        let delete = |end| delete_records(&self.replicas.node, partition, true, Some(end), check);
-        let first = match delete(end) {
-            Err(OffsetRefusal::Undelivered { first }) => first,
-            outcome => return outcome.map(|_| false),
-        };
-        delete(first)?;
-
-        let log = partition.log()?;
-        let freed_bytes = log.size_below(end).saturating_sub(log.size_below(first));
-        let Some(lane) = self.lane(partition).filter(|_| freed_bytes > 0) else { return Ok(false) };
-        let is_moving = lane.schedule.lock().as_mut().is_some_and(|schedule| {
-            schedule.plan_move(end, freed_bytes)
-                || schedule.has_unacknowledged_move()
-                || schedule.floor() > first
-        });
-        lane.wanted.notify_one();
-        Ok(is_moving)
-    }
-
     /// Ends all tasks.
     pub fn stop(&self) {
         self.lanes.lock().clear();
@@ -178,34 +150,62 @@ impl Delays {
         Some(self.lanes.lock().get(&(id.topic_id, id.index))?.lane.clone())
     }
 
-    /// The offset up to which retention may delete. If waiting records keep retention from deleting more, schedules their move to the
-    /// end of the log.
-    pub(crate) fn retention_limit(
+    /// The offset below which no record waits for its delivery.
+    pub(crate) fn floor(&self, partition: &Partition, log: &Log) -> Offset {
+        // Records above the high watermark stay, because followers may still lack them.
+        let high_watermark = partition.high_watermark();
+        if !partition.delays_delivery() {
+            return high_watermark;
+        }
+        if partition.is_mirror() {
+            return partition.source_start().max(log.log_start()).min(high_watermark);
+        }
+        // A follower deletes only what its leader has deleted.
+        let floor =
+            self.lane(partition).and_then(|lane| Some(lane.schedule.lock().as_ref()?.floor()));
+        floor.map_or(log.log_start(), |floor| floor.min(high_watermark))
+    }
+
+    /// The offsets that the partition's timers need. If they would keep a segment below `horizon`, a later call returns fewer.
+    pub(crate) fn claims(&self, partition: &Partition, log: &Log, horizon: Offset) -> OffsetSet {
+        let mut claims = OffsetSet::from_iter([self.floor(partition, log)..Offset::MAX]);
+        if let Some(lane) = self.lane(partition)
+            && let Some(schedule) = lane.schedule.lock().as_mut()
+        {
+            for gap in schedule.gaps() {
+                claims.remove(gap);
+            }
+            if schedule.plan_snapshot(horizon.min(log.active_segment())) {
+                lane.wanted.notify_one();
+            }
+        }
+        claims
+    }
+
+    /// The offset up to which records may be uploaded. Timers read only the disk, so waiting records move to the end of the log if they
+    /// hold an upload back.
+    pub(crate) fn upload_limit(
         &self,
         partition: &Partition,
         log: &Log,
     ) -> Result<Offset, LogError> {
-        // Records above the high watermark stay, because followers may still lack them.
-        let high_watermark = partition.high_watermark();
-        if !partition.delays_delivery() {
-            return Ok(high_watermark);
-        }
-        if partition.is_mirror() {
-            return Ok(partition.source_start().max(log.log_start()).min(high_watermark));
-        }
+        let floor = self.floor(partition, log);
+        let image = self.replicas.node.image();
+        let id = partition.id();
+        // A replica that lacks the moved record could lose it in a recovery.
+        let known = image.topic_by_id(id.topic_id).and_then(|topic| topic.partition(id.index));
+        let may_move = known.is_some_and(metadata::PartitionImage::is_whole)
+            && log.config().tiering.is_some_and(|tiering| tiering.is_uploading);
 
-        // A follower deletes only what its leader has deleted.
-        let Some(lane) = self.lane(partition) else { return Ok(log.log_start()) };
-        let (end, bytes) = log.expired(high_watermark)?;
-        let mut schedule = lane.schedule.lock();
-        let Some(schedule) = schedule.as_mut() else { return Ok(log.log_start()) };
-
-        // A move would not free the segments that only wait for their upload, so they do not count as its gain.
-        let (_, free) = log.expired(schedule.floor().min(high_watermark))?;
-        if schedule.plan_move(end, bytes.saturating_sub(free)) {
-            lane.wanted.notify_one();
+        if let Some(lane) = self.lane(partition).filter(|_| may_move) {
+            let end = log.active_segment().max(log.expired(partition.high_watermark())?.0);
+            let bytes = log.size_of_segments(floor..end);
+            if lane.schedule.lock().as_mut().is_some_and(|schedule| schedule.plan_move(end, bytes))
+            {
+                lane.wanted.notify_one();
+            }
         }
-        Ok(schedule.floor().min(high_watermark))
+        Ok(floor)
     }
 
     /// Refuses to delete the records below `end` if a backup needs them, or one of them waits for its delivery.

@@ -263,7 +263,8 @@ impl Delays {
         letters.add(Some(&entry.record()));
         let batch = letters.finish().0.build().map_err(unavailable)?;
         self.replicas.node.protect_copies(&id.topic, &topic.name).await.map_err(unavailable)?;
-        self.replicas.append_anywhere(&topic, 0, batch).await.map_err(unavailable)?;
+        let earlier = replicas::EarlierLetters::Recent;
+        self.replicas.write_letters(&topic, 0, batch, earlier).await.map_err(unavailable)?;
         self.end_half(partition, entry.offset, End::SetAside, |_| true).await
     }
 

@@ -58,9 +58,11 @@ pub(super) struct Schedule {
     half_floor: Offset,
     /// The next `half_floor`, and the offset that has to be acknowledged first.
     next_half_floor: (Offset, Offset),
-    /// Retention wants to delete everything below this offset.
+    /// An upload waits for everything below this offset.
     move_below: Offset,
     bytes_since_snapshot: usize,
+    /// The last snapshot, and the offset that has to be acknowledged for every later leader to have it.
+    snapshot: Option<(Timers, Offset)>,
 }
 
 impl Schedule {
@@ -91,6 +93,7 @@ impl Schedule {
             width = width.saturating_mul(2);
         }
 
+        let snapshot = restored.as_ref().map(|(timers, _)| (timers.clone(), end));
         let (mut timers, since) = restored.unwrap_or((Timers::default(), start));
         if has_notes {
             // Unlike marks, notes have to be applied in order.
@@ -115,6 +118,7 @@ impl Schedule {
             next_half_floor: (start, end),
             move_below: start,
             bytes_since_snapshot: 0,
+            snapshot,
         };
         schedule.catch_up()?;
         Ok(schedule)
@@ -123,6 +127,33 @@ impl Schedule {
     /// The offset below which no record waits any more, whichever replica leads next.
     pub fn floor(&self) -> Offset {
         self.floor.min(self.half_floor)
+    }
+
+    /// The offsets that no leader will read again: a new one begins at the last snapshot, and goes back only for its waiting records.
+    pub fn gaps(&self) -> Vec<std::ops::Range<Offset>> {
+        let acknowledged = self
+            .snapshot
+            .as_ref()
+            .filter(|(_, end)| self.partition.outcome(*end, self.epoch) == Some(Ok(())));
+        let Some((timers, _)) = acknowledged.filter(|(timers, _)| timers.scanned() > Offset::ZERO)
+        else {
+            return Vec::new();
+        };
+        let halves = timers.pending.newest_halves().map(|offset| offset..offset.next());
+        let waiting = log::OffsetSet::from_iter(
+            timers.ranges().filter(|range| !range.is_empty()).chain(halves),
+        );
+        waiting.gaps(&(Offset::ZERO..timers.scanned())).collect()
+    }
+
+    /// Makes the next step write a snapshot, if waiting records keep other records below `end`. Returns whether it will.
+    pub fn plan_snapshot(&mut self, end: Offset) -> bool {
+        let covered = self.snapshot.as_ref().map_or(Offset::ZERO, |(timers, _)| timers.scanned());
+        let is_worth_it = self.floor() < end && covered < end.min(self.timers.scanned());
+        if is_worth_it {
+            self.bytes_since_snapshot = SNAPSHOT_EACH_BYTES;
+        }
+        is_worth_it
     }
 
     /// All notes are below this offset.
@@ -209,11 +240,11 @@ impl Schedule {
         Ok(waiting)
     }
 
-    /// Decides whether to move the waiting records below `end` to the end of the log, so that retention can delete `bytes`. Returns
+    /// Decides whether to move the waiting records below `end` to the end of the log, so that `bytes` can be uploaded. Returns
     /// whether the next steps move records.
     ///
     /// A move has to free twice what it copies. Otherwise a log full of waiting records would be copied in
-    /// every round of retention.
+    /// every round of uploads.
     pub fn plan_move(&mut self, end: Offset, bytes: u64) -> bool {
         if self.timers.bytes_below(end) <= SMALL_MOVE_BYTES.max(bytes / 2) {
             self.move_below = self.move_below.max(end.min(self.timers.scanned()));
@@ -221,15 +252,11 @@ impl Schedule {
         self.has_to_move()
     }
 
-    pub fn has_unacknowledged_move(&self) -> bool {
-        self.floor < self.move_below
-    }
-
     fn has_to_move(&self) -> bool {
         self.timers.floor() < self.move_below
     }
 
-    /// Delivers some of the records that are due, and moves some that block retention. Returns when to call again if the high watermark
+    /// Delivers some of the records that are due, and moves some that block an upload. Returns when to call again if the high watermark
     /// does not move before.
     pub fn step(
         &mut self,
@@ -244,6 +271,7 @@ impl Schedule {
         let marked = self.marked;
         if self.bytes_since_snapshot >= env::scheduler::limit(SNAPSHOT_EACH_BYTES, 2 << 10) {
             self.append(&snapshot_batch(&self.timers, now)?)?;
+            self.snapshot = Some((self.timers.clone(), self.marked));
             self.bytes_since_snapshot = 0;
         }
 

@@ -51,7 +51,7 @@ pub(super) fn notes(
     })
 }
 
-/// The record at an offset, hidden or not. `None` if the offset is outside the log.
+/// The record at an offset, hidden or not. `None` if the log does not have it.
 pub(super) fn entry(
     partition: &Arc<Partition>,
     offset: Offset,
@@ -62,7 +62,10 @@ pub(super) fn entry(
     }
     let found = log.read(offset, Offset::MAX, 0, true);
     let stored = found.inspect_err(|error| _ = partition.awaits_repair(error))?.load()?;
-    unpack(&stored, offset).map(Some).ok_or(ScheduleError::Gap(offset))
+    Batch::parse(&stored)
+        .and_then(|batch| batch.check_crc())
+        .map_err(|_| ScheduleError::Gap(offset))?;
+    Ok(unpack(&stored, offset))
 }
 
 /// Extracts the record at `offset` from a batch. `None` if the batch has no such record or cannot be read.

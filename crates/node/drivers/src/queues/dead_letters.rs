@@ -1,7 +1,7 @@
 //! Writes the records that a group no longer tries to deliver to its dead-letter topic (KIP-1191).
 //!
 //! A record is stored as dead, then its dead letter is acknowledged by all in-sync replicas, and only then is it
-//! done. After a failure at any step, this leader or the next one writes the dead letter again.
+//! done. After a failure at any step, this leader or the next one tries again. The dead-letter topic's leader leaves out the letters that it has.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use super::group::{Group, Retries};
 use super::led::LedQueue;
 use super::table::Queues;
 use super::terms::ConsumerStyle;
+use replicas::EarlierLetters;
 use replicas::error::ReadRefusal;
 use replicas::read::{BUCKET_WAIT, Cache, Isolation, downloaded, read};
 
@@ -73,10 +74,6 @@ impl Group {
         queue: &LedQueue,
         mut dead: Vec<DeadRange>,
     ) -> Result<(), Failure> {
-        if !queue.stored(queue.verify()).await {
-            return Ok(());
-        }
-
         let group = coordinators::queue::keyed::group_of(&self.id);
         let settings = driver.node.group_settings(group);
         let settings = self.style().settings(&settings);
@@ -102,8 +99,20 @@ impl Group {
             _ => None,
         };
 
+        let mut target = None;
         if let Some(name) = destination {
             let topic = driver.replicas.dead_letter_topic(&name, has_leases).await?;
+            let partition = queue.id.partition % i32::try_from(topic.partition_count())?.max(1);
+            let end = driver.replicas.letters_end(&topic, partition).await?;
+            target = Some((topic, partition, EarlierLetters::Since(end)));
+        }
+        // This comes after the end was found, so the letters of a later leader of the queue follow that end.
+        if !queue.stored(queue.verify()).await {
+            return Ok(());
+        }
+
+        if let Some((topic, partition, since_now)) = target {
+            let name = &topic.name;
             let source = queue.partition.clone();
             let config = topic.config();
             let bytes_max = config.log.max_message_bytes.min(config.log.segment_bytes);
@@ -113,7 +122,7 @@ impl Group {
 
             let copies = settings.dead_letter_copies_record && (has_leases || !is_revealing);
             if copies {
-                driver.node.protect_copies(&source.id().topic, &name).await?;
+                driver.node.protect_copies(&source.id().topic, name).await?;
             }
 
             let downloads = driver.replicas.downloads.clone();
@@ -126,14 +135,20 @@ impl Group {
             let batch;
             (batch, dead) = composing.await?;
 
-            let count = i32::try_from(topic.partition_count())?.max(1);
-            driver.replicas.append_anywhere(&topic, queue.id.partition % count, batch).await?;
+            let earlier = *queue.earlier_letters.lock().get_or_insert(since_now);
+            driver.replicas.write_letters(&topic, partition, batch, earlier).await?;
         }
 
         queue.change(&driver.queue_rules(&self.id, self.style()), |machine| {
             for range in &dead {
                 machine.dead_lettered(&range.offsets);
             }
+            // An earlier leader may have written any of the letters that this one has found waiting.
+            let is_drained = machine.dead().next().is_none();
+            queue
+                .earlier_letters
+                .lock()
+                .take_if(|it| is_drained || matches!(it, EarlierLetters::Since(_)));
         });
         Ok(())
     }

@@ -24,7 +24,6 @@ impl Queues {
     /// Records the offsets of a deleted topic and the backlog of its open queues, before its files go. They are reported later.
     pub(crate) fn forget_topic(&self, topic: &Topic) {
         let id = topic.id.0.into_bytes();
-        self.floors.lock().retain(|queue, _| queue.topic != id);
         let led = topic.partitions().into_iter().filter(|it| it.is_leader());
         let extents = led
             .map(|it| (it.id().index, it.log_start().0, it.high_watermark().max(it.committed()).0));

@@ -59,6 +59,8 @@ pub(super) struct LedQueue {
     is_keyed: bool,
     /// Locked after `state`.
     pub(super) missed: Mutex<DropCounts>,
+    /// Set while an attempt with an unknown outcome may have written some of the dead letters. Locked after `state`.
+    pub(super) earlier_letters: Mutex<Option<replicas::EarlierLetters>>,
     state: Mutex<State>,
     /// The version that the coordinator has. `None` once the queue is closed.
     stored: watch::Sender<Option<u64>>,
@@ -97,6 +99,7 @@ impl LedQueue {
             state_recovered_in,
             is_keyed: keyed::key_of(name).is_some(),
             missed: Mutex::default(),
+            earlier_letters: Mutex::default(),
             epoch: partition.leader_epoch(),
             partition,
             reading: tokio::sync::Mutex::default(),
@@ -119,6 +122,8 @@ impl LedQueue {
     /// before that.
     pub(super) fn begin(&self, mut machine: Queue, state_epoch: i32) {
         machine.touch();
+        *self.earlier_letters.lock() =
+            machine.dead().next().map(|_| replicas::EarlierLetters::Recent);
         let mut state = self.state.lock();
         state.machine = Some(machine);
         state.state_epoch = state_epoch;
@@ -230,6 +235,10 @@ impl LedQueue {
 
         self.note_deleted(machine.skip(offsets.start..log_start), log_start);
         self.missed.lock().compacted += machine.skip(log_start..cleaned_end);
+        let log = self.partition.open_log();
+        for freed in log.iter().flat_map(|log| log.freed_among(&(cleaned_end..counted_end))) {
+            self.note_deleted(machine.skip(freed.clone()), freed.end);
+        }
         machine.skip(cleaned_end..offsets.end);
     }
 

@@ -25,6 +25,16 @@ impl Machine for StateShard {
     type Reply = Vec<StateOutcome>;
     type Task = Checkpoint;
 
+    fn report_claims(&self, report: &mut crate::claims::ClaimsReport) {
+        for (name, id, epoch, unfinished) in self.claims() {
+            let partition = (metadata::TopicId(uuid::Uuid::from_bytes(id.topic)), id.partition);
+            if report.wants(partition) {
+                let claimant = crate::claims::Claimant::Queue(name.clone());
+                report.add(partition, claimant, Some(epoch), unfinished);
+            }
+        }
+    }
+
     fn create(config: Self::Config) -> StateShard {
         let (checkpoint_bytes_min, node) = config;
         StateShard::new(checkpoint_bytes_min).with_shares(Arc::new(NodeAccounts(node)))

@@ -10,18 +10,14 @@ use std::time::Duration;
 use coordinators::queue::anchored;
 use futures_util::StreamExt;
 use futures_util::future::try_join_all;
-use log::{Log, LogError};
 use metadata::topology::Queue;
-use metadata::{ConfigResource, Image};
 use records::Offset;
 use records::delivery::{Progress, QueueId, QueueState, StateOperation};
-use replicas::TopicRef;
 use replication::Partition;
 
 use super::direct::DirectQueue;
 use super::index::queue_id;
 use super::table::Queues;
-use super::terms::Floor;
 use crate::groups::GroupError;
 
 /// How long retention gets to delete the records that it has announced, before their queue is opened.
@@ -34,44 +30,18 @@ const VISITS_AT_ONCE: usize = 16;
 pub fn progress_names(queue: &Queue) -> impl Iterator<Item = Arc<str>> {
     let level_count =
         if queue.rules.is_stream() { 0 } else { u64::from(queue.rules.level_of(u8::MAX)) + 1 };
-    (0..level_count).map(|level| anchored::name(queue.id.wrapping_add(level), 0))
+    (0..level_count).map(|level| anchored::name(queue.id.wrapping_add(level), queue.start))
 }
 
 impl Queues {
-    /// Lowers `limit`, the offset up to which retention may delete, so that the default retention spares the unfinished records of an
-    /// AMQP or STOMP queue. If records have expired, schedules the queue to be opened.
-    pub(crate) fn retention_limit(
+    /// The offsets that the queue `name` has not finished in a partition, if it is open here.
+    pub(crate) fn unfinished_offsets(
         &self,
+        name: &str,
         partition: &Partition,
-        log: &Log,
-        limit: Offset,
-    ) -> Result<Offset, LogError> {
-        let image = self.node.image();
-        let id = partition.id();
-        let queue = image.topology().queue_of(id.topic_id).filter(|it| !it.rules.is_stream());
-        let Some(queue) = queue else { return Ok(limit) };
-        let log_start = partition.start_beside(log.log_start());
-        let floor = self.floors.lock().get(&queue_id(partition)).copied();
-
-        if log.expired(limit)?.0 > log.log_start()
-            && let Ok(led) =
-                self.replicas.topic(TopicRef::Id(id.topic_id)).and_then(|it| it.partition(id.index))
-        {
-            self.delays.drops.note_shortened(&led);
-        }
-
-        if has_own_retention(&image, &id.topic) {
-            return Ok(limit);
-        }
-
-        // A follower has no floor, and deletes only what its leader has deleted.
-        let floor_start = match floor {
-            Some(floor) if floor.queue == queue.id && floor.epoch == partition.leader_epoch() => {
-                floor.start.max(log_start)
-            }
-            _ => log_start,
-        };
-        Ok(floor_start.min(limit))
+    ) -> Option<log::OffsetSet> {
+        let queue = self.find(name, queue_id(partition)).filter(|queue| queue.is_current())?;
+        queue.look(|machine| machine.unfinished().collect())
     }
 
     /// The offsets of a partition that a queue is done with, in order. Acknowledgements that are not stored yet are missing.
@@ -129,19 +99,13 @@ impl Queues {
         }
     }
 
-    /// Opens the queue of a partition, counts the records that it has lost, and notes its start as its floor.
+    /// Opens the queue of a partition, and counts the records that it has lost.
     async fn visit(self: Arc<Queues>, partition: Arc<Partition>) -> Option<()> {
         let queue = self.node.image().topology().queue_of(partition.id().topic_id)?.clone();
-        let epoch = partition.leader_epoch();
         let open = |name| DirectQueue::open(self.clone(), name, &partition);
         let levels = try_join_all(Vec::from_iter(progress_names(&queue).map(open))).await.ok()?;
         DirectQueue::pass_deleted(&levels);
 
-        let start = levels.iter().map(|level| level.with(|machine| machine.start())).min()?;
-        let mut floors = self.floors.lock();
-        if !partition.is_retired() {
-            floors.insert(queue_id(&partition), Floor { queue: queue.id, epoch, start });
-        }
         Some(())
     }
 }
@@ -159,13 +123,4 @@ fn intersect(
         }
     }
     shared
-}
-
-/// Whether the topic has its own setting for retention by time or size.
-fn has_own_retention(image: &Image, topic: &str) -> bool {
-    image.config(&ConfigResource::Topic(topic.to_owned())).is_some_and(|overrides| {
-        let limits =
-            ["retention.ms", "retention.bytes"].into_iter().filter_map(|key| overrides.get(key));
-        limits.filter_map(|it| it.trim().parse::<i64>().ok()).any(|limit| limit >= 0)
-    })
 }

@@ -19,7 +19,7 @@ use super::group::Group;
 use super::index::Indexes;
 use super::led::LedQueue;
 use super::machine::Checkpoint;
-use super::terms::{ConsumerStyle, DeletedTopic, Floors};
+use super::terms::{ConsumerStyle, DeletedTopic};
 use crate::coordinator::{Coordinator, DueTask};
 use crate::delay::Delays;
 use crate::groups::Groups;
@@ -54,7 +54,6 @@ pub struct Queues {
     pub(super) indexes: Indexes,
     /// How many resets and deletions of groups this node has heard of.
     pub(super) forgotten: AtomicU64,
-    pub(super) floors: Floors,
     /// Deleted topics whose waiting records are not counted yet.
     pub(super) deleted: Mutex<Vec<DeletedTopic>>,
     /// Taken by [`Queues::run_queues`].
@@ -88,7 +87,6 @@ impl Queues {
             started,
             indexes: Indexes::default(),
             forgotten: AtomicU64::new(0),
-            floors: Floors::default(),
             deleted: Mutex::default(),
             slot_permits: Arc::new(Semaphore::new(QUEUE_SLOTS_MAX)),
             inboxes: Mutex::new(Some(Inboxes { groups: to_run, checkpoints })),

@@ -1,6 +1,6 @@
 //! Small types and functions that the files of this module share.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,9 +8,6 @@ use config::{GroupSettings, QueueSettings};
 use coordinators::queue::anchored;
 use env::clock::{Deadline, Timer};
 use metadata::TopicId;
-use parking_lot::Mutex;
-use records::delivery::QueueId;
-use records::{LeaderEpoch, Offset};
 use uuid::Uuid;
 
 use crate::drops::Reader;
@@ -49,18 +46,6 @@ pub(super) struct DeletedTopic {
     /// How many records waited, by the name and the partition of each queue.
     pub(super) waiting: BTreeMap<(Arc<str>, i32), i64>,
 }
-
-/// The start offset that a queue of AMQP or STOMP had when it was last opened for retention. The default retention deletes only below
-/// it.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Floor {
-    /// The queue's id in the topology.
-    pub(super) queue: u64,
-    pub(super) epoch: LeaderEpoch,
-    pub(super) start: Offset,
-}
-
-pub(super) type Floors = Mutex<HashMap<QueueId, Floor>>;
 
 /// The kind of consumer that the queue `name` serves, for the counts of dropped messages. `is_direct` says that it belongs to AMQP.
 pub(super) fn reader_of(name: &str, is_direct: bool) -> Reader {

@@ -89,7 +89,7 @@ impl Tiers {
         submit(node, Tier::Claim(place.cluster)).await.map_err(RoundError::Transient)?;
         if self.committed(place).is_some_and(|it| is_ahead(&it)) {
             self.pause_deletions(uploaded_ms).await?;
-            tracing::warn!(manifest = %name, "the bucket has uploads that this cluster does not know, so it deletes no objects. If no other cluster needs them, run 'walser config set remote.storage.delete.paused=false'");
+            tracing::warn!(manifest = %name, "the bucket has uploads that this cluster does not know, so it deletes no objects. If no other cluster needs them, run 'walser cluster adopt'");
         }
         Ok(())
     }

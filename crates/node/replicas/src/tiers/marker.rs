@@ -58,14 +58,19 @@ impl Replicas {
     /// Whether this node and the other replicas of a partition have the cluster's bucket.
     fn is_bucket_shared(&self, partition: &Partition) -> bool {
         let image = self.node.image();
+        let replicas = replicas_of(&image, partition);
+        let is_directory = self.downloads.bucket().is_some_and(|it| it.url().starts_with("file:"));
+        let has_witness = replicas
+            .iter()
+            .any(|node| *node != self.node.id && self.marker_at(*node) == Marker::Found);
+
         let agrees = |node: &NodeId| match self.marker_at(*node) {
             Marker::Found => true,
             Marker::Missing => false,
-            // The disks must not fill because a node is down.
-            Marker::Unknown => !image.is_alive(*node),
+            // The disks must not fill because a node is down. But only another node can show that a directory is not on this one's disk.
+            Marker::Unknown => !image.is_alive(*node) && (has_witness || !is_directory),
         };
-        self.marker_at(self.node.id) == Marker::Found
-            && replicas_of(&image, partition).iter().all(agrees)
+        self.marker_at(self.node.id) == Marker::Found && replicas.iter().all(agrees)
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The clone of a cluster has the same folder, and cannot know that it is a clone. So a cluster first announces a deletion in the
 //! bucket, and carries it out after `remote.storage.delete.grace.ms`. A cluster that needs any of those objects removes the
-//! announcement, and the wait begins again. Release 0.4.0 reads no announcements, so its heartbeats count as its objection.
+//! announcement, and the wait begins again.
 //!
 //! A read-only cluster removes no announcement, because it is usually the clone. It reports those that cover its records.
 //!
@@ -32,8 +32,6 @@ const ANNOUNCEMENTS_PER_GRACE: i64 = 16;
 const SHARED_ROUNDS: u32 = 10;
 /// A larger step of the wall clock would shorten the grace, so the wait begins again.
 const CLOCK_STEP_MAX_MS: i64 = 60_000;
-/// The most heartbeats in one listing.
-const HEARTBEATS_MAX: usize = 10_000;
 /// A discarded folder has to stay empty for this long, because a leader's last uploads can land late.
 const LATE_WRITES: Duration = Duration::from_secs(600);
 /// The most objects of one discarded folder in a round.
@@ -84,6 +82,7 @@ impl Tiers {
         let mut sweeper = Sweeper::default();
         let mut watched = BTreeMap::new();
         loop {
+            self.record_location().await;
             env::clock::sleep(node.config().remote.interval).await;
             node.catch_up().await;
 
@@ -116,7 +115,13 @@ impl Tiers {
 
     /// Whether this node may announce deletions and carry them out.
     fn may_delete(&self) -> bool {
-        self.may_sweep() && !self.node().config().remote.is_delete_paused
+        // The pause comes with the location, and reaches the settings a moment after the image.
+        let image = self.node().image();
+        let settings = image.config(&metadata::ConfigResource::ClusterDefault);
+        let paused = settings.and_then(|all| all.get("remote.storage.delete.paused"));
+        let is_paused =
+            paused.is_some_and(|it| it == "true") || self.node().config().remote.is_delete_paused;
+        self.may_sweep() && self.is_location_recorded(&image) && !is_paused
     }
 
     /// One round of a read-only cluster: finds the oldest announcement that covers its records, for health. `watched` has the
@@ -165,7 +170,7 @@ impl Tiers {
         // An announcement counts from the round after it was read. By then, a new controller has applied all that its author had.
         let listed = BTreeSet::from_iter(names.clone());
         names.retain(|it| !sweeper.announced.contains_key(it));
-        self.withdraw_disputed(bucket, cluster, sweeper, &listed).await?;
+        self.withdraw_disputed(bucket, sweeper, &listed).await?;
         let deleted = self.delete_due(bucket, cluster, sweeper).await;
 
         for name in names {
@@ -179,12 +184,11 @@ impl Tiers {
         sweeper.now_ms.saturating_sub(self.node().config().remote.delete_grace_ms)
     }
 
-    /// Deletes the announcements of objects that this cluster or an older clone needs, and forgets those that another cluster has
+    /// Deletes the announcements of objects that this cluster needs, and forgets those that another cluster has
     /// deleted. `listed` has the names of the announcements in the bucket.
     async fn withdraw_disputed(
         &self,
         bucket: &Bucket,
-        cluster: Uuid,
         sweeper: &mut Sweeper,
         listed: &BTreeSet<String>,
     ) -> Result<(), RoundError> {
@@ -192,12 +196,10 @@ impl Tiers {
         let due_ms = self.due_ms(sweeper);
         sweeper.announced.retain(|name, it| listed.contains(name) || it.time_ms > due_ms);
 
-        let has_older_rival =
-            !sweeper.announced.is_empty() && !heartbeats(bucket, cluster).await?.is_empty();
         let node = self.node();
         let image = node.image();
         let is_void = |name: &String, it: &mut Announcement| {
-            has_older_rival || !listed.contains(name) || it.garbage.is_needed_by(&image)
+            !listed.contains(name) || it.garbage.is_needed_by(&image)
         };
         let void = Vec::from_iter(sweeper.announced.extract_if(.., is_void).map(|(name, _)| name));
         if void.is_empty() || !self.may_sweep() {
@@ -243,9 +245,6 @@ impl Tiers {
         if garbage.is_empty() {
             return Ok(());
         }
-
-        // Delete the old heartbeats. A cluster of release 0.4.0 that still runs writes them again, and so objects.
-        bucket.delete(&heartbeats(bucket, cluster).await?).await?;
 
         let content = postcard::to_stdvec(&garbage)
             .map_err(|error| RoundError::Transient(error.to_string()))?;
@@ -381,11 +380,6 @@ impl Tiers {
         }
         Ok(())
     }
-}
-
-/// The objects that each running node of release 0.4.0 writes every 15 seconds.
-async fn heartbeats(bucket: &Bucket, cluster: Uuid) -> Result<Vec<String>, BucketError> {
-    bucket.list(&format!("{cluster}/heartbeats"), HEARTBEATS_MAX).await
 }
 
 /// Reads the announcement `name`. `None` if it is gone, damaged or no announcement; no cluster acts on it then.

@@ -59,11 +59,7 @@ impl Tiers {
             let closed = log.active_segment().max(log.expired(stable)?.0);
             // Delayed records that still wait are not uploaded. After a recovery they could be only in the bucket, where no schedule
             // finds them.
-            let limit = if partition.delays_delivery() {
-                stable.min(observer.retention_limit(partition, log)?)
-            } else {
-                stable
-            };
+            let limit = stable.min(observer.upload_limit(partition, log)?);
             let empty = Backlog {
                 uploaded,
                 local_bytes: log.size_of_segments(from..Offset::MAX),

@@ -140,12 +140,21 @@ impl Routing {
             .limit(&limit)
             .filter(|max| *max < u64::MAX)?;
 
-        let answers = Box::pin(self.ask_all(&CensusRequest::Usage(limit))).await;
-        let counts = answers.into_iter().map(|(_, answer)| match answer {
-            Some(CensusReply::Usage(count)) => count as u64,
-            _ => 0,
+        let answers = Box::pin(self.ask_all(&CensusRequest::Usage(limit.clone()))).await;
+        let image = self.node().image();
+        let mut usages = self.usages.lock();
+        let before = usages.remove(&limit).unwrap_or_else(|| {
+            usages.retain(|limit, _| image.topology().parameters().limit(limit).is_some());
+            BTreeMap::new()
         });
-        (counts.sum::<u64>() > max).then_some(max)
+        // A node that is late still has its clients.
+        let counts = BTreeMap::from_iter(answers.into_iter().map(|(node, answer)| match answer {
+            Some(CensusReply::Usage(count)) => (node, count as u64),
+            _ => (node, before.get(&node).copied().unwrap_or(0)),
+        }));
+        let sum = counts.values().sum::<u64>();
+        usages.insert(limit, counts);
+        (sum > max).then_some(max)
     }
 }
 

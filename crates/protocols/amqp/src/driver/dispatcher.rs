@@ -24,7 +24,7 @@ use broker::entries::Window;
 use broker::error::ReadRefusal;
 use broker::queues::{DirectQueue, Holder, progress_names};
 use broker::read::wait_for_more;
-use broker::topology::{Queue, QueueArguments, QueueType, TopologyRequest};
+use broker::topology::{EarlierTtl, Queue, QueueArguments, QueueType, TopologyRequest};
 use env::clock::sleep;
 use futures_util::FutureExt;
 use futures_util::future::{self, BoxFuture, OptionFuture};
@@ -95,8 +95,12 @@ struct Dispatcher {
     ticks_at: Duration,
     /// When [`Dispatcher::limit_kept_letters`] looks again.
     limits_kept_at: Duration,
-    /// The log start that the last trim has asked for, or a later one that the last dispatch pass has seen.
-    trimmed_to: Offset,
+    /// The log start that the last dispatch pass has seen.
+    seen_start: Offset,
+    /// The sum of the versions of the progress when the register last heard of it.
+    reviewed_version: u64,
+    /// The TTLs that policies have replaced, each with the time at which that happened. A message keeps the TTL that it has arrived with.
+    earlier_ttls: Vec<EarlierTtl>,
     /// Set if the last dispatch pass has stopped at records that cannot be read yet, as in tiered storage. The dispatcher must not end
     /// because of that: its end would count as a failed delivery of every record that its members hold.
     stall: Option<ReadRefusal>,
@@ -225,7 +229,9 @@ impl Dispatcher {
             asked_at: now,
             ticks_at: now + TICK,
             limits_kept_at: now,
-            trimmed_to: partition.log_start(),
+            seen_start: partition.log_start(),
+            reviewed_version: 0,
+            earlier_ttls: Vec::new(),
             stall: None,
             has_more_to_stream: false,
             earlier_letters_end: Offset::MAX,
@@ -383,6 +389,7 @@ impl Dispatcher {
         let queue = image.topology().queue_of(self.queue.topic).filter(|it| it.id == self.queue.id);
         let queue = queue.ok_or_else(|| unavailable("the queue was deleted"))?.clone();
 
+        image.topology().earlier_ttls(queue.topic).clone_into(&mut self.earlier_ttls);
         let before = std::mem::replace(&mut self.queue, queue);
         if !Arc::ptr_eq(&before, &self.queue) && before.rules != self.queue.rules {
             self.follow_policy(&before.rules);
@@ -502,8 +509,8 @@ impl Dispatcher {
         self.members.all_mut().for_each(|member| member.read = None);
 
         if self.may_trim() {
-            self.trimmed_to = self.start();
-            self.routing.remote.drivers.trim(self.partition.clone(), self.trimmed_to);
+            self.reviewed_version = self.version();
+            self.routing.remote.drivers.register.review(&self.partition);
         }
 
         let is_idle =
@@ -516,12 +523,14 @@ impl Dispatcher {
         self.levels.iter().map(|it| it.progress.with(|it| it.start())).min().unwrap_or_default()
     }
 
-    /// Whether the log has finished records to delete. A topic with a retention of its own keeps them for other readers.
+    /// Grows with each change of the progress.
+    fn version(&self) -> u64 {
+        self.levels.iter().map(|it| it.progress.with(|it| it.version())).sum()
+    }
+
+    /// Whether the log may have further finished records to delete.
     fn may_trim(&self) -> bool {
-        let config = self.partition.config();
-        self.queue.owns_topic
-            && config.retention_ms.or(config.retention_bytes).is_none()
-            && self.start() > self.trimmed_to
+        self.queue.owns_topic && self.version() > self.reviewed_version
     }
 
     /// Returns a future that tries once to publish these dead letters, and pauses after a failure.

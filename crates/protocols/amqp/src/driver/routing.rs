@@ -4,15 +4,15 @@
 
 use super::rpc::DispatcherRequest;
 use env::clock::timeout;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use broker::activity::Connections;
 use broker::queues::progress_names;
-use broker::topology::{Declaration, Queue, TopologyRefusal, TopologyRequest};
-use broker::{Node, TopicId, TopicRef};
+use broker::topology::{Declaration, Limit, Queue, TopologyRefusal, TopologyRequest};
+use broker::{Node, NodeId, TopicId, TopicRef};
 use bytes::Bytes;
 use env::clock::sleep;
 use futures_util::future::join_all;
@@ -51,6 +51,8 @@ pub(crate) struct Routing {
     pub(crate) all_connections: Arc<Connections>,
     pub(crate) traffic: Traffic,
     pub(crate) ports: Mutex<Vec<OpenPort>>,
+    /// What each node has last answered about a limit.
+    pub(super) usages: Mutex<BTreeMap<Limit, BTreeMap<NodeId, u64>>>,
     pub(crate) began_at: Duration,
     /// The consumers of direct replies.
     pub(crate) repliers: Mutex<HashMap<u128, Weak<dyn Replier>>>,
@@ -89,6 +91,7 @@ impl Routing {
             all_connections,
             traffic: Traffic::default(),
             ports: Mutex::default(),
+            usages: Mutex::default(),
             repliers: Mutex::default(),
             evictions: watch::Sender::new(Eviction::Lost),
             sockets: Arc::default(),
@@ -212,16 +215,24 @@ impl Routing {
             return Ok(false);
         }
 
-        let adopted = match &request {
-            TopologyRequest::DeleteQueue(topic, _)
-            | TopologyRequest::DeleteUnusedQueue(topic, ..) => {
-                node.image().topology().queue_of(*topic).filter(|it| !it.owns_topic).cloned()
-            }
-            _ => None,
+        if let TopologyRequest::DeclareQueue { topic, .. } = &request {
+            Box::pin(self.create_if_mapped(&topic.name)).await?;
+        }
+
+        let deleted = request.deleted_queue();
+        let deleted = deleted.and_then(|topic| node.image().topology().queue_of(topic).cloned());
+        let request = match &deleted {
+            Some(queue) => Box::pin(self.spare_other_readers(queue, request)).await?,
+            None => request,
         };
         self.remote.replicas.change_topology(request, author).await??;
         self.remote.spread_metadata().await;
-        if let Some(queue) = adopted.filter(|it| !node.image().topology().has_queue(it)) {
+
+        let image = node.image();
+        let leaves_topic = |queue: &Arc<Queue>| {
+            !image.topology().has_queue(queue) && image.topic_by_id(queue.topic).is_some()
+        };
+        if let Some(queue) = deleted.filter(leaves_topic) {
             Box::pin(self.forget_progress(&queue)).await;
         }
         Ok(is_changed)
@@ -238,6 +249,19 @@ impl Routing {
         let topic = self.remote.replicas.topic_for_queue(name, declared.owner.is_some());
         let topic = Box::new(topic.map_err(|it| Kind::Invalid.because(it))?);
         Ok(TopologyRequest::DeclareQueue { declared, id, topic, may_adopt })
+    }
+
+    /// Creates a missing topic that stores MQTT's messages. A queue then only reads it, whether it comes before the first device or not.
+    async fn create_if_mapped(&self, name: &str) -> Result<()> {
+        if self.is_mapped(name) {
+            self.remote.mqtt_topic(name).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether the topic stores MQTT's messages.
+    pub(super) fn is_mapped(&self, topic: &str) -> bool {
+        self.node().config().mqtt.rules().any(|rule| *rule.topic == *topic)
     }
 
     /// Deletes the stored progress of a queue whose topic stays.

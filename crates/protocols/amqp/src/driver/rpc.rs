@@ -39,7 +39,7 @@ impl link::Request for DispatcherRequest {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct DirectReplies(pub u128, pub Vec<Bytes>);
 
-link::request!(DirectReplies, "amqp.direct_replies", Conditional, Data => gateway::Result<QueueReply>);
+link::request!(DirectReplies, "amqp.direct_replies", Write, Data => gateway::Result<QueueReply>);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum QueueRequest {

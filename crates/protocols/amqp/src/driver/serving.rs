@@ -10,7 +10,7 @@ use broker::topology::Owner;
 use broker::{Image, Partition};
 use env::clock::{sleep, timeout};
 use gateway::limits::OBSTACLE_TIME_MAX;
-use gateway::{Eviction, Result, unavailable};
+use gateway::{Eviction, Kind, Result, unavailable};
 use records::Offset;
 use tokio::sync::{mpsc, oneshot};
 
@@ -74,7 +74,11 @@ impl Routing {
             QueueRequest::Purge => {
                 let partition = self.led_partition(topic, number)?;
                 let waiting = Box::pin(until_stable(&self, &partition));
-                timeout(COMMIT_TIMEOUT + COMMIT_TIMEOUT / 2, waiting).await;
+                let is_stable = timeout(COMMIT_TIMEOUT + COMMIT_TIMEOUT / 2, waiting).await;
+                Kind::Conflict.unless(
+                    is_stable.is_some(),
+                    "messages wait behind an open transaction; purge again when that has ended",
+                )?;
                 Box::pin(self.delayed((topic, id, number), true)).await?
             }
             _ => (0, 0),
@@ -222,7 +226,7 @@ fn send(routing: &Arc<Routing>, key @ (topic, id, number): Key, request: Request
 
     // A queue on an existing topic has to store where it begins, so that it can count what is deleted from there on.
     let may_stay_idle = !needs_running_dispatcher(&queue)
-        && (queue.owns_topic || queue.rules.is_stream() || summary.is_some());
+        && ((queue.owns_topic && queue.start == 0) || queue.rules.is_stream() || summary.is_some());
     match (request, idle_depth(routing, &partition, summary.as_ref())) {
         (Some((QueueRequest::Count { .. }, reply)), Some(ready)) if may_stay_idle => {
             drop(reply.send(QueueReply::Counted(Depth { ready, ..Depth::default() })));

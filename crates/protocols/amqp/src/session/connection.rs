@@ -472,10 +472,17 @@ impl HostConnection {
         };
         check(&depth)?;
         if queue.rules.dead_letter_exchange.is_some() {
-            // An operator can delete a queue although its dead letters cannot be stored, for example to free a disk.
+            // A partition without a leader has no pending dead letters, because those are only in the leader's memory.
             let led =
                 self.routing().partitions_of(&queue).filter(|it| self.has_leader(&queue, *it));
-            let _ = Box::pin(self.routing().store_dead_letters_of(&queue, led.collect())).await;
+            let stored =
+                Box::pin(self.routing().store_dead_letters_of(&queue, led.collect())).await;
+            stored.map_err(|error| {
+                gateway::unavailable(format!(
+                    "cannot store the dead letters of queue {} ({}); repair or delete its dead-letter queue",
+                    queue.declared.name, error.message
+                ))
+            })?;
         }
 
         let delete = |request| self.change("DeleteQueue", name, request);

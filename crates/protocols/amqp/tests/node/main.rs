@@ -303,6 +303,7 @@ fn a_queue_is_not_empty_while_a_message_waits_behind_an_open_transaction() {
 
         let refusal = bench.connection.delete_queue("debits", false, true).await.unwrap_err();
         assert_eq!(refusal.kind, Kind::Conflict);
+        assert_eq!(bench.connection.purge("debits").await.unwrap_err().kind, Kind::Conflict);
         let aborting = async {
             sleep(20 * PAUSE).await;
             open.abort().await;

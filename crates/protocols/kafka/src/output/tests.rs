@@ -34,7 +34,7 @@ async fn through(output: &mut Output, pipe: usize) -> Vec<u8> {
     let send = async move {
         let mut stream = Stream::Simulated(ours);
         let mut sent = 0;
-        let cold_reads = ColdReads::default();
+        let cold_reads = ColdReads::new(env::Env::system().clock);
         poll_fn(|context| output.poll_flush(context, &mut stream, &cold_reads, &mut sent))
             .await
             .unwrap();
@@ -100,7 +100,7 @@ async fn a_file_that_is_too_short_ends_the_connection() {
     output.push(region(&file(10), 10, 10));
     let (ours, _theirs) = duplex(64);
     let mut stream = Stream::Simulated(ours);
-    let cold_reads = ColdReads::default();
+    let cold_reads = ColdReads::new(env::Env::system().clock);
     let flushed = poll_fn(|context| output.poll_flush(context, &mut stream, &cold_reads, &mut 0));
     let error = flushed.await.unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::UnexpectedEof);
@@ -131,7 +131,7 @@ async fn a_connection_that_never_waits_comes_again() {
         let flushed = output.poll_flush(
             &mut Context::from_waker(&waker),
             &mut stream,
-            &ColdReads::default(),
+            &ColdReads::new(env::Env::system().clock),
             &mut sent,
         );
         assert_eq!(flushed.is_pending(), !output.is_empty(), "{flushed:?}");
@@ -152,7 +152,7 @@ async fn a_peer_that_is_gone_is_an_error() {
     let flushed = output.poll_flush(
         &mut context,
         &mut Stream::Simulated(ours),
-        &ColdReads::default(),
+        &ColdReads::new(env::Env::system().clock),
         &mut 0,
     );
     assert!(matches!(flushed, Poll::Ready(Err(_))), "{flushed:?}");

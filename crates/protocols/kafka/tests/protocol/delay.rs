@@ -108,7 +108,8 @@ async fn retention_and_deletion_spare_waiting_records() {
     assert_eq!(t.delete_below(2).await, ErrorCode::PolicyViolation);
     assert_eq!(t.delete_below(1).await, ErrorCode::None);
     t.node.sim.clock.advance(Duration::from_millis(YEAR_MS - 2));
-    t.fetch_until(end, |data| data.log_start_offset == end).await;
+    // The waiting record stays at its offset, and a snapshot frees the others.
+    t.fetch_until(end, |data| data.high_watermark == end + 1 && data.log_start_offset == 1).await;
     let mut t = t.restart().await;
     t.after(0, end, &[]).await;
     t.after(1, end, &["far"]).await;

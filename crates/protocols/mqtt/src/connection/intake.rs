@@ -23,6 +23,8 @@ pub(super) struct Intake {
     pub(super) received: BTreeMap<u16, u32>,
     /// The ids in `received` that a recovered session began with, until the client uses them again.
     pub(super) doubted: BTreeSet<u16>,
+    /// Whether the shard has room for the retained message that waits first, once it has been asked.
+    pub(super) has_retained_room: Option<bool>,
     /// How many outboxes the session has had.
     pub(super) outboxes: u64,
     /// The topic name of each topic alias, beginning with alias 1.

@@ -39,6 +39,8 @@ struct RoundBuilder<'a> {
     version: Version,
     /// See [`super::intake::Intake::received`].
     received: &'a mut BTreeMap<u16, u32>,
+    /// See [`super::intake::Intake::has_retained_room`].
+    has_retained_room: &'a mut Option<bool>,
     packer: Packer<'a>,
     round: Box<Round>,
     has_qos_2: bool,
@@ -48,8 +50,8 @@ struct RoundBuilder<'a> {
 enum Deferred {
     /// The request waits for the next round.
     NextRound,
-    /// The topic for this MQTT topic name has to be prepared first.
-    NeedsTopic(String),
+    /// This has to run first.
+    Needs(BlockingRequest),
 }
 
 impl RoundBuilder<'_> {
@@ -95,6 +97,11 @@ impl RoundBuilder<'_> {
 
         let qos_2_id = checksum.map(|_| id);
         let allowed = self.agent.require_publishing(&self.config.mqtt, &message.name);
+        if allowed.is_ok() && !self.may_retain(message)? {
+            Dropped::Refused
+                .count_named("The retained messages have reached mqtt.max.retained.bytes.");
+            return Ok(Outcome::Known(Reason::QUOTA_EXCEEDED));
+        }
         match allowed.and_then(|()| self.packer.add(message, qos_2_id)) {
             Ok(Some(places)) => {
                 if let Some(checksum) = checksum {
@@ -121,9 +128,30 @@ impl RoundBuilder<'_> {
                 Ok(Outcome::Known(Reason::TOPIC_NAME_INVALID))
             }
             Err(_) if self.round.answers.is_empty() => {
-                Err(Deferred::NeedsTopic(message.name.clone()))
+                Err(Deferred::Needs(BlockingRequest::CreateTopicFor(message.name.clone())))
             }
             Err(_) => Err(Deferred::NextRound),
+        }
+    }
+
+    /// Whether a message needs no room among the retained ones, or has got it.
+    fn may_retain(&mut self, message: &Message) -> Result<bool, Deferred> {
+        if !message.is_retained || message.payload.is_empty() {
+            return Ok(true);
+        }
+        if let Some(has_room) = self.has_retained_room.take() {
+            return Ok(has_room);
+        }
+
+        let name =
+            crate::special::split_delay(&message.name).map_or(&*message.name, |(_, name)| name);
+        let bytes = crate::machine::RETAINED_OVERHEAD + name.len() + message.payload.len();
+        if self.agent.fanout.remote.take_retained_room(name, bytes) {
+            Ok(true)
+        } else if self.round.answers.is_empty() {
+            Err(Deferred::Needs(BlockingRequest::FindRetainedRoom(name.to_owned(), bytes)))
+        } else {
+            Err(Deferred::NextRound)
         }
     }
 }
@@ -215,6 +243,7 @@ impl Client {
             config: &config,
             version: self.negotiated.version,
             received: &mut self.intake.received,
+            has_retained_room: &mut self.intake.has_retained_room,
             packer: self.session.packer(),
             round: Box::default(),
             has_qos_2: false,
@@ -224,9 +253,7 @@ impl Client {
             let answer = match builder.admit(request) {
                 Ok(answer) => answer,
                 Err(Deferred::NextRound) => break,
-                Err(Deferred::NeedsTopic(name)) => {
-                    return Ok(Some(BlockingRequest::CreateTopicFor(name)));
-                }
+                Err(Deferred::Needs(request)) => return Ok(Some(request)),
             };
 
             let is_last = ends_connection(self.negotiated.version, &answer);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use broker::config::Rule;
 use broker::coordinator::partition_for;
 use broker::internal::SESSIONS_TOPIC;
-use broker::{CreateTopic, NodeId, TopicImage};
+use broker::{NodeId, TopicImage};
 use env::clock::sleep;
 use futures_util::future::try_join_all;
 use gateway::limits::CALL_TIME_MAX;
@@ -30,6 +30,7 @@ pub(crate) struct ShardClient {
     remote: Arc<Remote>,
     /// The shards that this node leads.
     pub sessions: Sessions,
+    pub(super) allowances: super::retained_room::Allowances,
     /// The connections that hold sessions.
     pub inboxes: Inboxes,
     /// Signalled when a request waits for the scan of a partition.
@@ -52,6 +53,7 @@ impl ShardClient {
         ShardClient {
             remote,
             sessions,
+            allowances: Default::default(),
             inboxes: Default::default(),
             scan_wanted: Default::default(),
             scan_moved: Default::default(),
@@ -91,23 +93,9 @@ impl ShardClient {
         Ok(partitions.iter().map(|it| it.id).zip(ends).collect())
     }
 
-    /// The topic that a mapping names. If it is missing, it is created with one partition, which keeps the order across MQTT topics, and
-    /// with a batch limit that fits the largest packet.
+    /// The topic that a mapping names. It is created if it is missing.
     pub(crate) async fn topic_of(&self, rule: &Rule) -> Result<Arc<TopicImage>> {
-        let config = self.node().config();
-        let is_raised = config.mqtt.packet_bytes_max > crate::limits::USUAL_PACKET_BYTES_MAX;
-        let batch_bytes = crate::limits::batch_bytes_for(config.mqtt.packet_bytes_max);
-        let needs_room = is_raised && batch_bytes > config.topic_defaults.log.max_message_bytes;
-        let limit = needs_room.then(|| ("max.message.bytes".to_owned(), batch_bytes.to_string()));
-
-        let new = CreateTopic {
-            name: rule.topic.to_string(),
-            partitions: Some(1),
-            configs: limit.into_iter().collect(),
-            ..CreateTopic::default()
-        };
-        self.ensure(&rule.topic, self.replicas.create_topics(vec![new], &broker::Intent::Apply))
-            .await
+        self.mqtt_topic(&rule.topic).await
     }
 
     /// Creates the topic of the session shards if it is missing.

@@ -10,6 +10,7 @@ use std::time::Duration;
 use crate::machine::{Changes, Limits, Reply, Request, SessionShard, Work};
 use broker::Node;
 use broker::append::acknowledged;
+use broker::claims::ClaimsReport;
 use broker::coordinator::Token;
 use broker::internal::SESSIONS_TOPIC;
 use records::{ProducerId, Timestamp};
@@ -189,6 +190,20 @@ impl Machine for SessionShard {
     type Reply = Reply;
     type Task = Work;
 
+    fn report_claims(&self, report: &mut ClaimsReport) {
+        for (topic, number) in report.wanted_of_mqtt() {
+            self.claims(gateway::PartitionId::of(&topic, number), |claimant, epoch, offsets| {
+                let offsets = records::Offset(offsets.start)..records::Offset(offsets.end);
+                report.add(
+                    (topic.id, number),
+                    claimant,
+                    epoch.map(records::LeaderEpoch),
+                    [offsets],
+                );
+            });
+        }
+    }
+
     fn create(node: Arc<Node>) -> SessionShard {
         let mut shard = SessionShard::new(Arc::new(NodeAccounts(node.clone())));
         if node.config().remote.holds_retention {
@@ -237,12 +252,17 @@ impl Machine for SessionShard {
     }
 
     fn may_write((request, _): &Self::Request) -> bool {
-        use Request::{Branches, Census, Describe, List, Members, Retained};
-        match request {
-            Branches(_) | Census | Describe(_) | List { .. } | Members(_) => false,
-            Retained { filter, .. } => filter.is_empty(),
-            _ => true,
-        }
+        use Request::{Branches, Census, Describe, List, Members, Retained, Room};
+        !matches!(
+            request,
+            Branches(_)
+                | Census
+                | Describe(_)
+                | List { .. }
+                | Members(_)
+                | Retained { .. }
+                | Room { .. }
+        )
     }
 
     fn refuse(_: &Self::Request, _: Unavailable) -> Reply {

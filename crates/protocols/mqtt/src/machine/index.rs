@@ -77,6 +77,8 @@ pub(super) struct Index {
     filters: Trie<RefCell<IndexedFilter>>,
     changed: BTreeSet<Arc<str>>,
     has_moved: bool,
+    /// Where the scan of each partition ended at the last checkpoint.
+    stored_ends: BTreeMap<PartitionId, i64>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -165,6 +167,7 @@ impl Index {
     pub(super) fn replay_scanned(&mut self, value: Option<&[u8]>) {
         let (scanned, epochs) = value.and_then(decode_with_trailer).unwrap_or_default();
         self.scanned = ScanState { epochs, ..scanned };
+        self.note_stored();
     }
 
     /// Replaces the index entry of a filter by its record in the log, or removes it for a tombstone. A span without a stored count gets
@@ -247,37 +250,38 @@ impl Index {
 
     /// For each scanned partition, the offset ranges after `cursors` in which these subscriptions can have messages.
     pub(super) fn backlog<'a>(
-        &mut self,
+        &self,
         subscriptions: impl Iterator<Item = &'a Subscription>,
         cursors: &Marks,
     ) -> Vec<Backlog> {
-        let empty = |(&partition, scanned): (&PartitionId, &Range<i64>)| Backlog {
-            partition,
-            first: scanned.start,
-            spans: Vec::new(),
-            scanned: scanned.end,
+        let subscriptions = Vec::from_iter(subscriptions);
+        let of_partition = |(&partition, scanned): (&PartitionId, &Range<i64>)| {
+            let spans = subscriptions.iter().flat_map(|it| self.spans(it, cursors, partition));
+            let mut spans = Vec::from_iter(spans);
+            spans.sort_unstable_by_key(|span| span.start);
+            Backlog { partition, first: scanned.start, spans, scanned: scanned.end }
         };
+        self.scanned.offsets.iter().map(of_partition).collect()
+    }
 
-        let mut all: Vec<_> = self.scanned.offsets.iter().map(empty).collect();
-        for subscription in subscriptions {
-            self.filters.update(&subscription.filter, |value| {
-                for (partition, matches) in value.iter_mut().flat_map(|it| &it.get_mut().matches) {
-                    let Ok(at) = all.binary_search_by_key(partition, |it| it.partition) else {
-                        continue;
-                    };
-                    let cursor = mark_of(cursors, *partition).unwrap_or(0).max(all[at].first);
-                    let start = cursor.max(mark_of(&subscription.since, *partition).unwrap_or(0));
-                    let spans =
-                        std::iter::once(0..matches.from).chain(matches.spans.iter().cloned());
-                    all[at].spans.extend(
-                        spans.map(|it| it.start.max(start)..it.end).filter(|it| !it.is_empty()),
-                    );
-                }
-            });
-        }
+    /// The offset ranges of a partition after `cursors` in which a subscription can have messages.
+    pub(super) fn spans(
+        &self,
+        subscription: &Subscription,
+        cursors: &Marks,
+        partition: PartitionId,
+    ) -> Vec<Range<i64>> {
+        let known =
+            self.filters.get(&subscription.filter).zip(self.scanned.offsets.get(&partition));
+        let Some((tracked, scanned)) = known else { return Vec::new() };
+        let marks = [cursors, &subscription.since].map(|it| mark_of(it, partition));
+        let start = marks.into_iter().flatten().fold(scanned.start, i64::max);
 
-        all.iter_mut().for_each(|it| it.spans.sort_unstable_by_key(|span| span.start));
-        all
+        let tracked = tracked.borrow();
+        let matches = tracked.matches.iter().filter(|(of, _)| *of == partition);
+        let spans =
+            matches.flat_map(|(_, it)| std::iter::once(0..it.from).chain(it.spans.iter().cloned()));
+        spans.map(|span| span.start.max(start)..span.end).filter(|span| !span.is_empty()).collect()
     }
 
     /// The matches of a subscription that follow its cursors, for each partition that has some.
@@ -435,6 +439,16 @@ impl Index {
         }
         if std::mem::take(&mut self.has_moved) {
             changes.put(SCANNED, "", &(&self.scanned, &self.scanned.epochs));
+            self.note_stored();
         }
+    }
+
+    fn note_stored(&mut self) {
+        self.stored_ends = self.scanned.offsets.iter().map(|(id, it)| (*id, it.end)).collect();
+    }
+
+    /// The offset from which a new leader would scan a partition.
+    pub(super) fn stored_scan_end(&self, partition: PartitionId) -> Option<i64> {
+        Some(self.scanned.offsets.get(&partition)?.end.min(*self.stored_ends.get(&partition)?))
     }
 }

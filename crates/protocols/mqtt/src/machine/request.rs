@@ -62,6 +62,15 @@ pub enum Request {
     },
     /// Lists the levels that follow a prefix in the names of retained messages.
     Branches(String),
+    /// Asks whether there is room for a retained message.
+    Room {
+        /// Its name.
+        name: Box<str>,
+        /// A partition of its topic.
+        partition: gateway::PartitionId,
+        /// The size of its payload and its properties.
+        bytes: usize,
+    },
     /// Counts sessions, shared subscriptions and retained messages.
     Census,
     /// A claim, a save or a release, with [`Progress::epochs`], which the stored form leaves out.
@@ -168,6 +177,11 @@ pub enum Reply {
     Page(Page),
     /// For [`Request::Branches`], with whether more follow.
     Branches(Vec<Branch>, bool),
+    /// For [`Request::Room`], unless the shard is full.
+    Room {
+        /// The asking node may retain so many further bytes without asking.
+        allowance: usize,
+    },
     /// For [`Request::Census`].
     Census(Census),
     /// For a [`Request::Dated`]: a claimed session that goes on, with [`Progress::epochs`].

@@ -23,6 +23,10 @@ const PAGE_NAMES: usize = 8_192;
 const BRANCHES_MAX: usize = 500;
 /// About what the map and the allocator add to an entry.
 const ENTRY_BYTES: usize = 80;
+/// About what an entry takes besides its name, its payload and its properties.
+pub const RETAINED_OVERHEAD: usize = ENTRY_BYTES + 32;
+/// A node gets this share of the room below half of the limit.
+const ALLOWANCE_DIVISOR: usize = 8;
 
 /// Some retained messages, in the order of their names.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -51,6 +55,7 @@ pub(super) struct Retained {
     /// The bytes per scope. They are counted only from the first time that the limit is near.
     scopes: Option<Scopes>,
     pub deletions: Deletions,
+    pub promises: super::promises::Promises,
 }
 
 fn unpack(name: &str, value: &[u8]) -> Option<RetainedMessage> {
@@ -98,8 +103,55 @@ impl Retained {
         }
     }
 
-    /// The bytes of all retained messages in the scope of `new`. It counts all scopes first if they are missing or outdated.
-    fn bytes_in_scope(&mut self, new: &RetainedMessage, accounts: &dyn Accounts) -> usize {
+    /// Whether a message of about so many `bytes` may replace that of `name`. If so, returns the allowance for further ones.
+    pub(super) fn room_for(
+        &mut self,
+        name: &str,
+        partition: PartitionId,
+        bytes: usize,
+        bytes_max: usize,
+        accounts: Option<&dyn Accounts>,
+        now_ms: i64,
+    ) -> Option<usize> {
+        let stored_bytes =
+            self.by_name.get(name).map_or(0, |value| ENTRY_BYTES + name.len() + value.len());
+        let added_bytes = bytes.saturating_sub(stored_bytes);
+        let bytes_max = bytes_max.saturating_sub(self.promises.bytes());
+        if !self.admits(name, partition, added_bytes, bytes_max, accounts) {
+            return None;
+        }
+
+        let used = 2 * (self.bytes + added_bytes) + self.promises.bytes();
+        let allowance = bytes_max.saturating_sub(used) / 2 / ALLOWANCE_DIVISOR;
+        self.promises.add(name, added_bytes, allowance, now_ms);
+        Some(allowance)
+    }
+
+    /// Whether the message of `name` may grow by so many bytes. Without `accounts`, only the total limit applies, and none per scope.
+    fn admits(
+        &mut self,
+        name: &str,
+        partition: PartitionId,
+        added_bytes: usize,
+        bytes_max: usize,
+        accounts: Option<&dyn Accounts>,
+    ) -> bool {
+        match accounts {
+            _ if added_bytes == 0 => true,
+            Some(accounts) => share::admits((self.bytes, bytes_max), added_bytes, || {
+                self.bytes_in_scope(name, partition, accounts)
+            }),
+            None => self.bytes + added_bytes <= bytes_max,
+        }
+    }
+
+    /// The bytes of all retained messages in the scope of `name`. It counts all scopes first if they are missing or outdated.
+    fn bytes_in_scope(
+        &mut self,
+        name: &str,
+        partition: PartitionId,
+        accounts: &dyn Accounts,
+    ) -> usize {
         let policy = accounts.policy();
         self.scopes.take_if(|it| !it.follow(&policy));
         let scopes = self.scopes.get_or_insert_with(|| {
@@ -110,13 +162,13 @@ impl Retained {
             }
             scopes
         });
-        scopes.bytes.of(&scopes.of(&new.message.name, new.partition))
+        scopes.bytes.of(&scopes.of(name, partition))
     }
 
     /// Retains `new` under its name, or deletes the name's message if the payload is empty. It ignores `new` if a later one is known.
     ///
-    /// Returns false if there was no room. The name then has no message, rather than an outdated one. Without `accounts`, only the total
-    /// limit applies, and none per scope.
+    /// MQTT's publishers have asked for room, so only wills and records of other protocols meet the limit here. Returns false then. The name has no
+    /// message afterwards, rather than an outdated one.
     pub(super) fn keep(
         &mut self,
         new: &RetainedMessage,
@@ -149,13 +201,8 @@ impl Retained {
         let stored_bytes = stored.map(|it| size(it));
         let added_bytes =
             value.as_deref().map_or(0, size).saturating_sub(stored_bytes.unwrap_or(0));
-        let has_room = match accounts {
-            _ if added_bytes == 0 => true,
-            Some(it) => {
-                share::admits((self.bytes, bytes_max), added_bytes, || self.bytes_in_scope(new, it))
-            }
-            None => self.bytes + added_bytes <= bytes_max,
-        };
+        let has_room = self.promises.redeem(name)
+            || self.admits(name, new.partition, added_bytes, bytes_max, accounts);
 
         let value = if has_room { value } else { None };
         if value.is_some() || stored_bytes.is_some() {

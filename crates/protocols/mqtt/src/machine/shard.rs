@@ -1,9 +1,11 @@
 //! One partition of the state topic: replays its records, and passes requests and the time to its parts.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use broker::claims::Claimant;
 use broker::coordinator::Accounts;
 use gateway::PartitionId;
 
@@ -32,6 +34,8 @@ pub struct SessionShard {
     /// The unfinished work that the replay has found. The first tick starts it.
     inherited: Vec<Work>,
     checkpoint_ms: i64,
+    /// Retention waits for the next checkpoint.
+    is_checkpoint_wanted: Cell<bool>,
 }
 
 impl SessionShard {
@@ -129,10 +133,6 @@ impl SessionShard {
                 let is_past_barrier =
                     barrier.iter().all(|(partition, offset)| scanned(partition) >= Some(*offset));
                 if is_past_barrier {
-                    // Without a filter, retention asks. A new leader must not look for the records that it then deletes.
-                    if filter.is_empty() {
-                        table.index.checkpoint(changes);
-                    }
                     Reply::Page(retained.page(&filter, &after))
                 } else {
                     Reply::Behind
@@ -141,6 +141,18 @@ impl SessionShard {
             Request::Branches(prefix) => {
                 let (branches, has_more) = retained.branches(&prefix);
                 Reply::Branches(branches, has_more)
+            }
+            Request::Room { name, partition, bytes } => {
+                let accounts = table.owners.accounts.as_deref().filter(|_| limits.has_logins);
+                let room = retained.room_for(
+                    &name,
+                    partition,
+                    bytes,
+                    limits.retained_bytes,
+                    accounts,
+                    now_ms,
+                );
+                room.map_or(Reply::Full, |allowance| Reply::Room { allowance })
             }
             Request::Members(share) => shares.members(&share).map_or(Reply::Gone, Reply::Members),
             Request::Census => Reply::Census(self.census()),
@@ -157,7 +169,9 @@ impl SessionShard {
     ) -> Vec<Holder> {
         changes.work.append(&mut self.inherited);
         self.retained.expire(now_ms, changes);
-        if now_ms.abs_diff(self.checkpoint_ms) >= CHECKPOINT_MS.unsigned_abs() {
+        self.retained.promises.expire(now_ms);
+        let is_due = now_ms.abs_diff(self.checkpoint_ms) >= CHECKPOINT_MS.unsigned_abs();
+        if self.is_checkpoint_wanted.take() || is_due {
             self.checkpoint_ms = now_ms;
             self.table.index.checkpoint(changes);
         }
@@ -193,6 +207,33 @@ impl SessionShard {
     /// The shard's shared subscriptions, each with its group, a slash and its filter.
     pub fn shares(&self) -> impl Iterator<Item = (&Arc<str>, &Generation)> {
         self.shares.all()
+    }
+
+    /// Calls `claim` with the offsets that the shard's readers need in a partition, and the leader epoch in which they were taken.
+    pub fn claims(
+        &self,
+        partition: PartitionId,
+        mut claim: impl FnMut(Claimant, Option<i32>, Range<i64>),
+    ) {
+        let index = &self.table.index;
+        // A new leader of the shard scans again from the stored position. Sessions may need any record from there on.
+        let stored = index.stored_scan_end(partition);
+        claim(Claimant::RetainedScan, index.epoch(partition), stored.unwrap_or(0)..i64::MAX);
+        self.is_checkpoint_wanted.set(true);
+
+        for session in self.sessions() {
+            for offsets in session.unfinished(partition) {
+                claim(Claimant::Sessions, session.epoch(partition), offsets);
+            }
+        }
+        let shares = index
+            .prefix(partition)
+            .into_iter()
+            .flat_map(|it| self.shares.starts_under(it, partition));
+        for (generation, start) in shares {
+            let name = broker::queues::anchored::name(generation, start);
+            claim(Claimant::Share(name), None, start..i64::MAX);
+        }
     }
 
     /// Whether tasks of its sessions are under way.

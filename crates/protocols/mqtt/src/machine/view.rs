@@ -50,6 +50,29 @@ impl<'a> SessionView<'a> {
             .flat_map(move |it| self.index.waiting(it, &self.session.progress.cursors))
     }
 
+    /// The offsets of a partition that can have a message which the client has not acknowledged, as far as the shard has scanned.
+    pub fn unfinished(
+        self,
+        partition: PartitionId,
+    ) -> impl Iterator<Item = std::ops::Range<i64>> + 'a {
+        let cursors = &self.session.progress.cursors;
+        let unsent =
+            self.session.indexed().flat_map(move |it| self.index.spans(it, cursors, partition));
+        let sent = self.sent().filter(move |(of, _)| *of == partition);
+        unsent.chain(sent.map(|(_, offset)| offset..offset + 1))
+    }
+
+    /// The leader epoch of its offsets in a partition.
+    #[must_use]
+    pub fn epoch(self, partition: PartitionId) -> Option<i32> {
+        self.session
+            .progress
+            .epochs
+            .iter()
+            .find(|(of, _)| *of == partition)
+            .map(|(_, epoch)| *epoch)
+    }
+
     /// The filters for which messages can wait.
     pub fn filters(self) -> impl Iterator<Item = &'a str> {
         self.session.indexed().map(|it| &*it.filter)

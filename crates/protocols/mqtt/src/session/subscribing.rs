@@ -265,7 +265,7 @@ impl Session {
                 let connection = Some(LastConnection { address: caller.address(), client });
                 MemberLogin { principal: caller.principal().into(), connection }
             });
-            let ends = fanout.remote.barrier(&partitions).await?;
+            let ends = fanout.remote.locate_all(&partitions, Position::AfterWritten).await?;
             let request = Request::Join((**membership).clone(), login, ends);
 
             match fanout.remote.ask(&membership.share, request).await? {

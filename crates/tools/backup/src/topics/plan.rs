@@ -34,6 +34,8 @@ pub struct TopicOptions {
     pub new_name: Option<String>,
     /// Each partition ends before its first record with a later timestamp.
     pub until_ms: Option<i64>,
+    /// The id of the last backup before `until_ms`, which has the positions that the groups had reached by then.
+    pub earlier_backup: Option<String>,
     /// Patterns of the groups whose committed offsets are not restored.
     pub excluded_groups: Vec<String>,
     /// What becomes of a topic that the backup does not have whole.
@@ -199,7 +201,17 @@ impl<'a> Plan<'a> {
         plan.check_whole(&present)?;
 
         if !plan.topics.is_empty() {
-            let coordinator_state = CoordinatorState::read(bucket, backup, saved).await?;
+            let mut coordinator_state = CoordinatorState::read(bucket, backup, saved).await?;
+            if let Some(until_ms) = options.until_ms.filter(|ms| *ms < backup.time_ms()) {
+                let earlier = match &options.earlier_backup {
+                    Some(id) => {
+                        CoordinatorState::read(bucket, &Backup::read(bucket, id).await?, saved)
+                            .await?
+                    }
+                    None => CoordinatorState::default(),
+                };
+                coordinator_state.rewind(until_ms, &earlier);
+            }
             if let Some(lack) = coordinator_state.lacks.first()
                 && options.on_loss == OnLoss::Fail
             {
@@ -242,7 +254,8 @@ impl<'a> Plan<'a> {
         }
         let name = self.options.new_name.as_deref().unwrap_or(&topic.name);
         let queue = saved.topology().queue_of(topic.id);
-        let is_copied_to_queue = queue.is_some_and(|it| it.owns_topic);
+        // A stream keeps all its messages and has no progress, so it can be declared on the restored topic, with its offsets.
+        let is_copied_to_queue = queue.is_some_and(|it| it.owns_topic && !it.rules.is_stream());
         // A queue on an existing topic would have no policy, and would keep its acknowledged messages.
         if is_copied_to_queue && name == &*topic.name {
             return Err(BackupError::Conflict(format!(

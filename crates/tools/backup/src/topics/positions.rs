@@ -26,6 +26,8 @@ pub(super) struct Group {
 pub(super) struct Position {
     pub(super) offset: Offset,
     pub(super) metadata: Option<String>,
+    /// When the group committed it. A share group does not store that.
+    pub(super) committed_ms: Option<i64>,
 }
 
 /// What the coordinators knew at the moment of a backup.
@@ -173,7 +175,7 @@ impl CoordinatorState {
                 self.groups.entry(Group { id: name.to_owned(), is_share: true }).or_default();
             positions.insert(
                 (Uuid::from_bytes(id.topic), id.partition),
-                Position { offset, metadata: None },
+                Position { offset, metadata: None, committed_ms: None },
             );
         }
         Ok(())
@@ -188,8 +190,11 @@ fn decode_position(record: &Record<'_>, image: &Image) -> Option<(Group, Key, Op
 
     let committed = record.value.map(decode_offset).transpose().ok()?;
     let committed = committed.filter(|it| it.topic_id.is_none_or(|id| id == *topic.as_bytes()));
-    let position =
-        committed.map(|it| Position { offset: it.offset, metadata: Some(it.metadata.into()) });
+    let position = committed.map(|it| Position {
+        offset: it.offset,
+        metadata: Some(it.metadata.into()),
+        committed_ms: Some(it.commit_timestamp.0),
+    });
     Some((Group { id: key.group, is_share: false }, (topic, key.partition), position))
 }
 
@@ -209,4 +214,20 @@ async fn replay(
         }
     }
     Ok(reader.losses.into_iter().chain(saved.lack()).collect())
+}
+
+impl CoordinatorState {
+    /// Replaces the positions that the groups may have reached after `until_ms` by those of an `earlier` backup. A group that had none
+    /// there begins at the start. So it may repeat records, but skips none that it had not finished at that time.
+    pub(super) fn rewind(&mut self, until_ms: i64, earlier: &CoordinatorState) {
+        for (group, positions) in &mut self.groups {
+            for (key, position) in positions {
+                if position.committed_ms.is_none_or(|ms| ms > until_ms) {
+                    let before = earlier.groups.get(group).and_then(|positions| positions.get(key));
+                    position.offset = before.map_or(Offset::ZERO, |before| before.offset);
+                    position.metadata = before.and_then(|before| before.metadata.clone());
+                }
+            }
+        }
+    }
 }

@@ -19,12 +19,16 @@ pub(super) async fn restore(
     bucket: &Bucket,
     progress: &Progress,
 ) -> Result<(), Failure> {
-    let options = options(args)?;
+    let mut options = options(args)?;
     let cluster = crate::verbs::connect(&args.remote).await?;
     let backup = match &args.id {
         Some(id) => choose(bucket, Some(id)).await?,
         None => find(bucket, &options, cluster.info().cluster_id.as_deref()).await?,
     };
+    if let Some(earlier) = last_before(bucket, &backup, &options).await? {
+        warn_of_deletions(&backup, &earlier, &options);
+        options.earlier_backup = Some(earlier.id);
+    }
     let image = backup.image(password().as_deref())?;
     let mut plan = Plan::make(&cluster, bucket, &backup, &image, &options, progress).await?;
     if plan.topics.is_empty() {
@@ -77,6 +81,7 @@ fn options(args: &RestoreArgs) -> Result<TopicOptions, Failure> {
         selection: selection(&args.topics, &args.exclude),
         new_name: args.new_name.clone(),
         until_ms: args.until.map(|it| it.timestamp_ms(now_ms).ok_or_else(no_time)).transpose()?,
+        earlier_backup: None,
         excluded_groups: args.exclude_groups.iter().map(|it| it.trim().to_owned()).collect(),
         on_loss: if args.incomplete { OnLoss::Skip } else { OnLoss::Fail },
     })
@@ -154,6 +159,49 @@ fn warn_of_namesakes(chosen: &Backup, earlier: &Backup, options: &TopicOptions) 
                     old.topic, earlier.id
                 ))
             );
+        }
+    }
+}
+
+/// The last backup before `--until` that has the selected topics, if the `chosen` one of the same cluster is from after that time.
+async fn last_before(
+    bucket: &Bucket,
+    chosen: &Backup,
+    options: &TopicOptions,
+) -> Result<Option<Backup>, Failure> {
+    let Some(until_ms) = options.until_ms.filter(|ms| *ms < chosen.time_ms()) else {
+        return Ok(None);
+    };
+    for id in Backup::ids(bucket).await.map_err(BackupError::from)?.iter().rev() {
+        let backup = match Backup::read(bucket, id).await {
+            Err(error) if error.is_loss() => continue,
+            read => read?,
+        };
+        let has_topics = options.selection.check(backup.topics()).is_ok();
+        if has_topics && backup.cluster_id == chosen.cluster_id && backup.time_ms() <= until_ms {
+            return Ok(Some(backup));
+        }
+    }
+    Ok(None)
+}
+
+/// Names the records that the backup before `--until` has and the `chosen` one lacks. They may have been deleted after that time.
+fn warn_of_deletions(chosen: &Backup, earlier: &Backup, options: &TopicOptions) {
+    for old in earlier.partitions.iter().filter(|it| options.selection.has(&it.topic)) {
+        let new = chosen
+            .partitions
+            .iter()
+            .find(|it| (it.topic_id, it.partition) == (old.topic_id, old.partition));
+        if let Some(new) = new.filter(|new| new.start > old.start) {
+            let warning = format!(
+                "partition {} of {} lacks the offsets from {} to {}, which were deleted after the backup {}; give that to --id to get them",
+                old.partition,
+                old.topic,
+                old.start,
+                new.start - 1,
+                earlier.id
+            );
+            eprintln!("warning: {}", output::harmless(&warning));
         }
     }
 }

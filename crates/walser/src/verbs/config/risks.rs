@@ -1,13 +1,16 @@
-//! Warns before a change of a setting can drop waiting messages.
+//! Asks before a change of a setting can drop waiting messages.
 
 use client::{Admin, Cluster, ConfigChange, ConfigEntry, ConfigResource, ConfigResourceKind};
 use insight::Backlog;
 
+use crate::cli::preview::LossConsent;
 use crate::cli::remote::Remote;
+use crate::failure::Failure;
 use crate::verbs::waiting::Backlogs;
 
 /// Settings with which a lower value retains fewer messages. A negative value sets no limit.
-const LIMITS: [&str; 8] = [
+const LIMITS: [&str; 9] = [
+    "mqtt.max.queued.ms",
     "retention.ms",
     "retention.bytes",
     "log.retention.ms",
@@ -18,14 +21,16 @@ const LIMITS: [&str; 8] = [
     "share.delivery.count.limit",
 ];
 
-/// For each of `changes` that can drop messages, prints the consumers of `resource` that still have such messages waiting.
+/// For each of `changes` that can drop messages, prints the consumers of `resource` that still have such messages waiting, and
+/// asks for consent if there are any.
 #[env::boxed(?Send)]
-pub(crate) async fn warn(
+pub(crate) async fn confirm(
     remote: &Remote,
     cluster: &Cluster,
     resource: &ConfigResource,
     changes: &[(&str, ConfigChange)],
-) {
+    consent: LossConsent,
+) -> Result<(), Failure> {
     // The defaults for all brokers list only what was set at run time.
     let described = match cluster.info().brokers.first() {
         Some(broker) if resource.name.is_empty() => &ConfigResource::broker(broker.id),
@@ -58,16 +63,17 @@ pub(crate) async fn warn(
             }
             _ if key.starts_with("mqtt.") => it.kind.starts_with("mqtt-"),
             _ if *key == "log.retention.hold" => it.topic.is_some(),
-            // The default retention spares what waits in AMQP queues.
-            _ => it.topic.is_some() && it.kind != "queue",
+            // The default retention spares what waits for AMQP's queues and for MQTT.
+            _ => it.topic.is_some() && it.kind != "queue" && !it.kind.starts_with("mqtt-"),
         };
         let old = entry.value.as_deref().unwrap_or_default();
         Backlogs::all(remote)
             .await
             .filter(is_affected)
             .with_messages()
-            .warn(&format!("changing {key} from '{old}' can drop messages of"));
+            .confirm(&format!("changing {key} from '{old}' can drop messages of"), consent)?;
     }
+    Ok(())
 }
 
 /// Whether changing the setting `entry` to `new` can retain fewer messages than now. `new` is `None` for a return to the default, which

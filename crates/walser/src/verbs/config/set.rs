@@ -39,9 +39,12 @@ pub(super) async fn run(args: &SetArgs) -> Result<(), Failure> {
 
     let with_documentation = false;
     let before = admin.describe_configs(&resource, None, with_documentation).await?;
-    super::risks::warn(&args.remote, &cluster, &resource, &changes).await;
+    // An invalid change is reported before any question.
+    let validate_only = true;
+    admin.alter_configs(&resource, &changes, validate_only).await?;
+    super::risks::confirm(&args.remote, &cluster, &resource, &changes, args.consent).await?;
     let overruled = overruled(args).await?;
-    admin.alter_configs(&resource, &changes, args.dry_run).await?;
+    admin.alter_configs(&resource, &changes, args.consent.dry_run).await?;
 
     let mut rows = Rows::new(&["setting", "from", "to"]);
     for (key, change) in &changes {
@@ -65,7 +68,7 @@ pub(super) async fn run(args: &SetArgs) -> Result<(), Failure> {
         rows.push([json!(key), json!(entry.and_then(|entry| entry.value.as_deref())), json!(to)]);
     }
     rows.print(args.remote.output)?;
-    if args.dry_run {
+    if args.consent.dry_run {
         eprintln!("nothing was changed: --dry-run");
     }
     Ok(())

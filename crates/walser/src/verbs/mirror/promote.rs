@@ -10,8 +10,8 @@ use super::status::{ask, describe, lines, partition_name, status};
 use crate::cli::mirror::{MirrorArgs, PromoteArgs};
 use crate::failure::{ExitMeaning, Failure};
 use crate::output;
+use crate::verbs::has_consent;
 use crate::verbs::recover::Node;
-use crate::verbs::{agrees, has_consent};
 
 /// How often a promotion is asked about, and how often it says what it waits for.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -121,11 +121,8 @@ pub(super) async fn run(args: &PromoteArgs) -> Result<(), Failure> {
         has_consent(&args.consent, "Give up what the source has beyond the copy?")?;
     } else {
         eprint!("{}", in_words(&checks));
-        // A script has no terminal, and goes on.
-        let asks = !args.consent.yes && checks.iter().any(|check| check.is_warning);
-        if asks && agrees("A promotion cannot be taken back. Promote all the same?")? == Some(false)
-        {
-            return Err(Failure::failed("nothing was changed"));
+        if before.stage != Stage::Promoted && checks.iter().any(|check| check.is_warning) {
+            has_consent(&args.consent, "A promotion cannot be taken back. Promote all the same?")?;
         }
     }
 

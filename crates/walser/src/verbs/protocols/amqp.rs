@@ -15,7 +15,7 @@ use self::args::{
     NameArgs, PolicyVerb, PublishMessageArgs, QueueVerb, SetPolicyArgs,
 };
 use super::importing;
-use crate::cli::preview::WithDryRun;
+use crate::cli::preview::{LossConsent, WithConsent};
 use crate::cli::remote::Remote;
 use crate::failure::Failure;
 use crate::output::{self, Rows};
@@ -65,19 +65,11 @@ pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
             };
             change(&of.remote, AmqpRequest::DeclareQueue(queue), "declared").await
         }
-        AmqpVerb::Queue(QueueVerb::Purge(it) | QueueVerb::Delete(it)) if it.dry_run => {
-            let topic = amqp::naming::topic_of(&it.args.of.vhost, &it.args.name);
-            Backlogs::of_topic(&it.args.of.remote, &topic)
-                .await
-                .warn("this can drop the messages of");
-            waiting::ends_as_dry_run(it.dry_run);
-            Ok(())
+        AmqpVerb::Queue(QueueVerb::Purge(args)) => {
+            drop_queued(args, AmqpRequest::Purge, "purged").await
         }
-        AmqpVerb::Queue(QueueVerb::Purge(WithDryRun { args: NameArgs { name, of }, .. })) => {
-            drop_messages(&of.remote, AmqpRequest::Purge(of.vhost, name), "purged").await
-        }
-        AmqpVerb::Queue(QueueVerb::Delete(WithDryRun { args: NameArgs { name, of }, .. })) => {
-            drop_messages(&of.remote, AmqpRequest::DeleteQueue(of.vhost, name), "deleted").await
+        AmqpVerb::Queue(QueueVerb::Delete(args)) => {
+            drop_queued(args, AmqpRequest::DeleteQueue, "deleted").await
         }
         AmqpVerb::Exchange(ExchangeVerb::Declare(args)) => {
             let NameArgs { name, of } = args.exchange;
@@ -338,7 +330,7 @@ async fn policy(verb: PolicyVerb) -> Result<(), Failure> {
             }
             Ok(rows.print(remote.output)?)
         }
-        PolicyVerb::Set(WithDryRun { args, dry_run }) => {
+        PolicyVerb::Set(WithConsent { args, consent }) => {
             let SetPolicyArgs { policy: NameArgs { name, of }, pattern, keys, apply_to, priority } =
                 args;
             let policy = PolicyDefinition {
@@ -365,13 +357,13 @@ async fn policy(verb: PolicyVerb) -> Result<(), Failure> {
                 }
             }
 
-            warn_of_limits(&of.remote, std::slice::from_ref(&policy)).await;
-            if waiting::ends_as_dry_run(dry_run) {
+            confirm_limits(&of.remote, std::slice::from_ref(&policy), consent).await?;
+            if waiting::ends_as_dry_run(consent.dry_run) {
                 return Ok(());
             }
             change(&of.remote, AmqpRequest::SetPolicy(policy), "set").await
         }
-        PolicyVerb::Delete(WithDryRun { args: NameArgs { name, of }, dry_run }) => {
+        PolicyVerb::Delete(WithConsent { args: NameArgs { name, of }, consent }) => {
             let listing = AmqpRequest::Policies(Some(of.vhost.clone()));
             let known: Vec<PolicyDefinition> =
                 Node::reach(&of.remote).await?.administer(listing).await.unwrap_or_default();
@@ -381,15 +373,32 @@ async fn policy(verb: PolicyVerb) -> Result<(), Failure> {
             {
                 let readers =
                     Backlogs::all(&of.remote).await.filter(|it| covers(policy, it)).with_messages();
-                readers.warn("without the policy's dead-letter exchange, messages that expire or are rejected from now on are dropped in");
+                readers.confirm("without the policy's dead-letter exchange, messages that expire or are rejected from now on are dropped in", consent)?;
             }
 
-            if waiting::ends_as_dry_run(dry_run) {
+            if waiting::ends_as_dry_run(consent.dry_run) {
                 return Ok(());
             }
             change(&of.remote, AmqpRequest::DeletePolicy(of.vhost, name), "deleted").await
         }
     }
+}
+
+/// Purges or deletes a queue, after the consent that its messages need.
+async fn drop_queued(
+    WithConsent { args: NameArgs { name, of }, consent }: WithConsent<NameArgs>,
+    request: fn(String, String) -> AmqpRequest,
+    outcome: &str,
+) -> Result<(), Failure> {
+    let topic = amqp::naming::topic_of(&of.vhost, &name);
+    Backlogs::of_topic(&of.remote, &topic)
+        .await
+        .filter(|backlog| backlog.kind == "queue")
+        .confirm("this can drop the messages of", consent)?;
+    if waiting::ends_as_dry_run(consent.dry_run) {
+        return Ok(());
+    }
+    drop_messages(&of.remote, request(of.vhost.clone(), name), outcome).await
 }
 
 /// Whether `reader` is the backlog of a queue that the policy's pattern matches. Another policy may still take precedence.
@@ -403,10 +412,13 @@ fn covers(definition: &PolicyDefinition, reader: &insight::Backlog) -> bool {
     name.is_some_and(|name| definition.policy().is_ok_and(|it| it.pattern.is_match(name)))
 }
 
-/// Warns of the queues whose messages the limits in `policies` can drop. A limit also applies to the messages that already wait.
-async fn warn_of_limits(remote: &Remote, policies: &[PolicyDefinition]) {
-    const LIMITS: [&str; 5] =
-        ["delivery-limit", "expires", "max-length", "max-length-bytes", "message-ttl"];
+/// Lists the queues whose waiting messages the limits in `policies` can drop, and asks for consent if there are any.
+async fn confirm_limits(
+    remote: &Remote,
+    policies: &[PolicyDefinition],
+    consent: LossConsent,
+) -> Result<(), Failure> {
+    const LIMITS: [&str; 4] = ["delivery-limit", "expires", "max-length", "max-length-bytes"];
     for policy in policies.iter().filter(|it| it.definition.contains_key("max-age")) {
         let name = output::harmless(&policy.name);
         eprintln!(
@@ -422,8 +434,9 @@ async fn warn_of_limits(remote: &Remote, policies: &[PolicyDefinition]) {
             .await
             .with_messages()
             .filter(|reader| limiting.iter().any(|it| covers(it, reader)));
-        readers.warn("the limits of a policy can drop messages of");
+        readers.confirm("the limits of a policy can drop messages of", consent)?;
     }
+    Ok(())
 }
 
 /// Removes users, permissions, policies and default queue types from a definitions file.
@@ -459,7 +472,8 @@ async fn import(
     if topology_only {
         keep_topology(&mut definitions);
     }
-    warn_of_limits(&remote, &policies_in(&definitions, &vhost)).await;
+    let loss_consent = LossConsent { yes: consent.yes, dry_run: consent.dry_run };
+    confirm_limits(&remote, &policies_in(&definitions, &vhost), loss_consent).await?;
 
     let node = Node::reach(&remote).await?;
     let rehearsal = AmqpRequest::Rehearse(definitions.clone(), vhost.clone());

@@ -10,7 +10,7 @@ use mqtt::machine::{Branch, Census, Page, RetainedMessage, Subscription, Summary
 use serde_json::{Value, json};
 
 use self::args::{ClientArgs, ListClientsArgs, MqttVerb, RetainedArgs, TreeArgs};
-use crate::cli::preview::WithDryRun;
+use crate::cli::preview::WithConsent;
 use crate::cli::remote::Remote;
 use crate::failure::Failure;
 use crate::output::{self, Rows};
@@ -29,11 +29,11 @@ pub(crate) async fn run(verb: MqttVerb) -> Result<(), Failure> {
         MqttVerb::Disconnect(args) => {
             change(&args.remote, MqttRequest::Disconnect(args.client), "disconnected").await
         }
-        MqttVerb::Forget(WithDryRun { args, dry_run }) => {
+        MqttVerb::Forget(WithConsent { args, consent }) => {
             waiting::Backlogs::named(&args.remote, "mqtt-session", &args.client)
                 .await
-                .warn("this drops the messages of");
-            if waiting::ends_as_dry_run(dry_run) {
+                .confirm("this drops the messages of", consent)?;
+            if waiting::ends_as_dry_run(consent.dry_run) {
                 return Ok(());
             }
             change(&args.remote, MqttRequest::Delete(args.client), "forgotten").await

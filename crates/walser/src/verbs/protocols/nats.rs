@@ -33,12 +33,15 @@ pub(crate) async fn run_service(verb: ServiceVerb) -> Result<(), Failure> {
             )
             .await
         }
-        ServiceVerb::Delete { pattern, purge, remote } => {
+        ServiceVerb::Delete { pattern, purge, consent, remote } => {
             if purge {
                 crate::verbs::waiting::Backlogs::named(&remote, "reminders", &pattern)
                     .await
                     .with_messages()
-                    .warn("this drops");
+                    .confirm("this drops", consent)?;
+            }
+            if crate::verbs::waiting::ends_as_dry_run(consent.dry_run) {
+                return Ok(());
             }
             change(&remote, NatsRequest::Delete(pattern, purge), "deleted").await
         }

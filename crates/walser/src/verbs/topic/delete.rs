@@ -1,12 +1,16 @@
-//! `walser topic delete`, by name or by prefix. A prefix deletes nothing without the user's consent.
+//! `walser topic delete`, by name or by prefix. A prefix, or a topic with waiting messages, needs the user's consent.
+
+use std::collections::BTreeMap;
 
 use client::{Admin, Cluster};
+use insight::request::InsightRequest;
 use serde_json::json;
 
+use crate::cli::remote::Remote;
 use crate::cli::{DeleteTopicsArgs, OutputFormat};
 use crate::failure::Failure;
 use crate::output;
-use crate::verbs::waiting::Backlogs;
+use crate::verbs::waiting::{self, Backlogs};
 use crate::verbs::{agrees, connect, similar, topics};
 
 const LOSS: &str =
@@ -24,10 +28,14 @@ pub(super) async fn run(args: &DeleteTopicsArgs) -> Result<(), Failure> {
         .await
         .filter(|it| it.topic.as_ref().is_some_and(|topic| names.contains(topic)));
     readers.warn(LOSS);
+    let letters = dead_letter_losses(&args.remote, &names).await;
+    let drops_letters = !letters.is_empty();
+    waiting::warn("this affects dead letters", letters);
     if args.dry_run {
         return preview(&cluster, &names, &readers, args.remote.output).await;
     }
-    if args.prefix.is_some() && !args.yes {
+    let drops_messages = drops_letters || readers.may_have_messages();
+    if (args.prefix.is_some() || drops_messages) && !args.yes {
         confirm(&names)?;
     }
 
@@ -43,6 +51,22 @@ pub(super) async fn run(args: &DeleteTopicsArgs) -> Result<(), Failure> {
 
     print_deleted("topic", &deleted, args.remote.output)?;
     Failure::all(failures)
+}
+
+/// Says what the deletion of these topics does to dead letters.
+async fn dead_letter_losses(remote: &Remote, names: &[String]) -> Vec<String> {
+    let open = waiting::ask::<BTreeMap<String, i64>>(remote, InsightRequest::OpenLetters).await;
+    let open = open.unwrap_or_default();
+    let loss = |name: &String| match open.get(name) {
+        _ if name == dead_letters::LEDGER => Some(format!(
+            "without {name}, all redriven and discarded dead letters are open again, and a redrive repeats them"
+        )),
+        Some(count) => {
+            Some(format!("{name} has {count} open dead letters, which can no longer be redriven"))
+        }
+        None => None,
+    };
+    names.iter().filter_map(loss).collect()
 }
 
 async fn beginning_with(cluster: &Cluster, prefix: &str) -> Result<Vec<String>, Failure> {
@@ -66,13 +90,13 @@ async fn preview(
         topics::existing(cluster, name).await?;
         text.push_str(&format!("would delete topic {name}\n"));
     }
-    for queue in readers.0.iter().filter(|reader| reader.kind.ends_with("queue")) {
+    for queue in readers.items.iter().filter(|reader| reader.kind.ends_with("queue")) {
         text.push_str(&format!("would delete queue {}\n", queue.reader.escape_debug()));
     }
 
     let mut document = json!({ "would_delete": names });
-    if !readers.0.is_empty() {
-        document["readers"] = json!(readers.0);
+    if !readers.items.is_empty() {
+        document["readers"] = json!(readers.items);
     }
     Ok(output::report(format, &document, &text)?)
 }

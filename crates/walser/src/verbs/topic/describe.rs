@@ -54,7 +54,7 @@ struct Description {
     settings: BTreeMap<String, String>,
     readers: Backlogs,
     partitions: Rows,
-    /// Why partitions are not online, by partition number.
+    /// Why partitions are not online or lack a replica, by partition number.
     reasons: Vec<(i32, String)>,
 }
 
@@ -142,7 +142,8 @@ async fn describe(
     let reason = |(partition, state, refusal): (&Partition, State, Option<ClientError>)| {
         (partition.id, reason(&topic, partition, state, refusal.as_ref(), &dirs))
     };
-    let reasons = not_online.into_iter().map(reason).collect();
+    let mut reasons: Vec<_> = not_online.into_iter().map(reason).collect();
+    reasons.extend(removed_replicas(&admin, &topic).await);
 
     // Source 1 is the topic itself.
     let overrides = entries.iter().filter(|entry| entry.source == 1);
@@ -163,6 +164,25 @@ async fn describe(
         partitions,
         reasons,
     })
+}
+
+/// Names each replica whose node has left the cluster. It stays listed until another node can take its place.
+async fn removed_replicas(admin: &Admin, topic: &Topic) -> Vec<(i32, String)> {
+    if topic.partitions.iter().all(|partition| partition.isr.len() == partition.replicas.len()) {
+        return Vec::new();
+    }
+    let Ok(cluster) = admin.nodes().await else { return Vec::new() };
+
+    let mut notes = Vec::new();
+    for partition in &topic.partitions {
+        for node in &partition.replicas {
+            if cluster.brokers.iter().all(|(member, _)| member.id != *node) {
+                let note = format!("node {node} was removed; its replica waits for another node");
+                notes.push((partition.id, note));
+            }
+        }
+    }
+    notes
 }
 
 /// How long a new leader may take to learn of its role.
@@ -245,8 +265,8 @@ impl Description {
             "partitions": self.partitions.json(),
             "problems": self.reasons.iter().map(reason).collect::<Vec<_>>(),
         });
-        if !self.readers.0.is_empty() {
-            document["readers"] = json!(self.readers.0);
+        if !self.readers.items.is_empty() {
+            document["readers"] = json!(self.readers.items);
         }
         if let Some(mirror) = &self.mirror {
             document["mirror"] = json!(mirror);

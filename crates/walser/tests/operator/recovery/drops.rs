@@ -52,7 +52,7 @@ fn waiting_messages_that_are_dropped_are_counted() {
     until_counted(&fleet, "group", "delete_records", 3);
 
     fleet.write(1, "jobs", 10..12);
-    fleet.out(1, "topic alter jobs --config retention.ms=1");
+    fleet.out(1, "topic alter jobs --config retention.ms=1 --yes");
     until_counted(&fleet, "amqp", "retention", 7);
     fleet.out(1, "topic alter jobs --config retention.ms=3600000");
     fleet.write(1, "jobs", 12..16);

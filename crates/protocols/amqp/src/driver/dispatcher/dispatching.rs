@@ -30,6 +30,7 @@ const PASSING_CHECK_MS: i64 = 100;
 /// One dispatch pass over one priority, while its progress is locked.
 struct LevelPass<'a> {
     rules: &'a QueueArguments,
+    earlier_ttls: &'a [broker::topology::EarlierTtl],
     routing: &'a crate::driver::routing::Routing,
     partition: &'a broker::Partition,
     level: usize,
@@ -124,12 +125,13 @@ impl Dispatcher {
         let end = self.partition.last_stable();
 
         // Retention or an operator has deleted records. The engine may have passed them already.
-        if start > self.trimmed_to
+        let has_lost_records = start > self.seen_start && start > self.start();
+        self.seen_start = start;
+        if has_lost_records
             || self.levels.iter().any(|it| it.progress.with(|it| it.head(Offset::ZERO).0 < start))
         {
             DirectQueue::pass_deleted(self.levels.iter().map(|it| &it.progress));
             self.reset_backlog();
-            self.trimmed_to = self.trimmed_to.max(start);
         }
 
         let is_counted = self.count_backlog(end).await?;
@@ -180,6 +182,7 @@ impl Dispatcher {
         let PriorityLevel { progress, window, head, .. } = &mut self.levels[level];
         let mut pass = LevelPass {
             rules: &self.queue.rules,
+            earlier_ttls: &self.earlier_ttls,
             partition: &self.partition,
             level,
             queue: progress,
@@ -399,10 +402,11 @@ impl<'a> LevelPass<'a> {
         self.rules.delivery_limit.is_some_and(|it| i64::from(failures) > it)
     }
 
-    /// When a record expires: by the queue's TTL or by its own, whichever comes first.
+    /// When a record expires: by the TTL that its queue had when it arrived, or by its own, whichever comes first.
     fn expiry(&self, entry: &Entry, info: DispatchInfo) -> Option<i64> {
-        self.rules
-            .message_ttl_ms
+        let earlier = self.earlier_ttls.iter().find(|it| entry.timestamp.0 < it.until_ms);
+        earlier
+            .map_or(self.rules.message_ttl_ms, |it| it.ttl_ms)
             .map(|ms| entry.timestamp.plus_ms(ms).0)
             .into_iter()
             .chain(info.expires_ms)

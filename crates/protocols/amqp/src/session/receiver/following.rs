@@ -16,7 +16,7 @@ use gateway::{Kind, PartitionId, Position, Result, incomplete};
 
 use super::events::Subscription;
 use super::state::Shared;
-use super::subscription::{SharedPrefetch, StreamPosition, SubscribedPartition, SubscriptionState};
+use super::subscription::{StreamPosition, SubscribedPartition, SubscriptionState};
 use crate::driver::rpc::{
     ConsumerView, Origin, QueueReply, QueueRequest, StreamReading, StreamStart,
 };
@@ -132,11 +132,11 @@ impl Follower<'_> {
     /// Waits until `probe` returns a value for the subscription's state. Fails if the subscription is gone.
     async fn until<T>(
         &self,
-        mut probe: impl FnMut(&mut SubscriptionState, SharedPrefetch) -> Option<T>,
+        mut probe: impl FnMut(&mut SubscriptionState, Option<u32>) -> Option<T>,
     ) -> Result<T> {
         poll_fn(|context| {
             let mut state = self.shared.lock();
-            let shared_prefetch = state.prefetch();
+            let shared_prefetch = state.shared_prefetch_for(self.source.subscription);
             let Some(subscription) = state.subscription(self.source.subscription) else {
                 return Poll::Ready(Err(incomplete()));
             };

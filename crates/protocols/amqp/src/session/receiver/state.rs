@@ -3,6 +3,7 @@
 //! A message is first in the mailbox of its subscription, then among the channel's unsettled deliveries, and then among the
 //! settlements of its partition until the dispatcher confirms those. This file has the channel's side, and `tasks` the other.
 
+mod shared_prefetch;
 mod tasks;
 mod unsent;
 mod unsettled;
@@ -56,6 +57,8 @@ pub(super) struct ChannelState {
     pub shared_prefetch: u32,
     /// The partitions were told that the shared prefetch is used up. They must be woken when it has room again.
     was_prefetch_full: bool,
+    /// The subscriptions that have given messages back because the shared prefetch was used up. The first one gets it next.
+    turns: VecDeque<Subscription>,
     channel: Option<Waker>,
     traffic: Arc<HostTraffic>,
 }
@@ -252,25 +255,6 @@ impl ChannelState {
         self.make_due(id);
     }
 
-    pub(super) fn share_prefetch(&mut self, count: u32) {
-        self.shared_prefetch = count;
-        self.was_prefetch_full = self.is_prefetch_full();
-        self.subscriptions.values_mut().for_each(SubscriptionState::wake);
-    }
-
-    fn is_prefetch_full(&self) -> bool {
-        self.shared_prefetch > 0 && self.unsettled.consumed() >= self.shared_prefetch as usize
-    }
-
-    /// Wakes all partitions if the shared prefetch has filled up, or has got room.
-    fn announce_prefetch(&mut self) {
-        let is_full = self.is_prefetch_full();
-        if is_full != self.was_prefetch_full {
-            self.was_prefetch_full = is_full;
-            self.subscriptions.values_mut().for_each(SubscriptionState::wake);
-        }
-    }
-
     /// Begins a `basic.get`: drains the subscription with a credit of one message.
     pub(super) fn begin_get(&mut self, id: Subscription) {
         self.has_unflushed = true;
@@ -368,19 +352,22 @@ impl ChannelState {
                 && subscription.may_deliver()
                 && !subscription.is_getter();
             if has_delivery {
+                let needs_acks = subscription.needs_acks();
+                if is_prefetch_full && needs_acks {
+                    subscription.is_due = false;
+                    self.await_turn(id);
+                    continue;
+                }
+
                 if !is_prefetch_full && keeps_turn(subscription.unsettled.into(), self.last_tag) {
                     self.due.push_front(id);
                 } else {
                     self.due.push_back(id);
                 }
-                let needs_acks = subscription.needs_acks();
-                if is_prefetch_full && needs_acks {
-                    continue;
-                }
-
                 let delivery = self.deliver(id, now);
                 // Room is announced late, because a waiting message usually fills it. One without acknowledgement does not.
                 if self.is_prefetch_full() || !needs_acks {
+                    self.pass_turn();
                     self.announce_prefetch();
                 }
                 if !self.parked.is_empty() {
@@ -408,6 +395,7 @@ impl ChannelState {
         }
 
         self.resume_parked(is_prefetch_full);
+        self.pass_turn();
         self.announce_prefetch();
         None
     }
@@ -425,8 +413,7 @@ impl ChannelState {
             let resumes =
                 !is_held_back && subscription.may_deliver() && subscription.has_received_all();
             if resumes {
-                subscription.flow = Flow::Flowing;
-                subscription.resend_limits();
+                subscription.set_flow(Flow::Flowing);
             }
             !resumes
         });
@@ -434,10 +421,12 @@ impl ChannelState {
 
     /// Parks the subscriptions that have had messages since the last call, and have delivered none. Other consumers get those messages.
     pub(super) fn park_stalled(&mut self) {
+        // A queue without a leader must not keep the shared prefetch from the others.
+        self.end_turn();
         self.has_copies = self.subscriptions.values().any(|subscription| {
             subscription.options.is_browser && !subscription.mailbox.is_empty()
         });
-        self.has_mail = self.has_copies;
+        self.has_mail = self.has_copies || !self.turns.is_empty();
 
         for (&id, subscription) in &mut self.subscriptions {
             if subscription.options.is_browser || subscription.is_getter() {
@@ -449,13 +438,11 @@ impl ChannelState {
             match subscription.flow {
                 Flow::Flowing if has_mail => subscription.flow = Flow::Stalled,
                 Flow::Stalled if has_mail => {
-                    subscription.flow = Flow::Parked;
-                    subscription.release_mailbox();
-                    subscription.resend_limits();
+                    subscription.set_flow(Flow::Parked);
                     self.parked.push(id);
                 }
                 Flow::Stalled => subscription.flow = Flow::Flowing,
-                Flow::Flowing | Flow::Parked => {}
+                Flow::Flowing | Flow::Parked | Flow::InTurn => {}
             }
         }
     }

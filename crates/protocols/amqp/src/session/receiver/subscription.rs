@@ -22,14 +22,6 @@ pub(super) struct SubscribedPartition {
     pub partition: usize,
 }
 
-/// The prefetch that all consumers of a channel share.
-#[derive(Clone, Copy, Default)]
-pub(super) struct SharedPrefetch {
-    /// Zero means no limit.
-    pub count: u32,
-    pub is_full: bool,
-}
-
 pub(super) struct SubscriptionState {
     /// `None` for direct replies.
     pub queue: Option<Arc<Queue>>,
@@ -88,6 +80,8 @@ pub(super) enum Flow {
     Stalled,
     /// The subscription has given its messages back, and asks for none until it can deliver one. Its mailbox stays empty.
     Parked,
+    /// The subscription has the channel's shared prefetch to itself, until it has drained its queue once.
+    InTurn,
 }
 
 /// A message in the mailbox of a subscription.
@@ -245,7 +239,7 @@ impl SubscriptionState {
 
     /// Whether the dispatchers must say when they have sent their last message.
     pub(super) fn needs_drain(&self) -> bool {
-        self.phase == Phase::Draining || self.is_parked()
+        self.phase == Phase::Draining || matches!(self.flow, Flow::Parked | Flow::InTurn)
     }
 
     /// Whether the members have nothing left to do, and can leave their dispatchers.
@@ -322,6 +316,15 @@ impl SubscriptionState {
         }
     }
 
+    /// Changes the flow, and tells the dispatchers. A parked subscription gives its messages back.
+    pub(super) fn set_flow(&mut self, flow: Flow) {
+        self.flow = flow;
+        if self.is_parked() {
+            self.release_mailbox();
+        }
+        self.resend_limits();
+    }
+
     /// Makes every partition send its delivery limit again, with a drain if one is needed.
     pub(super) fn resend_limits(&mut self) {
         let wants_drain = self.needs_drain();
@@ -334,28 +337,25 @@ impl SubscriptionState {
         self.wake();
     }
 
-    /// How many more messages the dispatcher of a partition may send.
-    fn room(&self, partition: &PartitionState, shared: SharedPrefetch) -> u32 {
+    /// How many more messages the dispatcher of a partition may send. `shared` is this subscription's part of the channel's prefetch.
+    fn room(&self, partition: &PartitionState, shared: Option<u32>) -> u32 {
         let window = DELIVERY_WINDOW.saturating_sub(partition.waiting);
         let room = match self.allowance {
             _ if self.is_parked() => 0,
             Allowance::Credit(_) if partition.final_count.is_some() => 0,
             Allowance::Credit(credit) => credit.saturating_sub(partition.waiting),
             Allowance::Prefetch(_) if self.options.is_settled => window,
-            // A message that waited here would be hidden from the consumers of other channels.
-            Allowance::Prefetch(_) if shared.is_full && !self.options.is_browser => 0,
             Allowance::Prefetch(own) => {
-                match [own, shared.count].into_iter().filter(|count| *count > 0).min() {
-                    Some(max) => max.saturating_sub(partition.waiting + partition.unsettled),
-                    None => window,
-                }
+                let own = (own > 0).then(|| own.saturating_sub(partition.unsettled));
+                let free = own.into_iter().chain(shared).min();
+                free.map_or(window, |free| free.saturating_sub(partition.waiting))
             }
         };
         room.min(window)
     }
 
     /// The update that a partition has to send next. An unanswered update is returned again.
-    pub(super) fn update(&mut self, index: usize, shared: SharedPrefetch) -> Option<Arc<Update>> {
+    pub(super) fn update(&mut self, index: usize, shared: Option<u32>) -> Option<Arc<Update>> {
         let leaves = self.is_leaving();
         let is_stopped = self.is_stopped();
         let room = self.room(&self.partitions[index], shared);

@@ -36,7 +36,8 @@ async fn letters(bench: &mut Bench) -> Vec<String> {
 
 #[tokio::test]
 async fn rejected_and_exhausted_records_get_letters() {
-    let mut bench = Bench::new(&[TOPIC, ("share.delivery.count.limit", "2")]).await;
+    let mut bench =
+        Bench::new(&[TOPIC, (COPY.0, "false"), ("share.delivery.count.limit", "2")]).await;
     bench.client.create_with("dlq.t", 1, &[ENABLE]).await;
     bench.produce(&[&["a", "b", "c"]]).await;
     let mut member = bench.member("one").await;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
-use crate::cli::preview::WithDryRun;
+use crate::cli::preview::WithConsent;
 use crate::cli::remote::Remote;
 use crate::cli::values::text_header;
 use crate::verbs::protocols::importing::ImportConsent;
@@ -52,9 +52,9 @@ pub(crate) enum PolicyVerb {
     /// List the policies.
     List(HostsArgs),
     /// Add or replace a policy. The policy also applies to existing queues.
-    Set(WithDryRun<SetPolicyArgs>),
+    Set(WithConsent<SetPolicyArgs>),
     /// Delete a policy.
-    Delete(WithDryRun<NameArgs>),
+    Delete(WithConsent<NameArgs>),
 }
 
 #[derive(Args, Debug)]
@@ -79,9 +79,9 @@ pub(crate) enum QueueVerb {
     /// Declare a durable queue. If a topic with that name exists, the queue consumes from the topic.
     Declare(DeclareQueueArgs),
     /// Delete the messages that are waiting for a consumer.
-    Purge(WithDryRun<NameArgs>),
+    Purge(WithConsent<NameArgs>),
     /// Delete a queue with its messages. A topic that existed before the queue is kept.
-    Delete(WithDryRun<NameArgs>),
+    Delete(WithConsent<NameArgs>),
 }
 
 #[derive(Debug, Subcommand)]

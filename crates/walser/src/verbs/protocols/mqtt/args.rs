@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use clap::{Args, Subcommand};
 
-use crate::cli::preview::WithDryRun;
+use crate::cli::preview::WithConsent;
 use crate::cli::remote::Remote;
 use crate::verbs::protocols::importing::ImportConsent;
 use crate::verbs::protocols::subscription::ReceiveArgs;
@@ -20,7 +20,7 @@ pub(crate) enum MqttVerb {
     /// Disconnect a client. Its will message is published, and the client may reconnect.
     Disconnect(ClientArgs),
     /// Disconnect a client and delete its session, with its subscriptions and queued messages.
-    Forget(WithDryRun<ClientArgs>),
+    Forget(WithConsent<ClientArgs>),
     /// Publish one message.
     Publish(PublishArgs),
     /// Print the retained and new messages that match a topic filter.

@@ -77,7 +77,7 @@ pub(super) async fn import(
         })?;
         done = node.administer(accounts).await?;
         if let Some(bytes) = packet_bytes_max {
-            widen_topics(remote, mqtt::batch_bytes_for(bytes)).await?;
+            widen_topics(remote, broker::config::MqttConfig::batch_bytes_for(bytes)).await?;
         }
     }
 

@@ -44,6 +44,8 @@ pub(crate) enum ServiceVerb {
         #[arg(long)]
         purge: bool,
         #[command(flatten)]
+        consent: crate::cli::preview::LossConsent,
+        #[command(flatten)]
         remote: Remote,
     },
 }

@@ -6,7 +6,7 @@ use super::{ChannelState, FailedSubscription};
 use crate::driver::rpc::{DeliveredRange, DispatchedRecord, SubscriptionOptions};
 use crate::session::receiver::events::Subscription;
 use crate::session::receiver::subscription::{
-    MailboxEntry, PartitionState, Phase, SharedPrefetch, SubscribedPartition, SubscriptionState,
+    MailboxEntry, PartitionState, Phase, SubscribedPartition, SubscriptionState,
 };
 
 impl ChannelState {
@@ -21,10 +21,6 @@ impl ChannelState {
     /// The state of a subscription, which exists as long as its task runs.
     pub fn subscription(&mut self, id: Subscription) -> Option<&mut SubscriptionState> {
         self.subscriptions.get_mut(&id)
-    }
-
-    pub fn prefetch(&self) -> SharedPrefetch {
-        SharedPrefetch { count: self.shared_prefetch, is_full: self.is_prefetch_full() }
     }
 
     /// Resets a partition for a new member. Returns the consumer's options, and the messages that the member claims from the dispatcher.

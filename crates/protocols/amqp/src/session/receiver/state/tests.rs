@@ -29,7 +29,7 @@ fn arrive(state: &mut ChannelState, place: SubscribedPartition, offsets: std::op
 }
 
 fn update(state: &mut ChannelState, place: SubscribedPartition) -> Option<Arc<Update>> {
-    let shared = state.prefetch();
+    let shared = state.shared_prefetch_for(place.subscription);
     state.subscription(place.subscription).unwrap().update(0, shared)
 }
 
@@ -186,28 +186,6 @@ fn consumers_that_hold_many_messages_share_their_entries() {
     assert!(state.unsettled.values().count() < 12_000);
 }
 
-#[test]
-fn a_consumer_that_holds_the_shared_prefetch_starves_no_other() {
-    let (mut state, one) = subscribed(Allowance::Prefetch(0));
-    state.share_prefetch(5_000);
-    arrive(&mut state, one, 0..6_000);
-    assert_eq!(handed_out(&mut state, 6_000), 5_000);
-
-    let mut subscription =
-        SubscriptionState::new(None, SubscriptionOptions::default(), Allowance::Prefetch(0));
-    subscription.partitions.push(PartitionState::default());
-    let other = SubscribedPartition { subscription: state.add(subscription), partition: 0 };
-    state.attached(other);
-    assert!(state.attachment(other.subscription).is_some());
-
-    arrive(&mut state, other, 6_000..6_100);
-    for tag in 1..=64 {
-        state.settle(tag..=tag, Outcome::Accept, None);
-        assert_eq!(handed_out(&mut state, 9), 1);
-    }
-    assert!(!state.tags_of(other.subscription).is_empty());
-}
-
 fn another_consumer(state: &mut ChannelState) -> SubscribedPartition {
     let mut subscription =
         SubscriptionState::new(None, SubscriptionOptions::default(), Allowance::Prefetch(0));
@@ -296,4 +274,58 @@ fn a_parked_no_ack_consumer_resumes_although_the_shared_prefetch_is_full() {
     assert_eq!(handed_out(&mut state, 9), 0);
 
     assert!(update(&mut state, no_ack).unwrap().limit > 10);
+}
+
+/// Answers the updates of a subscription as the dispatcher of an endless queue does. Returns how many messages have come back.
+fn dispatch(state: &mut ChannelState, place: SubscribedPartition, sent: &mut u64) -> i64 {
+    let Some(update) = update(state, place) else { return 0 };
+    let first = *sent;
+    *sent = update.limit.max(first);
+    state.updated(place, *sent, 0);
+    arrive(state, place, first.cast_signed()..sent.cast_signed());
+    let released = update.settlements.iter().filter(|(_, outcome)| *outcome == Outcome::Release);
+    released.map(|(range, _)| range.len()).sum()
+}
+
+#[test]
+fn messages_beyond_the_shared_prefetch_go_back_at_once() {
+    let (mut state, one) = subscribed(Allowance::Prefetch(0));
+    state.share_prefetch(3);
+    let other = another_consumer(&mut state);
+    let mut sent = [0, 0];
+    dispatch(&mut state, one, &mut sent[0]);
+    dispatch(&mut state, other, &mut sent[1]);
+
+    assert_eq!(handed_out(&mut state, 9), 3);
+
+    let released =
+        dispatch(&mut state, one, &mut sent[0]) + dispatch(&mut state, other, &mut sent[1]);
+    assert_eq!(released, 3);
+    assert_eq!(sent, [3, 3]);
+}
+
+#[test]
+fn a_near_queue_leaves_a_far_one_its_turns_of_the_shared_prefetch() {
+    let (mut state, near) = subscribed(Allowance::Prefetch(0));
+    state.share_prefetch(1);
+    let far = another_consumer(&mut state);
+    let mut sent = [0, 0];
+    let mut from_far = 0;
+
+    for _ in 0..40 {
+        for _ in 0..4 {
+            // The far queue's limit leaves first, but its messages come last.
+            update(&mut state, far);
+            dispatch(&mut state, near, &mut sent[0]);
+            handed_out(&mut state, 9);
+            dispatch(&mut state, far, &mut sent[1]);
+            handed_out(&mut state, 9);
+        }
+        assert_eq!(state.unsettled.len(), 1, "the prefetch is neither exceeded nor left unused");
+        from_far += state.tags_of(far.subscription).len();
+        state.settle(0..=u64::MAX, Outcome::Accept, None);
+        handed_out(&mut state, 9);
+    }
+
+    assert!((10..=30).contains(&from_far), "the far queue has delivered {from_far} of 40");
 }

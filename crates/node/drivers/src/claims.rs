@@ -1,0 +1,12 @@
+//! The register of readers: which offsets of a partition each reader has not finished.
+//!
+//! Readers keep their progress in the shards of internal topics, on any node. A partition's leader collects their *claims* before it
+//! deletes records that no person has asked it to delete (docs/design/claims.md). It keeps everything while a shard does not answer.
+
+mod needs;
+mod register;
+mod report;
+
+pub use register::Register;
+pub(crate) use report::FindClaims;
+pub use report::{Claimant, ClaimsReport};

@@ -1,0 +1,104 @@
+//! Decides from the claims on a partition which of its offsets stay. No I/O happens here.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use coordinators::queue::anchored;
+use log::OffsetSet;
+use records::Offset;
+
+use super::report::Claimant;
+
+/// All claims on one partition.
+pub(super) type Claims = BTreeMap<Claimant, OffsetSet>;
+
+/// How far the claims of each kind of reader hold in one partition.
+#[derive(Clone, Debug)]
+pub(super) struct Bounds {
+    /// The names of the progress of its AMQP queue. Empty if it has none, or if a person has set a retention.
+    pub queue_levels: Vec<Arc<str>>,
+    /// Groups lose the records below this offset.
+    pub groups_from: Offset,
+    /// MQTT's sessions and shared subscriptions lose the records below this offset.
+    pub sessions_from: Offset,
+}
+
+/// The offsets that the readers of a partition need.
+pub(super) fn needed(claims: &Claims, bounds: &Bounds) -> OffsetSet {
+    let mut needed = OffsetSet::new();
+    let mut add = |offsets: &OffsetSet, from: Offset| {
+        let clipped = offsets.iter().map(|range| range.start.max(from)..range.end);
+        needed.extend(clipped.filter(|range| !range.is_empty()));
+    };
+    let progress_of = |name: &Arc<str>| claims.get(&Claimant::Queue(name.clone()));
+
+    for level in &bounds.queue_levels {
+        // A queue without stored progress has finished nothing.
+        add(progress_of(level).unwrap_or(&from(Offset::ZERO)), Offset::ZERO);
+    }
+    for (claimant, offsets) in claims {
+        match claimant {
+            Claimant::RetainedScan => add(offsets, Offset::ZERO),
+            Claimant::Sessions => add(offsets, bounds.sessions_from),
+            Claimant::Share(name) => {
+                add(progress_of(name).unwrap_or(offsets), bounds.sessions_from)
+            }
+            // It counts through its AMQP queue or its shared subscription, as long as that exists.
+            Claimant::Queue(name) if anchored::start_of(name).is_some() => {}
+            Claimant::Queue(_) | Claimant::Groups => add(offsets, bounds.groups_from),
+        }
+    }
+    needed
+}
+
+/// All offsets from `start` on.
+pub(super) fn from(start: Offset) -> OffsetSet {
+    (start < Offset::MAX).then_some(start..Offset::MAX).into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const END: i64 = i64::MAX;
+
+    fn set(ranges: &[(i64, i64)]) -> OffsetSet {
+        ranges.iter().map(|(start, end)| Offset(*start)..Offset(*end)).collect()
+    }
+
+    fn bounds(queue_levels: &[&Arc<str>]) -> Bounds {
+        let queue_levels = queue_levels.iter().map(|name| (*name).clone()).collect();
+        Bounds { queue_levels, groups_from: Offset(50), sessions_from: Offset(20) }
+    }
+
+    #[test]
+    fn each_kind_of_reader_keeps_its_offsets_within_its_bound() {
+        let queue = anchored::name(1, 0);
+        let claims = Claims::from([
+            (Claimant::Queue(queue.clone()), set(&[(3, 4), (90, END)])),
+            (Claimant::Sessions, set(&[(10, 12), (18, 22)])),
+            (Claimant::Groups, set(&[(80, END)])),
+            (Claimant::Queue("workers".into()), set(&[(40, 41), (60, 61), (95, END)])),
+        ]);
+
+        let expected = set(&[(3, 4), (20, 22), (60, 61), (80, END)]);
+        assert_eq!(needed(&claims, &bounds(&[&queue])), expected);
+    }
+
+    #[test]
+    fn a_reader_without_stored_progress_has_finished_nothing() {
+        let share = anchored::name(2, 30);
+        let mut claims = Claims::from([(Claimant::Share(share.clone()), set(&[(30, END)]))]);
+        assert_eq!(needed(&claims, &bounds(&[])), set(&[(30, END)]));
+        assert_eq!(needed(&claims, &bounds(&[&anchored::name(1, 0)])), set(&[(0, END)]));
+
+        claims.insert(Claimant::Queue(share), set(&[(70, END)]));
+        assert_eq!(needed(&claims, &bounds(&[])), set(&[(70, END)]));
+    }
+
+    #[test]
+    fn the_progress_of_a_deleted_queue_claims_nothing() {
+        let claims = Claims::from([(Claimant::Queue(anchored::name(1, 0)), set(&[(0, END)]))]);
+        assert_eq!(needed(&claims, &bounds(&[])), set(&[]));
+    }
+}

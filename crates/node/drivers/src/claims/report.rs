@@ -1,0 +1,119 @@
+//! The claims that the shards of one node report.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use log::OffsetSet;
+use metadata::{Image, TopicId, TopicImage};
+use records::{LeaderEpoch, Offset};
+use serde::{Deserialize, Serialize};
+
+/// A partition of a topic.
+pub(super) type Key = (TopicId, i32);
+
+/// Asks a node for the claims on these partitions.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct FindClaims {
+    pub(super) wanted: BTreeSet<Key>,
+    /// The topics that store MQTT's messages.
+    pub(super) mapped: BTreeSet<TopicId>,
+}
+
+link::request!(FindClaims, "claims.find", Read, Background => NodeClaims);
+
+/// Who needs some offsets. That decides how long the claim holds.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Claimant {
+    /// Consumer groups.
+    Groups,
+    /// MQTT sessions that outlast their connections.
+    Sessions,
+    /// MQTT's search for retained messages.
+    RetainedScan,
+    /// The stored progress of the queue with this name. It belongs to an AMQP queue, a shared subscription or a group.
+    Queue(Arc<str>),
+    /// A shared subscription of MQTT, from its start on. Its queue has this name, and knows more once it has stored progress.
+    Share(Arc<str>),
+}
+
+/// The answer of one node.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct NodeClaims {
+    /// The shards that it covers, each with its topic and its number.
+    pub(super) shards: Vec<(String, i32)>,
+    pub(super) claims: Vec<(Key, Claimant, Vec<(i64, i64)>)>,
+}
+
+/// Collects the claims of a node's shards on the partitions that a leader has asked for.
+#[derive(Debug)]
+pub struct ClaimsReport {
+    image: Arc<Image>,
+    wanted: BTreeSet<Key>,
+    mapped: BTreeSet<TopicId>,
+    shards: Vec<(String, i32)>,
+    claims: BTreeMap<(Key, Claimant), OffsetSet>,
+}
+
+impl ClaimsReport {
+    pub(crate) fn new(
+        image: Arc<Image>,
+        FindClaims { wanted, mapped }: FindClaims,
+    ) -> ClaimsReport {
+        ClaimsReport { image, wanted, mapped, shards: Vec::new(), claims: BTreeMap::new() }
+    }
+
+    /// The partitions that the leader has asked for, each with its topic.
+    #[must_use]
+    pub fn wanted(&self) -> Vec<(Arc<TopicImage>, i32)> {
+        let known = |(id, number): &Key| Some((self.image.topic_by_id(*id)?.clone(), *number));
+        self.wanted.iter().filter_map(known).collect()
+    }
+
+    /// Those of [`ClaimsReport::wanted`] that store MQTT's messages. MQTT has no claim on others.
+    #[must_use]
+    pub fn wanted_of_mqtt(&self) -> Vec<(Arc<TopicImage>, i32)> {
+        self.wanted().into_iter().filter(|(topic, _)| self.mapped.contains(&topic.id)).collect()
+    }
+
+    /// Whether the leader has asked for this partition.
+    #[must_use]
+    pub fn wants(&self, partition: Key) -> bool {
+        self.wanted.contains(&partition)
+    }
+
+    /// Enters the offsets that a reader has not finished. `epoch` is the leader epoch in which it has taken them. If the log may have
+    /// lost its end since, other records can be at the offsets that it has finished, so it claims them all.
+    pub fn add(
+        &mut self,
+        partition: Key,
+        claimant: Claimant,
+        epoch: Option<LeaderEpoch>,
+        offsets: impl IntoIterator<Item = Range<Offset>>,
+    ) {
+        if !self.wants(partition) {
+            return;
+        }
+        let (topic, number) = partition;
+        let known = self.image.topic_by_id(topic).and_then(|topic| topic.partition(number));
+        let is_outdated =
+            known.zip(epoch).is_some_and(|(known, epoch)| known.safety.may_be_cut_after(epoch));
+
+        let claimed = self.claims.entry((partition, claimant)).or_default();
+        claimed.extend(offsets.into_iter().filter(|range| !range.is_empty()));
+        claimed.extend(is_outdated.then_some(Offset::ZERO..Offset::MAX));
+    }
+
+    /// Notes that the report has all claims of a shard.
+    pub(crate) fn cover(&mut self, topic: &str, number: i32) {
+        self.shards.push((topic.to_owned(), number));
+    }
+
+    pub(crate) fn finish(self) -> NodeClaims {
+        let encode = |((partition, claimant), offsets): ((Key, Claimant), OffsetSet)| {
+            let ranges = offsets.iter().map(|range| (range.start.0, range.end.0));
+            (partition, claimant, ranges.collect())
+        };
+        NodeClaims { shards: self.shards, claims: self.claims.into_iter().map(encode).collect() }
+    }
+}

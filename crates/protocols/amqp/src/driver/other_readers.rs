@@ -1,0 +1,77 @@
+//! Keeps the topic of a deleted queue if readers of other protocols still need its records.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use broker::TopicImage;
+use broker::topology::{Queue, TopologyRequest};
+use env::clock::{Deadline, sleep};
+use gateway::limits::RETRY_PAUSE;
+use gateway::{Kind, PartitionId, Position, Result, unavailable};
+
+use super::routing::Routing;
+
+/// How long a deletion waits for shards of readers that are loading.
+const READERS_WAIT: Duration = Duration::from_secs(10);
+
+impl Routing {
+    /// Makes the deletion of `queue` keep its topic, if others need that. A temporary queue always takes its own topic along.
+    pub(super) async fn spare_other_readers(
+        &self,
+        queue: &Queue,
+        deletion: TopologyRequest,
+    ) -> Result<TopologyRequest> {
+        let is_temporary = queue.declared.owner.is_some() || queue.declared.is_auto_delete;
+        let topic = self.node().image().topic_by_id(queue.topic).cloned();
+        let Some(topic) = topic.filter(|_| queue.owns_topic && !is_temporary) else {
+            return Ok(deletion);
+        };
+
+        let stored = self.stored_offsets(&topic).await?;
+        if !self.is_mapped(&topic.name) && !self.is_claimed(&topic, stored.as_deref()).await? {
+            return Ok(deletion);
+        }
+        let stored = stored.ok_or_else(|| {
+            unavailable("other readers need the queue's topic, and it has no leader")
+        })?;
+        let end = stored.iter().map(|offsets| offsets.end).min().unwrap_or(0);
+        Ok(TopologyRequest::KeepTopic { deletion: Box::new(deletion), end })
+    }
+
+    /// The offsets that each partition has. `None` if one has no leader.
+    async fn stored_offsets(&self, topic: &TopicImage) -> Result<Option<Vec<Range<i64>>>> {
+        if topic.partitions.iter().any(|partition| partition.leader.is_none()) {
+            return Ok(None);
+        }
+        let mut stored = Vec::new();
+        for (number, _) in (0..).zip(&topic.partitions) {
+            let locate = |at| self.remote.locate(PartitionId::of(topic, number), at);
+            stored.push(locate(Position::Start).await?..locate(Position::AfterWritten).await?);
+        }
+        Ok(Some(stored))
+    }
+
+    /// Whether a group or an MQTT session waits for some of the `stored` offsets.
+    async fn is_claimed(&self, topic: &TopicImage, stored: Option<&[Range<i64>]>) -> Result<bool> {
+        if stored.is_some_and(|stored| stored.iter().all(Range::is_empty)) {
+            return Ok(false);
+        }
+
+        let deadline = Deadline::after(READERS_WAIT);
+        let first_needed = loop {
+            if let Some(offsets) = self.remote.drivers.register.first_needed_by_others(topic).await
+            {
+                break offsets;
+            }
+            Kind::Unavailable.unless(
+                !deadline.has_passed(),
+                "cannot tell whether consumer groups need the queue's topic; see 'walser cluster check'",
+            )?;
+            sleep(RETRY_PAUSE).await;
+        };
+        Ok(first_needed.into_iter().any(|(number, first)| {
+            let offsets = stored.and_then(|stored| stored.get(usize::try_from(number).ok()?));
+            offsets.is_none_or(|offsets| first.0.max(offsets.start) < offsets.end)
+        }))
+    }
+}

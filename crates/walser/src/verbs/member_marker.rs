@@ -1,0 +1,73 @@
+//! A file outside the data directory that says: this directory belongs to a cluster of several nodes.
+//!
+//! An empty directory cannot tell a first start from a lost disk. Without the marker, the first node of a cluster would found a second
+//! one, and acknowledge records that its cluster never gets.
+
+use std::path::PathBuf;
+
+use broker::METADATA_DIR;
+use broker::config::BrokerConfig;
+use env::Env;
+use metadata::Quorum;
+
+use crate::failure::Failure;
+
+/// The marker of one data directory.
+pub(super) struct MemberMarker {
+    env: Env,
+    path: PathBuf,
+    data_dir: PathBuf,
+}
+
+impl MemberMarker {
+    /// The marker in the user's directory for state. `None` if the user has no home.
+    pub(super) fn of(env: &Env, config: &BrokerConfig) -> Option<MemberMarker> {
+        let state_dir = std::env::var_os("XDG_STATE_HOME")
+            .filter(|dir| !dir.is_empty())
+            .map(PathBuf::from)
+            .or_else(|| Some(std::env::home_dir()?.join(".local/state")))?;
+        let data_dir = std::path::absolute(&config.metadata_log_dir).ok()?;
+        let components = PathBuf::from_iter(data_dir.components());
+        let name = records::crc::crc32c_parts(&[components.as_os_str().as_encoded_bytes()]);
+        let path = state_dir.join(format!("walser/members/{name:08x}"));
+        Some(MemberMarker { env: env.clone(), path, data_dir })
+    }
+
+    /// Refuses a start that would found a cluster on the emptied directory of a member.
+    pub(super) fn check(&self, config: &BrokerConfig) -> Result<(), Failure> {
+        let founds = config.cluster_join.is_empty()
+            && Quorum::is_empty(&self.env, &self.data_dir.join(METADATA_DIR));
+        if !founds || !self.env.disk.exists(&self.path) {
+            return Ok(());
+        }
+        Err(Failure::failed(format!(
+            "{} is empty, but has belonged to a cluster of several nodes. To return to that cluster, start with --join and another node's address. To found a new cluster, delete {}",
+            self.data_dir.display(),
+            self.path.display()
+        )))
+    }
+
+    /// Keeps the marker in step with the cluster, until the future is dropped.
+    pub(super) async fn keep(&self, quorum: &Quorum) -> std::convert::Infallible {
+        if quorum.is_alone() {
+            self.remove();
+        }
+        quorum.until_in_cluster().await;
+
+        let disk = &self.env.disk;
+        let content = format!("{}\n", self.data_dir.display());
+        let written = disk
+            .create_dir_all(self.path.parent().unwrap_or(&self.path))
+            .and_then(|()| disk.replace(&self.path, content.as_bytes()));
+        // With a join list, the node founds no cluster in any case.
+        if let Err(error) = written {
+            tracing::info!(file = %self.path.display(), %error, "cannot mark this node as a member; after the loss of its disk, start it with --join");
+        }
+        std::future::pending().await
+    }
+
+    pub(super) fn remove(&self) {
+        // A missing marker is the goal, and one that stays only asks a person.
+        let _ = self.env.disk.remove_file(&self.path);
+    }
+}
