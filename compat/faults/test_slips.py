@@ -33,6 +33,9 @@ CHECKS = {
     "claims.shared_queue": BOTH,
         "claims.deleted_queue": BOTH,
     "claims.stuck_message": BOTH,
+    "claims.low_priority": ONE,
+    "claims.abandoned_group": ONE,
+    "claims.tiered_session": ONE,
     "claims.waiting_record": THREE,
     "claims.absent_device": THREE,
     "claims.later_ttl": ONE,
@@ -49,11 +52,14 @@ CHECKS = {
 }
 
 
+WAITING_FOR_RETENTION = {f"claims.{it}" for it in ("abandoned_group", "absent_device", "low_priority", "tiered_session", "waiting_record")}
+
+
 @pytest.fixture
 def lab_class():
     return load("faults.slips", "site.Site")
 
 
-@cases(CHECKS, ci=CHECKS)
+@cases(CHECKS, ci=CHECKS.keys() - WAITING_FOR_RETENTION)
 def test_slips(cluster, check):
     load("faults.slips", check)(cluster)

@@ -28,6 +28,7 @@ CHECKS = {
     "waiting.held_up": [(WALSER, 1), (KAFKA, 3)],
     "waiting.unconfirmed": [(THREE_KAFKAS, 1)],
     "waiting.emptied": [(WALSER, 1), (KAFKA, 1)],
+    "waiting.freed": [(WALSER, 1)],
     "waiting.paused": [(WALSER, 1)],
     "sources.health": [(WALSER, 3)],
     "sources.overtaken": [(WALSER, 1), (KAFKA, 3)],

@@ -8,6 +8,9 @@ from typing import Any
 
 from confluent_kafka import Producer
 from paho.mqtt.client import CallbackAPIVersion, Client, MQTTv5
+from paho.mqtt.packettypes import PacketTypes
+from paho.mqtt.properties import Properties
+from pika import BasicProperties
 
 from faults.slips.site import Site, says
 from harness.lab import PATIENCE_SECONDS, expect, until
@@ -66,15 +69,19 @@ def deleted_queue(site: Site) -> None:
     site.start()
     channel = site.channel()
     channel.queue_declare("orders", durable=True)
+    site.do("topic alter orders --partitions 2")
     site.do("group seek billing orders --to start")
-    site.do("topic produce orders", "a\nb\nc\n")
+    site.do("topic produce orders --partition 0", "a\nb\nc\n")
     channel.queue_delete("orders")
+    with closing(site.channel().connection) as other:
+        other.channel().queue_declare("orders", exclusive=True)
+    until("the end of the exclusive queue", lambda: not site.walser("amqp", "queues"))
     expect("what the group can read", site.do("topic consume orders --from start").split(), ["a", "b", "c"])
 
     site.restart()
     channel = site.channel()
     expect("the messages of the next queue", channel.queue_declare("orders", durable=True).method.message_count, 0)
-    site.do("topic produce orders", "d\n")
+    site.do("topic produce orders --partition 0", "d\n")
     expect("what the next queue has", until("a message", lambda: drain(channel, "orders")), [b"d"])
     site.do("group seek billing orders --to end --yes")
     until("the trim", lambda: start_of(site, "orders") == 4)
@@ -100,6 +107,54 @@ def stuck_message(site: Site) -> None:
     channel = site.channel()
     expect("what is left", until("the long job", lambda: drain(channel, "jobs")), [b"a long job"])
     until("an empty log", lambda: start_of(site, "jobs") == 121)
+
+
+def low_priority(site: Site) -> None:
+    """A message that waits behind busy higher priorities keeps only itself."""
+    site.start()
+    channel = site.channel()
+    channel.queue_declare("jobs", durable=True, arguments={"x-max-priority": 5})
+    site.do(f"topic alter jobs --config segment.bytes={MIB}")
+    for body in (b"first", b"second"):
+        channel.basic_publish("", "jobs", body)
+        for _ in range(50):
+            channel.basic_publish("", "jobs", os.urandom(100_000), BasicProperties(priority=5))
+            expect("the size of an urgent job", len(channel.basic_get("jobs", auto_ack=True)[2]), 100_000)
+
+    until("a free disk", lambda: max(sizes_of(site, "jobs")) < 2 * MIB)
+    expect("the depth", site.depth("jobs"), (2, 0))
+    expect("what is left", drain(channel, "jobs"), [b"first", b"second"])
+
+
+def abandoned_group(site: Site) -> None:
+    """The default retention by size ends a group's claim on the topic of a queue."""
+    site.start({"log.retention.ms": "-1", "log.retention.bytes": str(2 * MIB)})
+    channel = site.channel()
+    channel.queue_declare("jobs", durable=True)
+    site.do(f"topic alter jobs --config segment.bytes={MIB}")
+    site.do("group seek audit jobs --to start")
+    for _ in range(100):
+        channel.basic_publish("", "jobs", os.urandom(100_000))
+    expect("the jobs", len(drain(channel, "jobs")), 100)
+    until("the bound", lambda: 2 * MIB <= max(sizes_of(site, "jobs")) < 4 * MIB)
+
+
+def tiered_session(site: Site) -> None:
+    """The messages of an absent device leave the disk once the bucket has them."""
+    bucket = site.work / "bucket"
+    bucket.mkdir()
+    site.start({"remote.storage.url": bucket.as_uri(), "remote.log.manager.task.interval.ms": "200",
+                "log.retention.check.interval.ms": "200"})
+    settings = ("remote.storage.enable=true", f"segment.bytes={MIB}", "local.retention.ms=1000", "file.delete.delay.ms=0")
+    site.do("topic create mqtt --partitions 1 " + " ".join(f"--config {it}" for it in settings))
+    site.device("archive", wanted="door")[0].disconnect()
+    camera, _ = site.device("camera")
+    for _ in range(20):
+        camera.publish("door", os.urandom(300_000), qos=1).wait_for_publish()
+
+    until("a free disk", lambda: max(sizes_of(site, "mqtt")) < 2 * MIB)
+    _, payloads = site.device("archive")
+    until("the session's messages", lambda: len(payloads) == 20)
 
 
 def waiting_record(site: Site) -> None:
@@ -169,13 +224,15 @@ def full_retained(site: Site) -> None:
     client.loop_start()
     site.cleanup.callback(client.disconnect)
 
-    def retain(name: str, payload: bytes) -> bool:
-        sent = client.publish(name, payload, qos=1, retain=True)
+    def retain(name: str, payload: bytes, note: str = "") -> bool:
+        properties = Properties(PacketTypes.PUBLISH)
+        properties.UserProperty = ("note", note)
+        sent = client.publish(name, payload, qos=1, retain=True, properties=properties)
         until("PUBACK", lambda: sent.mid in reasons)
         return reasons[sent.mid] < 0x80
 
     expect("whether the first is retained", retain("plant/first", b"old"), True)
-    accepted = sum(retain(f"plant/{number}", bytes(10_000)) for number in range(40))
+    accepted = sum(retain(f"plant/{number}", bytes(10), "n" * 10_000) for number in range(40))
     expect("whether a larger value is retained", retain("plant/first", bytes(50_000)), False)
     expect("the reasons", sorted(set(reasons.values())), [0, 0x97])
 
@@ -188,11 +245,13 @@ def unconfirmed(site: Site) -> None:
     """Each command that would drop waiting messages refuses without --yes, and changes nothing."""
     site.start({"mqtt.rules": "plant/=sensors"})
     site.channel().queue_declare("invoices", durable=True)
+    site.channel().queue_declare("events", durable=True, arguments={"x-queue-type": "stream"})
+    site.do("topic produce events", "a\n")
     site.device("archive", wanted="plant/#")[0].disconnect()
     site.device("sensor")[0].publish("plant/7", b"waits", qos=1).wait_for_publish()
     site.do("topic produce invoices", "a\nb\nc\n")
     site.do("group seek audit invoices --to start")
-    until("the backlogs", lambda: sum(it["waiting"] or 0 for it in site.walser("backlog")) == 7)
+    until("the backlogs", lambda: sum(it["waiting"] or 0 for it in site.walser("backlog")["items"]) == 7)
     definitions = site.work / "definitions.json"
     definitions.write_text(json.dumps({"policies": [{"name": "p", "pattern": "^inv", "definition": {"max-length": 1}}]}))
 
@@ -202,7 +261,8 @@ def unconfirmed(site: Site) -> None:
         refused = site.attempt(line)
         expect(line, refused.returncode, 2)
         says(refused.stderr, " waiting", "--yes")
-    expect("the waiting messages", sum(it["waiting"] for it in site.walser("backlog")), 7)
+    says(site.attempt("amqp queue delete events").stderr, "stream 'events'", "--yes")
+    expect("the waiting messages", sum(it["waiting"] for it in site.walser("backlog")["items"]), 7)
 
 
 def point_in_time(site: Site) -> None:
@@ -222,7 +282,7 @@ def point_in_time(site: Site) -> None:
     site.do(f"backup create {backups}")
     site.do("group delete billing --yes")
     says(site.do(f"backup restore {backups} --topics orders --as restored --until @{moment}"), "lacks the offsets from 0 to 1", "--id")
-    until("the earlier position", lambda: [it["waiting"] for it in site.walser("backlog")] == [7])
+    until("the earlier position", lambda: [it["waiting"] for it in site.walser("backlog")["items"]] == [7])
 
 
 def restored_stream(site: Site) -> None:

@@ -83,6 +83,33 @@ def emptied(pair: Pair) -> None:
     until("the record after a retention that has gone up again", lambda: new.read("same") == [110])
 
 
+def freed(pair: Pair) -> None:
+    """Both clusters free what follows a delayed record. A paused mirror goes on if it has missed nothing, and stops otherwise."""
+    old, new = pair.old, pair.new
+    for side in (old, new):
+        side.start({"log.retention.check.interval.ms": "200"})
+    old.create("events", "delivery.delay=true", "retention.ms=3000", "segment.ms=500")
+    old.write("events", [0], headers={"walser-deliver-after": "86400000"})
+    pair.mirror()
+    pair.equal("events")
+
+    def write_and_free(numbers: range) -> None:
+        old.write("events", numbers)
+        until("the freeing", lambda: old.read("events") == [])
+
+    write_and_free(range(1, 10))
+    until("the freeing of the copy", lambda: new.read("events") == [])
+    new.walser("mirror", "pause", "old")
+    new.walser("mirror", "resume", "old")
+    old.write("events", [10])
+    until("the next record", lambda: new.read("events") == [10])
+
+    new.walser("mirror", "pause", "old")
+    write_and_free(range(11, 20))
+    new.walser("mirror", "resume", "old")
+    until("the stop", lambda: "before they were copied" in new.reasons())
+
+
 def paused(pair: Pair) -> None:
     """Copied offsets outlast those of an idle group."""
     old, new = pair.old, pair.new

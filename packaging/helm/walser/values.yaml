@@ -112,6 +112,8 @@ s3:
 tieredStorage:
   # Set s3://BUCKET/PREFIX to turn on tiered storage.
   url: ""
+  # A Secret with the key `password`, which shows that this cluster owns the bucket. If empty, the chart creates the Secret NAME-owner once.
+  existingSecret: ""
 
 backup:
   # Set s3://BUCKET/PREFIX to turn on scheduled backups.

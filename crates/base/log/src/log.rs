@@ -245,6 +245,18 @@ impl Log {
         self.size_of_segments(Offset::ZERO..first_kept.unwrap_or_default())
     }
 
+    /// The highest base offset from which the segments have at least `bytes`. Retention by size would keep those.
+    #[must_use]
+    pub fn start_of_last(&self, bytes: u64) -> Offset {
+        let mut size = 0;
+        let segments = self.segments.load();
+        let first_kept = segments.iter().rfind(|segment| {
+            size += u64::from(segment.extent().size);
+            size >= bytes
+        });
+        first_kept.map_or(Offset::ZERO, |segment| segment.base)
+    }
+
     /// The base offset of the active segment.
     #[must_use]
     pub fn active_segment(&self) -> Offset {

@@ -58,14 +58,18 @@ pub struct GroupShard {
 }
 
 impl GroupShard {
-    /// The first offset of a partition that some consumer group has not committed. `None` if no group reads it.
-    #[must_use]
-    pub fn first_unread(&self, topic: &str, partition: i32) -> Option<records::Offset> {
-        let first_of = |group: &Group| match group.offsets.get(topic, partition) {
-            Some(committed) => Some(committed.offset),
-            None => group.reads_without_queue(topic).then_some(records::Offset::ZERO),
-        };
-        self.groups.values().filter_map(first_of).min()
+    /// For each consumer group that reads a partition, the first offset that it has not committed, and the leader epoch of that commit.
+    pub fn unread(
+        &self,
+        topic: &str,
+        partition: i32,
+    ) -> impl Iterator<Item = (records::Offset, records::LeaderEpoch)> {
+        self.groups.values().filter_map(move |group| match group.offsets.get(topic, partition) {
+            Some(committed) => Some((committed.offset, committed.committed_in)),
+            None => group
+                .reads_without_queue(topic)
+                .then_some((records::Offset::ZERO, records::LeaderEpoch::NONE)),
+        })
     }
 
     /// An empty shard, to replay a log into. Refuses requests until [`GroupShard::loaded`] is called.

@@ -281,7 +281,7 @@ impl Image {
                         .insert(Generation { topic: *id, number: topic.generation });
                 }
                 if self.topology.queue_of(*id).is_some()
-                    || self.topology.next_queue_start(*id).is_some()
+                    || self.topology.queue_starts(*id).is_some()
                 {
                     Arc::make_mut(&mut self.topology)
                         .apply(&crate::topology::state::Change::RemoveQueue(*id));

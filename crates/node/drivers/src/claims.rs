@@ -8,5 +8,5 @@ mod register;
 mod report;
 
 pub use register::Register;
-pub(crate) use report::FindClaims;
 pub use report::{Claimant, ClaimsReport};
+pub(crate) use report::{FindClaims, NodeClaims};

@@ -607,6 +607,15 @@ impl<M: Machine> Shard<M> {
         }
     }
 
+    /// Enters the claims of the machine's readers, unless the shard is being replayed.
+    pub(crate) fn report_claims(&self, report: &mut crate::claims::ClaimsReport) {
+        let state = self.state.lock();
+        if let Some(machine) = &state.machine {
+            machine.report_claims(report);
+            report.cover(self.partition.clone(), self.epoch, state.appended);
+        }
+    }
+
     /// Whether this broker still leads the partition in the shard's epoch, and its log is not closed. May open the log.
     fn is_still_led(&self) -> bool {
         self.partition.is_leader()

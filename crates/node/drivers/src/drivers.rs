@@ -65,10 +65,7 @@ impl<M: Machine> AnyCoordinator for Coordinator<M> {
 
     fn report_claims(&self, report: &mut ClaimsReport) {
         for shard in self.shards().iter().filter(|shard| self.is_current(shard)) {
-            shard.look(|machine| {
-                machine.report_claims(report);
-                report.cover(M::TOPIC, shard.number());
-            });
+            shard.report_claims(report);
         }
     }
 

@@ -165,9 +165,12 @@ impl Machine for GroupShard {
 
     fn report_claims(&self, report: &mut crate::claims::ClaimsReport) {
         for (topic, number) in report.wanted() {
-            let first = self.first_unread(&topic.name, number);
-            let unread = first.map(|first| first..records::Offset::MAX);
-            report.add((topic.id, number), crate::claims::Claimant::Groups, None, unread);
+            let Some(safety) = topic.partition(number).map(|it| &it.safety) else { continue };
+            for (first, committed_in) in self.unread(&topic.name, number) {
+                let lost_after = recovered::epoch_before_loss(safety, committed_in);
+                let unread = [first..records::Offset::MAX];
+                report.add((topic.id, number), crate::claims::Claimant::Groups, lost_after, unread);
+            }
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::claims::{ClaimsReport, FindClaims};
+use crate::claims::{ClaimsReport, FindClaims, NodeClaims};
 use crate::drivers::Drivers;
 use crate::groups::Groups;
 use crate::queues::{CountQueues, Queues};
@@ -23,9 +23,12 @@ impl Drivers {
             let mut report = ClaimsReport::new(drivers.replicas.node.image(), request);
             let reporting = env::blocking(move || {
                 drivers.report_claims(&mut report);
-                report.finish()
+                report
             });
-            reporting.await.unwrap_or_default()
+            match reporting.await {
+                Ok(report) => report.finish().await,
+                Err(_) => NodeClaims::default(),
+            }
         });
         link.serve(&self.groups, async |groups: Arc<Groups>, request: UsedBefore, _| {
             groups.used_before_here(&request.group, request.topic, request.recovery).await

@@ -209,7 +209,11 @@ impl Upkeep {
 
         log.expire_producers();
 
-        let limit = || self.observer.retention_limit(partition, &log);
+        let limit = || {
+            let claimed_from = self.observer.retention_limit(partition, &log)?;
+            // A log with a part in the bucket deletes only copies of that part, which readers get from there.
+            Ok(if partition.remote().is_some() { partition.high_watermark() } else { claimed_from })
+        };
         self.replicas.apply_retention(partition, &log, limit)
     }
 

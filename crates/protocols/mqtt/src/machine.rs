@@ -37,7 +37,7 @@ pub use index::{Backlog, Prefixes, Retainable, ScanStart, ScannedRecord, Waiting
 pub use message::{Epochs, Marks, Message, Properties, mark_of};
 pub use promises::ALLOWANCE_MS;
 pub use request::{Census, Claim, Limits, Release, Reply, Request, Resumed, Save, Summary};
-pub use retained::{Branch, Page, RETAINED_OVERHEAD};
+pub use retained::{Branch, Page, retained_bytes};
 pub use session::{
     Holder, Membership, PackedBatch, Peer, PendingRetained, Progress, SentMessage, SessionTask,
     Source, Subscription, Will,

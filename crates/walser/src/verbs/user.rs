@@ -176,14 +176,16 @@ async fn delete(UserArgs { name, remote }: &UserArgs, consent: LossConsent) -> R
         return report(remote, &json!({"user": name}), &format!("deleted user '{name}'\n"));
     }
 
-    let remains: UserRemains =
-        waiting::ask(remote, InsightRequest::Remains(name.clone())).await.unwrap_or_default();
+    let answer = waiting::ask_or_doubt(remote, InsightRequest::Remains(name.clone())).await;
+    let is_known = answer.is_some();
+    let remains: UserRemains = answer.flatten().unwrap_or_default();
     let outcome = json!({"user": name, "dry_run": dry_run, "remains": remains});
     waiting::warn("this revokes these delegation tokens", remains.tokens);
     waiting::warn("this removes these permissions and quotas", remains.rights);
     waiting::warn("this ends", remains.logins);
     waiting::warn("these stay", remains.effects);
-    waiting::Backlogs::from(remains.sessions).confirm("this drops the messages of", consent)?;
+    waiting::Backlogs::from(is_known.then_some(remains.sessions))
+        .confirm("this drops the messages of", consent)?;
     if waiting::ends_as_dry_run(dry_run) {
         return report(remote, &outcome, "");
     }

@@ -24,25 +24,28 @@ const LINES_MAX: usize = 20;
 /// Asks for a view that only adds to a command's output. `None` if the broker lacks it, refuses it or takes too long.
 pub(super) async fn ask<T: DeserializeOwned>(
     remote: &Remote,
-    request: InsightRequest,
+    request: impl gateway::admin::AdminRequest,
 ) -> Option<T> {
-    ask_in_time(remote, request).await.flatten()
+    ask_or_doubt(remote, request).await.flatten()
 }
 
-/// Like [`ask`], but the outer `None` means that the broker takes too long.
+/// Like [`ask`], but the outer `None` means that the broker has the view and does not show it.
 #[env::boxed(?Send)]
-async fn ask_in_time<T: DeserializeOwned>(
+pub(super) async fn ask_or_doubt<T: DeserializeOwned>(
     remote: &Remote,
-    request: InsightRequest,
+    request: impl gateway::admin::AdminRequest,
 ) -> Option<Option<T>> {
-    let asking = async { Node::reach(remote).await.ok()?.administer(request).await.ok() };
-    let answer = env::clock::timeout(ANSWER_WITHIN, asking).await;
-    if answer.is_none() {
+    let asking = async {
+        // A command reports a broker that it cannot reach when it sends its own request.
+        let Ok(node) = Node::reach(remote).await else { return Some(None) };
+        node.administer_if_walser(request).await.ok()
+    };
+    env::clock::timeout(ANSWER_WITHIN, asking).await.unwrap_or_else(|| {
         eprintln!(
             "warning: a node does not answer in time, so the affected consumers and users are not listed"
         );
-    }
-    answer
+        None
+    })
 }
 
 /// The backlogs of the consumers that the user may see, the longest first.
@@ -53,9 +56,10 @@ pub(super) struct Backlogs {
     is_incomplete: bool,
 }
 
-impl From<Vec<Backlog>> for Backlogs {
-    fn from(items: Vec<Backlog>) -> Backlogs {
-        Backlogs { items, is_incomplete: false }
+impl From<Option<Vec<Backlog>>> for Backlogs {
+    /// `None` stands for backlogs that are not known.
+    fn from(items: Option<Vec<Backlog>>) -> Backlogs {
+        Backlogs { is_incomplete: items.is_none(), items: items.unwrap_or_default() }
     }
 }
 
@@ -68,9 +72,10 @@ pub(super) fn confirm_loss(consent: LossConsent) -> Result<(), Failure> {
 impl Backlogs {
     async fn list(remote: &Remote, wanted: ViewQuery) -> Backlogs {
         let request = InsightRequest::Backlog(ViewQuery { limit: Some(READERS_MAX), ..wanted });
-        let listing = match ask_in_time::<Listing<Backlog>>(remote, request).await {
+        let listing = match ask_or_doubt::<Listing<Backlog>>(remote, request).await {
             Some(Some(listing)) => listing,
-            answer => return Backlogs { items: Vec::new(), is_incomplete: answer.is_none() },
+            Some(None) => return Backlogs::default(),
+            None => return None.into(),
         };
         let is_incomplete = !listing.missing_nodes.is_empty();
         if is_incomplete {

@@ -215,7 +215,7 @@ fn a_topic_that_was_deleted_meanwhile_leaves_the_disk() {
     fleet.out(1, "topic create again --partitions 1");
     fleet.write(1, "again", 0..10);
     fleet.stop(3);
-    fleet.out(1, "topic delete t again");
+    fleet.out(1, "topic delete t again --yes");
     fleet.out(1, "topic create again --partitions 1 --replication-factor 2");
     fleet.start(&[3]);
     until("the files are gone", || {

@@ -106,7 +106,7 @@ spec:
             # A copy of the volumes lacks this secret, so it deletes nothing in the bucket.
             - name: WALSER_REMOTE_STORAGE_OWNER_ID
               valueFrom:
-                secretKeyRef: {name: {{ printf "%s-owner" (include "walser.name" .) | quote }}, key: password}
+                secretKeyRef: {name: {{ .Values.tieredStorage.existingSecret | default (printf "%s-owner" (include "walser.name" .)) | quote }}, key: password}
             {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}

@@ -2,7 +2,7 @@
 {{- $wanted := dict "admin" (not .Values.admin.existingSecret) }}
 {{- $_ := set $wanted "monitor" (and .Values.monitoring.enabled (not .Values.monitoring.existingSecret)) }}
 {{- $_ := set $wanted "backup" (and .Values.backup.url (not .Values.backup.existingSecret)) }}
-{{- $_ := set $wanted "owner" (not (empty .Values.tieredStorage.url)) }}
+{{- $_ := set $wanted "owner" (and .Values.tieredStorage.url (not .Values.tieredStorage.existingSecret)) }}
 {{- range $purpose, $isWanted := $wanted }}
 {{- if and $isWanted (not (lookup "v1" "Secret" $.Release.Namespace (printf "%s-%s" (include "walser.name" $) $purpose))) }}
 ---

@@ -34,7 +34,7 @@ pub(crate) fn decide(
                     (create(&topic).map_err(|it| TopologyRefusal::Refused(it.to_string()))?, true)
                 }
                 Some(it) if may_adopt && topology.queue_of(it.id).is_none() => {
-                    (it.id, topology.next_queue_start(it.id).is_some())
+                    (it.id, topology.queue_starts(it.id).is_some())
                 }
                 Some(it) => {
                     return Err(TopologyRefusal::Forbidden(format!(
@@ -49,7 +49,6 @@ pub(crate) fn decide(
                 topic,
                 owns_topic,
                 was_consumed: false,
-                start: 0,
                 rules: QueueArguments::default(),
                 policy: None,
                 operator_policy: None,
@@ -110,9 +109,9 @@ pub(crate) fn hand_over_topic(
     const UNLIMITED: &str = "-1";
 
     let Some(MetadataRecord::Topology(change)) = decided else { return Vec::new() };
-    let (topic, end) = match (request, &**change) {
-        (TopologyRequest::KeepTopic { end, .. }, Change::RemoveQueue(topic)) => {
-            (*topic, Some(*end))
+    let (topic, ends) = match (request, &**change) {
+        (TopologyRequest::KeepTopic { ends, .. }, Change::RemoveQueue(topic)) => {
+            (*topic, Some(ends))
         }
         (TopologyRequest::DeclareQueue { .. }, Change::SetQueue(queue)) if queue.owns_topic => {
             (queue.topic, None)
@@ -127,7 +126,7 @@ pub(crate) fn hand_over_topic(
         let value = image.config(&resource).and_then(|overrides| overrides.get(key));
         let resource = resource.clone();
         let key = key.to_owned();
-        match (end, value.map(|value| &**value)) {
+        match (ends, value.map(|value| &**value)) {
             (Some(_), Some(UNLIMITED)) => Some(MetadataRecord::RemoveConfig { resource, key }),
             (None, None) => {
                 Some(MetadataRecord::SetConfig { resource, key, value: UNLIMITED.to_owned() })
@@ -135,9 +134,8 @@ pub(crate) fn hand_over_topic(
             _ => None,
         }
     });
-    let start =
-        end.map(|end| MetadataRecord::Topology(Box::new(Change::SetQueueStart(topic, end))));
-    settings.chain(start).collect()
+    let starts = ends.map(|ends| Change::SetQueueStarts(topic, ends.clone()));
+    settings.chain(starts.map(|change| MetadataRecord::Topology(Box::new(change)))).collect()
 }
 
 /// The record that names the author of a granted route. Repeating a declaration keeps the author, unless a super user repeats it.

@@ -85,8 +85,8 @@ pub enum TopologyRequest {
     KeepTopic {
         /// The request that deletes the queue.
         deletion: Box<TopologyRequest>,
-        /// The offset after the queue's last message.
-        end: i64,
+        /// The offset after the queue's last message in each partition.
+        ends: Vec<i64>,
     },
 }
 

@@ -28,9 +28,6 @@ pub struct Queue {
     pub owns_topic: bool,
     /// It is an auto-delete queue, and has had a consumer.
     pub was_consumed: bool,
-    /// The offset of its first message. See [`Topology::next_queue_start`].
-    #[serde(skip)]
-    pub start: i64,
     /// What its arguments mean.
     #[serde(skip)]
     pub rules: QueueArguments,
@@ -55,7 +52,6 @@ impl Queue {
             topic,
             owns_topic: false,
             was_consumed: false,
-            start: 0,
             rules,
             policy: None,
             operator_policy: None,
@@ -118,8 +114,8 @@ pub enum Change {
     SetParameter(Parameter),
     /// Sets [`Topology::earlier_ttls`] for a queue's topic.
     SetEarlierTtls(TopicId, Vec<EarlierTtl>),
-    /// Sets [`Topology::next_queue_start`] for a topic.
-    SetQueueStart(TopicId, i64),
+    /// Sets [`Topology::queue_starts`] for a topic.
+    SetQueueStarts(TopicId, Vec<i64>),
 }
 
 /// All virtual hosts with what is in them. Clones share the parts that do not change.
@@ -137,7 +133,7 @@ pub struct Topology {
     authors: SharedMap<Route, Author>,
     kept_letters: SharedMap<TopicId, BTreeMap<i32, i64>>,
     earlier_ttls: SharedMap<TopicId, Vec<EarlierTtl>>,
-    queue_starts: SharedMap<TopicId, i64>,
+    queue_starts: SharedMap<TopicId, Vec<i64>>,
 }
 
 impl Default for Topology {
@@ -223,11 +219,11 @@ impl Topology {
         self.earlier_ttls.get(&topic).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// If a deleted queue has left its own topic to other readers, the offset after its last message. The next queue of that name owns
-    /// the topic again, and begins there.
+    /// If a deleted queue has left its own topic to other readers, the offset after its last message in each partition. The next queue of
+    /// that name owns the topic again, and begins there.
     #[must_use]
-    pub fn next_queue_start(&self, topic: TopicId) -> Option<i64> {
-        self.queue_starts.get(&topic).copied()
+    pub fn queue_starts(&self, topic: TopicId) -> Option<&[i64]> {
+        self.queue_starts.get(&topic).map(Vec::as_slice)
     }
 
     /// All policies, sorted.
@@ -261,7 +257,6 @@ impl Topology {
         let mut queue = Queue {
             policy: best_policy(&self.policies, &name.host, applies),
             operator_policy: best_policy(&self.operator_policies, &name.host, applies),
-            start: self.next_queue_start(queue.topic).unwrap_or(0),
             ..queue.clone()
         };
         let keys = queue.policy_definition();
@@ -408,7 +403,9 @@ impl Topology {
             Change::SetEarlierTtls(topic, ttls) => {
                 _ = self.earlier_ttls.insert(*topic, ttls.clone())
             }
-            Change::SetQueueStart(topic, start) => _ = self.queue_starts.insert(*topic, *start),
+            Change::SetQueueStarts(topic, starts) => {
+                _ = self.queue_starts.insert(*topic, starts.clone())
+            }
             Change::SetQuorumDefault(host, true) => _ = self.quorum_hosts.insert(host.clone(), ()),
             Change::SetQuorumDefault(host, false) => _ = self.quorum_hosts.remove(host),
             Change::RemoveExchange(name) => self.remove_exchanges(vec![name.clone()]),
@@ -523,7 +520,7 @@ impl Topology {
             .chain(
                 self.queue_starts
                     .iter()
-                    .map(|(topic, start)| Change::SetQueueStart(*topic, *start)),
+                    .map(|(topic, starts)| Change::SetQueueStarts(*topic, starts.clone())),
             )
             .chain(queues)
             .chain(self.bindings().map(|it| Change::Bind((**it).clone())))

@@ -22,7 +22,6 @@ fn add_queue(topology: &mut Topology, name: &str) -> TopicId {
         topic,
         owns_topic: true,
         was_consumed: false,
-        start: 0,
         rules: QueueArguments::default(),
         policy: None,
         operator_policy: None,

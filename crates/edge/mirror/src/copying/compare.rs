@@ -163,7 +163,7 @@ pub(super) async fn route(
                 let bytes = answer.records.and_then(|it| it.to_bytes()).unwrap_or_default();
                 match BatchHeader::parse(&bytes) {
                     _ if is_short => return Err(diverged(end)),
-                    Ok(theirs) if !follows(&ours, &theirs, lane.tombstones_ms().is_some()) => {
+                    Ok(theirs) if !follows(&ours, &theirs) => {
                         return Err(diverged(end));
                     }
                     Ok(_) => {}
@@ -233,8 +233,8 @@ fn newest_gone(lane: &Lane, end: Offset) -> Option<i64> {
     Some(lane.mirrors.remote.now_ms().saturating_sub_unsigned(retention_ms).max(lane.synced_ms()))
 }
 
-/// Whether `theirs` can be the source's batch at the last offset of `ours`. Compaction may have rewritten either, or removed theirs.
-fn follows(ours: &BatchHeader, theirs: &BatchHeader, is_compacted: bool) -> bool {
+/// Whether `theirs` can be the source's batch at the last offset of `ours`. Compaction or freeing may have rewritten either, or removed theirs.
+fn follows(ours: &BatchHeader, theirs: &BatchHeader) -> bool {
     let place = |it: &BatchHeader| {
         (it.base_offset, it.last_offset_delta, it.leader_epoch, it.producer_id, it.base_sequence)
     };
@@ -243,8 +243,7 @@ fn follows(ours: &BatchHeader, theirs: &BatchHeader, is_compacted: bool) -> bool
     };
     theirs.base_offset > ours.last_offset()
         || (place(ours) == place(theirs)
-            && (ours.crc == theirs.crc
-                || (is_compacted && (is_cleaned(ours) || is_cleaned(theirs)))))
+            && (ours.crc == theirs.crc || is_cleaned(ours) || is_cleaned(theirs)))
 }
 
 #[cfg(test)]
@@ -254,13 +253,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_compaction_explains_another_checksum() {
+    fn only_a_rewrite_explains_another_checksum() {
         let mut batch = BatchBuilder::new(Codec::None);
         batch.push(Timestamp(1), None, None, &[]).push(Timestamp(1), None, None, &[]);
         let whole = BatchHeader::parse(&batch.build().unwrap()).unwrap();
         let other = |record_count, crc| BatchHeader { crc, record_count, ..whole };
-        assert!(!follows(&whole, &other(2, 1), true));
-        assert!(follows(&other(1, 1), &other(1, 2), true), "each cluster writes its own bytes");
-        assert!(!follows(&other(1, 1), &other(1, 2), false));
+        assert!(!follows(&whole, &other(2, 1)));
+        assert!(follows(&other(1, 1), &other(1, 2)), "each cluster writes its own bytes");
+        assert!(follows(&whole, &other(0, 2)), "the source has freed the records");
     }
 }

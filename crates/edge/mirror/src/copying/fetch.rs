@@ -24,7 +24,7 @@ struct NewBatches {
     batches: Bytes,
     last: Option<BatchHeader>,
     highest_epoch: Option<LeaderEpoch>,
-    /// Whether compaction has removed records before or among them.
+    /// Whether compaction or freeing has removed records before or among them.
     has_gap: bool,
     has_hidden: bool,
 }
@@ -203,6 +203,15 @@ async fn append(
     let epoch = lane.epoch;
     let behind_ms = mirrors.remote.now_ms().saturating_sub(lane.synced_ms());
     let is_empty = lane.route.as_ref().is_some_and(|it| it.end == partition.log_start());
+
+    // The gaps that a first copy finds can be older than the mirror.
+    let was_in_sync = lane.synced_ms() > 0 && !lane.marks().is_first_copy;
+    if new_batches.has_gap && was_in_sync && lane.tombstones_ms().is_none() && !lane.may_skip() {
+        let end = partition.high_watermark();
+        return Ok(Err(format!(
+            "the source has deleted records from offset {end} on before they were copied"
+        )));
+    }
 
     if is_empty {
         lane.empty_ms = mirrors.remote.now_ms();

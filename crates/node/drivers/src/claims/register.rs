@@ -53,6 +53,8 @@ struct Known {
     readers: Readers,
     /// No reader needed an offset below this one.
     first_needed: Offset,
+    /// Its AMQP queue needed no offset below this one.
+    first_in_queue: Offset,
     /// All offsets from this one on were needed.
     tail: Offset,
     /// The pause before the next round, if something still holds records back.
@@ -132,13 +134,15 @@ impl Register {
         let known = self.known_of(partition, readers);
         let mut limit = self.delays.floor(partition, log);
         if readers.have_claims() {
-            let first_needed = known.map_or(Offset::ZERO, |known| known.first_needed);
             // MQTT cannot store its copies of retained messages on a full disk, and only retention makes room there.
-            let yields = partition.storage().dir.is_full()
-                && (readers.queue.is_none() || readers.has_own_retention);
-            if !yields {
-                limit = limit.min(first_needed.max(partition.start_beside(log.log_start())));
-            }
+            let is_full = partition.storage().dir.is_full();
+            let first_needed = match known {
+                _ if is_full && (readers.queue.is_none() || readers.has_own_retention) => limit,
+                Some(known) if is_full => known.first_in_queue,
+                Some(known) => known.first_needed,
+                None => Offset::ZERO,
+            };
+            limit = limit.min(first_needed.max(partition.start_beside(log.log_start())));
         }
 
         let (expired_end, _) = log.expired(partition.high_watermark())?;
@@ -312,14 +316,16 @@ impl Register {
 
         // Only the AMQP queue tells this register of its progress.
         claims.retain(|claimant, _| matches!(claimant, Claimant::Queue(name) if bounds.queue_levels.contains(name)));
-        let is_held_back = needed != &needs::needed(&claims, &bounds) | &unexpired;
+        let in_queue = needs::needed(&claims, &bounds);
+        let first_in_queue = first_of(&in_queue).min(*end);
+        let is_held_back = needed != &in_queue | &unexpired;
 
         // In a later epoch, the offsets may be those of other records.
         if self.readers_of(partition) != *readers || !partition.is_leader() {
             return Err(LogError::Closed.into());
         }
         let pause = self.known_of(partition, *readers).map_or(SOON, |known| known.pause);
-        let known = Known { readers: *readers, first_needed, tail, pause };
+        let known = Known { readers: *readers, first_needed, first_in_queue, tail, pause };
         self.known.lock().insert(key(partition), known);
 
         if readers.is_transient {
@@ -361,7 +367,9 @@ impl Register {
         };
         // On any other topic, the retention itself is what groups get.
         if readers.is_transient {
-            bounds.groups_from = younger_than(config.topic_defaults.log.retention_ms)?;
+            let defaults = &config.topic_defaults.log;
+            let by_size = defaults.retention_bytes.map_or(Offset::ZERO, |it| log.start_of_last(it));
+            bounds.groups_from = younger_than(defaults.retention_ms)?.max(by_size);
         }
         if readers.has_mqtt && !readers.has_own_retention {
             bounds.sessions_from = younger_than(Some(config.mqtt.queued_ms_max))?;

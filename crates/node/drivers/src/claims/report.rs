@@ -4,10 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
+use env::clock::{Deadline, timeout_at};
 use log::OffsetSet;
 use metadata::{Image, TopicId, TopicImage};
 use records::{LeaderEpoch, Offset};
+use replicas::append::acknowledged;
+use replication::Partition;
 use serde::{Deserialize, Serialize};
+
+const ACKNOWLEDGED_WITHIN: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// A partition of a topic.
 pub(super) type Key = (TopicId, i32);
@@ -45,13 +50,21 @@ pub(crate) struct NodeClaims {
     pub(super) claims: Vec<(Key, Claimant, Vec<(i64, i64)>)>,
 }
 
+/// A shard whose claims a report has. They count once its log is acknowledged up to `end`, because its next leader may need more before that.
+#[derive(Debug)]
+struct ReportedShard {
+    partition: Arc<Partition>,
+    epoch: LeaderEpoch,
+    end: Offset,
+}
+
 /// Collects the claims of a node's shards on the partitions that a leader has asked for.
 #[derive(Debug)]
 pub struct ClaimsReport {
     image: Arc<Image>,
     wanted: BTreeSet<Key>,
     mapped: BTreeSet<TopicId>,
-    shards: Vec<(String, i32)>,
+    shards: Vec<ReportedShard>,
     claims: BTreeMap<(Key, Claimant), OffsetSet>,
 }
 
@@ -105,15 +118,23 @@ impl ClaimsReport {
     }
 
     /// Notes that the report has all claims of a shard.
-    pub(crate) fn cover(&mut self, topic: &str, number: i32) {
-        self.shards.push((topic.to_owned(), number));
+    pub(crate) fn cover(&mut self, partition: Arc<Partition>, epoch: LeaderEpoch, end: Offset) {
+        self.shards.push(ReportedShard { partition, epoch, end });
     }
 
-    pub(crate) fn finish(self) -> NodeClaims {
+    /// Waits for the shards' acknowledgements, and names only the shards that get them in time.
+    pub(crate) async fn finish(self) -> NodeClaims {
+        let deadline = Deadline::after(ACKNOWLEDGED_WITHIN);
+        let mut shards = Vec::new();
+        for ReportedShard { partition, epoch, end } in self.shards {
+            if timeout_at(deadline, acknowledged(&partition, end, epoch)).await == Some(Ok(())) {
+                shards.push((partition.id().topic.to_string(), partition.id().index));
+            }
+        }
         let encode = |((partition, claimant), offsets): ((Key, Claimant), OffsetSet)| {
             let ranges = offsets.iter().map(|range| (range.start.0, range.end.0));
             (partition, claimant, ranges.collect())
         };
-        NodeClaims { shards: self.shards, claims: self.claims.into_iter().map(encode).collect() }
+        NodeClaims { shards, claims: self.claims.into_iter().map(encode).collect() }
     }
 }

@@ -167,9 +167,19 @@ impl Delays {
     }
 
     /// The offsets that the partition's timers need. If they would keep a segment below `horizon`, a later call returns fewer.
-    pub(crate) fn claims(&self, partition: &Partition, log: &Log, horizon: Offset) -> OffsetSet {
+    pub(crate) fn claims(
+        &self,
+        partition: &Arc<Partition>,
+        log: &Log,
+        horizon: Offset,
+    ) -> OffsetSet {
         let mut claims = OffsetSet::from_iter([self.floor(partition, log)..Offset::MAX]);
-        if let Some(lane) = self.lane(partition)
+        if partition.is_mirror() && partition.delays_delivery() {
+            // After a failed read, everything stays claimed.
+            for gap in Schedule::gaps_of_mirror(partition, log.log_start()).unwrap_or_default() {
+                claims.remove(gap);
+            }
+        } else if let Some(lane) = self.lane(partition)
             && let Some(schedule) = lane.schedule.lock().as_mut()
         {
             for gap in schedule.gaps() {

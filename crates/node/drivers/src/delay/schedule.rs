@@ -65,6 +65,39 @@ pub(super) struct Schedule {
     snapshot: Option<(Timers, Offset)>,
 }
 
+/// Finds the last snapshot among `offsets`, with its offset. Calls `visit` for the other hidden records from at least there on.
+fn last_snapshot(
+    partition: &Arc<Partition>,
+    offsets: std::ops::Range<Offset>,
+    mut visit: impl FnMut(Hidden<'_>),
+) -> Result<Option<(Timers, Offset)>, ScheduleError> {
+    // A log can only be read forwards, so this searches ever larger ranges before its end.
+    let mut restored = None;
+    let mut to = offsets.end;
+    let mut width = 16_i64;
+    while to > offsets.start && restored.is_none() {
+        let from = (to - width).max(offsets.start);
+        walk::notes(partition, from..to, |hidden| match hidden {
+            Hidden::Snapshot(bytes, at) => {
+                restored = Timers::restore(bytes, at).map(|it| (it, at)).or(restored.take());
+            }
+            other => visit(other),
+        })?;
+        to = from;
+        width = width.saturating_mul(2);
+    }
+    Ok(restored)
+}
+
+/// The offsets that a snapshot has scanned, and at which no record waits.
+fn gaps_of(timers: &Timers) -> Vec<std::ops::Range<Offset>> {
+    let halves = timers.pending.newest_halves().map(|offset| offset..offset.next());
+    let waiting =
+        log::OffsetSet::from_iter(timers.ranges().filter(|range| !range.is_empty()).chain(halves));
+    let scanned = Offset::ZERO..timers.scanned();
+    if scanned.is_empty() { Vec::new() } else { waiting.gaps(&scanned).collect() }
+}
+
 impl Schedule {
     /// Rebuilds the schedule by reading the log from its last snapshot on.
     pub fn load(partition: Arc<Partition>, epoch: LeaderEpoch) -> Result<Schedule, ScheduleError> {
@@ -72,26 +105,14 @@ impl Schedule {
         let start = log.log_start();
         let end = log.log_end();
         let mut marks = Timers::default();
-        let mut restored = None;
         marks.mark(Mark::all_below(start));
 
-        // A log can only be read forwards, so this searches ever larger ranges before its end.
-        let mut to = end;
-        let mut width = 16_i64;
         let mut has_notes = false;
-        while to > start && restored.is_none() {
-            let from = (to - width).max(start);
-            walk::notes(&partition, from..to, |hidden| match hidden {
-                Hidden::Mark(mark) => marks.mark(mark),
-                Hidden::Snapshot(bytes, at) => {
-                    restored = Timers::restore(bytes, at).map(|it| (it, at)).or(restored.take());
-                }
-                Hidden::Note(..) => has_notes = true,
-                Hidden::Waiting(..) => {}
-            })?;
-            to = from;
-            width = width.saturating_mul(2);
-        }
+        let restored = last_snapshot(&partition, start..end, |hidden| match hidden {
+            Hidden::Mark(mark) => marks.mark(mark),
+            Hidden::Note(..) => has_notes = true,
+            Hidden::Snapshot(..) | Hidden::Waiting(..) => {}
+        })?;
 
         let snapshot = restored.as_ref().map(|(timers, _)| (timers.clone(), end));
         let (mut timers, since) = restored.unwrap_or((Timers::default(), start));
@@ -135,15 +156,16 @@ impl Schedule {
             .snapshot
             .as_ref()
             .filter(|(_, end)| self.partition.outcome(*end, self.epoch) == Some(Ok(())));
-        let Some((timers, _)) = acknowledged.filter(|(timers, _)| timers.scanned() > Offset::ZERO)
-        else {
-            return Vec::new();
-        };
-        let halves = timers.pending.newest_halves().map(|offset| offset..offset.next());
-        let waiting = log::OffsetSet::from_iter(
-            timers.ranges().filter(|range| !range.is_empty()).chain(halves),
-        );
-        waiting.gaps(&(Offset::ZERO..timers.scanned())).collect()
+        acknowledged.map_or_else(Vec::new, |(timers, _)| gaps_of(timers))
+    }
+
+    /// Like [`Schedule::gaps`], for a mirror, which has only the snapshots of its source.
+    pub fn gaps_of_mirror(
+        partition: &Arc<Partition>,
+        start: Offset,
+    ) -> Result<Vec<std::ops::Range<Offset>>, ScheduleError> {
+        let restored = last_snapshot(partition, start..partition.high_watermark(), |_| {})?;
+        Ok(restored.map_or_else(Vec::new, |(timers, _)| gaps_of(&timers)))
     }
 
     /// Makes the next step write a snapshot, if waiting records keep other records below `end`. Returns whether it will.

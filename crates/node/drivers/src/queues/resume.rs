@@ -174,6 +174,7 @@ impl Group {
     ) -> Result<Offset, String> {
         let image = driver.node.image();
         let topic = topic_id(queue.id.topic);
+        let start = start.max(self.end_of_deleted_queue(&image, queue));
         let forced = forced_epoch(&image, topic, queue.id.partition);
         if start > log_end && forced > LeaderEpoch::ZERO {
             let end = driver.replicas.end_of_epoch(&queue.partition, LeaderEpoch(forced.0 - 1));
@@ -187,6 +188,18 @@ impl Group {
         let is_unknown =
             is_adopted || (self.is_direct && queue.state_recovered_in > LeaderEpoch::ZERO);
         Ok(if is_unknown { start.max(queue.partition.log_start()) } else { start })
+    }
+
+    /// The offset after the messages of an earlier AMQP queue that has left its topic to this one. Zero for any other queue.
+    fn end_of_deleted_queue(&self, image: &metadata::Image, queue: &LedQueue) -> Offset {
+        let topic = topic_id(queue.id.topic);
+        let topology = image.topology();
+        let is_of_amqp_queue = topology
+            .queue_of(topic)
+            .is_some_and(|it| super::progress_names(it).any(|name| *name == *self.id));
+        let starts = topology.queue_starts(topic).filter(|_| is_of_amqp_queue);
+        let start = starts.and_then(|starts| starts.get(usize::try_from(queue.id.partition).ok()?));
+        start.copied().map_or(Offset::ZERO, Offset)
     }
 
     /// Truncates the stored progress at the offset `at`, and reports the unfinished records from there on as lost.

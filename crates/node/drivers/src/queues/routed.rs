@@ -30,7 +30,7 @@ const VISITS_AT_ONCE: usize = 16;
 pub fn progress_names(queue: &Queue) -> impl Iterator<Item = Arc<str>> {
     let level_count =
         if queue.rules.is_stream() { 0 } else { u64::from(queue.rules.level_of(u8::MAX)) + 1 };
-    (0..level_count).map(|level| anchored::name(queue.id.wrapping_add(level), queue.start))
+    (0..level_count).map(|level| anchored::name(queue.id.wrapping_add(level), 0))
 }
 
 impl Queues {

@@ -15,15 +15,14 @@ use super::routing::Routing;
 const READERS_WAIT: Duration = Duration::from_secs(10);
 
 impl Routing {
-    /// Makes the deletion of `queue` keep its topic, if others need that. A temporary queue always takes its own topic along.
+    /// Makes the deletion of `queue` keep its topic, if others need that.
     pub(super) async fn spare_other_readers(
         &self,
         queue: &Queue,
         deletion: TopologyRequest,
     ) -> Result<TopologyRequest> {
-        let is_temporary = queue.declared.owner.is_some() || queue.declared.is_auto_delete;
         let topic = self.node().image().topic_by_id(queue.topic).cloned();
-        let Some(topic) = topic.filter(|_| queue.owns_topic && !is_temporary) else {
+        let Some(topic) = topic.filter(|_| queue.owns_topic) else {
             return Ok(deletion);
         };
 
@@ -34,8 +33,15 @@ impl Routing {
         let stored = stored.ok_or_else(|| {
             unavailable("other readers need the queue's topic, and it has no leader")
         })?;
-        let end = stored.iter().map(|offsets| offsets.end).min().unwrap_or(0);
-        Ok(TopologyRequest::KeepTopic { deletion: Box::new(deletion), end })
+        let ends = stored.iter().map(|offsets| offsets.end).collect();
+        Ok(TopologyRequest::KeepTopic { deletion: Box::new(deletion), ends })
+    }
+
+    /// Whether a queue and its topic were made to end with its clients. Such a topic goes without a question, because a group that
+    /// subscribes to a pattern would otherwise leave one behind for each client.
+    pub(super) fn is_temporary(&self, queue: &Queue) -> bool {
+        (queue.declared.owner.is_some() || queue.declared.is_auto_delete)
+            && self.node().image().topology().queue_starts(queue.topic).is_none()
     }
 
     /// The offsets that each partition has. `None` if one has no leader.

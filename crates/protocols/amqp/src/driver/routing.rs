@@ -222,8 +222,10 @@ impl Routing {
         let deleted = request.deleted_queue();
         let deleted = deleted.and_then(|topic| node.image().topology().queue_of(topic).cloned());
         let request = match &deleted {
-            Some(queue) => Box::pin(self.spare_other_readers(queue, request)).await?,
-            None => request,
+            Some(queue) if client.is_some() || !self.is_temporary(queue) => {
+                Box::pin(self.spare_other_readers(queue, request)).await?
+            }
+            _ => request,
         };
         self.remote.replicas.change_topology(request, author).await??;
         self.remote.spread_metadata().await;

@@ -225,8 +225,10 @@ fn send(routing: &Arc<Routing>, key @ (topic, id, number): Key, request: Request
     let summary = summary.filter(|it| it.epoch == partition.leader_epoch());
 
     // A queue on an existing topic has to store where it begins, so that it can count what is deleted from there on.
+    let has_new_topic =
+        queue.owns_topic && routing.node().image().topology().queue_starts(topic).is_none();
     let may_stay_idle = !needs_running_dispatcher(&queue)
-        && ((queue.owns_topic && queue.start == 0) || queue.rules.is_stream() || summary.is_some());
+        && (has_new_topic || queue.rules.is_stream() || summary.is_some());
     match (request, idle_depth(routing, &partition, summary.as_ref())) {
         (Some((QueueRequest::Count { .. }, reply)), Some(ready)) if may_stay_idle => {
             drop(reply.send(QueueReply::Counted(Depth { ready, ..Depth::default() })));

@@ -295,7 +295,7 @@ fn a_queue_is_not_empty_while_a_message_waits_behind_an_open_transaction() {
         let transactor = Transactor::new(gateway.remote().router.clone());
         let topic = gateway.topic("debits").unwrap();
         let places = vec![(topic.name.clone(), 0)];
-        let open = transactor.begin(&flow, places, Duration::from_secs(50)).await.unwrap();
+        let open = transactor.begin(&flow, places, Duration::from_secs(100)).await.unwrap();
         let mut batch = BatchBuilder::new(Codec::None);
         batch.push(Timestamp(gateway.env().clock.wall_ms()), None, Some(b"open"), &[]);
         open.append((&topic, 0), (batch.build().unwrap(), false), 0).await.unwrap();

@@ -145,7 +145,8 @@ impl RoundBuilder<'_> {
 
         let name =
             crate::special::split_delay(&message.name).map_or(&*message.name, |(_, name)| name);
-        let bytes = crate::machine::RETAINED_OVERHEAD + name.len() + message.payload.len();
+        let topic = &self.config.mqtt.rule_for(name).topic;
+        let bytes = crate::machine::retained_bytes(name, message, self.packer.client_id(), topic);
         if self.agent.fanout.remote.take_retained_room(name, bytes) {
             Ok(true)
         } else if self.round.answers.is_empty() {

@@ -23,8 +23,16 @@ const PAGE_NAMES: usize = 8_192;
 const BRANCHES_MAX: usize = 500;
 /// About what the map and the allocator add to an entry.
 const ENTRY_BYTES: usize = 80;
-/// About what an entry takes besides its name, its payload and its properties.
-pub const RETAINED_OVERHEAD: usize = ENTRY_BYTES + 32;
+/// At most what an entry encodes besides the message: its position, its time and its Kafka topic's id.
+const POSITION_BYTES: usize = 64;
+
+/// The room that `message` takes as the retained message of `name`, once the client `publisher` has stored it in `topic`.
+#[must_use]
+pub fn retained_bytes(name: &str, message: &Message, publisher: &str, topic: &str) -> usize {
+    let properties = message.properties.as_ref().map_or(0, |it| encode(it).len());
+    let names = name.len() + publisher.len() + topic.len();
+    ENTRY_BYTES + POSITION_BYTES + names + message.payload.len() + properties
+}
 /// A node gets this share of the room below half of the limit.
 const ALLOWANCE_DIVISOR: usize = 8;
 

@@ -90,6 +90,11 @@ fn has_delays(remote: &ShardClient, topic: &TopicImage) -> bool {
 }
 
 impl Packer<'_> {
+    /// The id of the client that publishes.
+    pub(crate) fn client_id(&self) -> &str {
+        self.publisher.0
+    }
+
     /// Adds a message with a valid name, which its publisher may write. `id` is its packet id for [`PackedBatch::ids`], if it has QoS 2.
     ///
     /// Returns `None` if it has to wait for the next packer. After [`Kind::NoTopic`], the caller has to call [`ShardClient::prepare`].

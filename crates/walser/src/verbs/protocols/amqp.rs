@@ -391,10 +391,24 @@ async fn drop_queued(
     outcome: &str,
 ) -> Result<(), Failure> {
     let topic = amqp::naming::topic_of(&of.vhost, &name);
-    Backlogs::of_topic(&of.remote, &topic)
-        .await
-        .filter(|backlog| backlog.kind == "queue")
-        .confirm("this can drop the messages of", consent)?;
+    let backlogs = Backlogs::of_topic(&of.remote, &topic).await.filter(|it| it.kind == "queue");
+    // A stream has no backlog, because it keeps what its consumers have read.
+    let stream_length = if backlogs.items.is_empty() {
+        let view =
+            waiting::ask(&of.remote, AmqpRequest::Queue(of.vhost.clone(), name.clone())).await;
+        view.filter(|it: &QueueView| it.owns_topic).and_then(|it| it.depth).map_or(0, |it| it.ready)
+    } else {
+        0
+    };
+    if stream_length > 0 {
+        waiting::warn(
+            "this drops",
+            vec![format!("the {stream_length} messages of the stream '{name}'")],
+        );
+        waiting::confirm_loss(consent)?;
+    } else {
+        backlogs.confirm("this can drop the messages of", consent)?;
+    }
     if waiting::ends_as_dry_run(consent.dry_run) {
         return Ok(());
     }

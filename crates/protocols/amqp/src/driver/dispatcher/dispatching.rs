@@ -200,7 +200,11 @@ impl Dispatcher {
             routing: &self.routing,
             now_ms: self.routing.remote.now_ms(),
         };
-        progress.with(|it| pass.at_head(it).or_else(|| pass.past_head(it)))
+        progress.with(|it| {
+            pass.at_head(it)
+                .or_else(|| pass.past_head(it))
+                .or_else(|| pass.pass_other_priorities(it))
+        })
     }
 }
 
@@ -225,14 +229,11 @@ impl<'a> LevelPass<'a> {
                     && head.failures == failures
                     && head.expires_ms.is_none_or(|ms| ms > self.now_ms)
             });
-            let has_free_consumer = |members: &mut Members| {
-                members.served(is_single).any(|(_, it)| it.cursors.is_empty() && it.has_room())
-            };
 
             if is_known
                 && !is_overflowing
                 && !self.window.offsets.contains(&at)
-                && !has_free_consumer(self.members)
+                && !self.has_free_consumer()
             {
                 return None;
             }
@@ -353,13 +354,10 @@ impl<'a> LevelPass<'a> {
                 member.cursors[level] = at.next();
                 let Some(((_, info), dispatched)) = found.zip(dispatched) else { continue };
                 if !is_browser && at >= progress.end() {
-                    progress.open_until(at.next());
-                    if let Some(backlog) = &mut self.backlog {
-                        backlog.remove(level, info);
-                        backlog.add_returned(at, info);
-                    }
+                    self.open(progress, at, info);
                 }
 
+                let member = self.members.find_receiver(id)?;
                 if is_wanted && (is_browser || progress.hold(at, &member.holder)) {
                     member.send(dispatched);
                     let group = if is_browser { None } else { info.group };
@@ -371,6 +369,46 @@ impl<'a> LevelPass<'a> {
             }
         }
         None
+    }
+
+    /// Whether a consumer that reads at the head has room.
+    fn has_free_consumer(&mut self) -> bool {
+        let is_single = self.rules.has_single_consumer;
+        self.members.served(is_single).any(|(_, it)| it.cursors.is_empty() && it.has_room())
+    }
+
+    /// While the head waits and most records after it are finished, opens those of this priority and passes the others. This priority
+    /// would otherwise keep them all on the disk. Returns an offset if the log has to be read there first.
+    fn pass_other_priorities(&mut self, progress: &mut Progress) -> Option<Offset> {
+        // A free consumer would move the read window back to the head.
+        if self.rules.level_of(u8::MAX) == 0 || self.head.is_none() || self.has_free_consumer() {
+            return None;
+        }
+        loop {
+            let at = progress.end();
+            let backlog = self.backlog.as_ref()?;
+            if self.end - at <= 2 * backlog.total().0 || !progress.reaches(at) {
+                return None;
+            }
+            if backlog.count(self.level) == 0 {
+                progress.skip(at..self.end);
+                return None;
+            }
+            match self.find(progress, at) {
+                Lookup::Record(_, info) => self.open(progress, at, info),
+                Lookup::Gap => {}
+                Lookup::Unread => return Some(at),
+            }
+        }
+    }
+
+    /// Opens the first record that no member has looked at, and leaves it ready.
+    fn open(&mut self, progress: &mut Progress, at: Offset, info: DispatchInfo) {
+        progress.open_until(at.next());
+        if let Some(backlog) = &mut self.backlog {
+            backlog.remove(self.level, info);
+            backlog.add_returned(at, info);
+        }
     }
 
     /// Looks up the record at an offset in the read window. Moves the progress past a gap, or past a record of another priority.
