@@ -143,7 +143,8 @@ impl Routing {
             match router.repeat(&(name, partition), task, deadlines, epoch, || Ok(())).await {
                 Ok(answer) => return Ok(answer),
                 Err(error)
-                    if self.now() >= deadlines.until
+                    if error.is(Kind::Conflict)
+                        || self.now() >= deadlines.until
                         || (task.effect().needs_epoch()
                             && router.require_epoch(epoch).is_err()) =>
                 {
