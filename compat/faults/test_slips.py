@@ -32,7 +32,9 @@ CHECKS = {
     "messages.clean_close": ONE,
     "claims.shared_queue": BOTH,
         "claims.deleted_queue": BOTH,
+    "claims.abandoned_queue": ONE,
     "claims.stuck_message": BOTH,
+    "claims.trimmed_queue": ONE,
     "claims.low_priority": ONE,
     "claims.abandoned_group": ONE,
     "claims.tiered_session": ONE,
@@ -52,7 +54,8 @@ CHECKS = {
 }
 
 
-WAITING_FOR_RETENTION = {f"claims.{it}" for it in ("abandoned_group", "absent_device", "low_priority", "tiered_session", "waiting_record")}
+WAITING_FOR_RETENTION = {f"claims.{it}" for it in ("abandoned_group", "absent_device", "low_priority", "tiered_session", "trimmed_queue",
+                                                  "waiting_record")}
 
 
 @pytest.fixture

@@ -89,6 +89,24 @@ def deleted_queue(site: Site) -> None:
     expect("the topics", [it for it in site.walser("topic", "list") if it["name"] == "orders"], [])
 
 
+def abandoned_queue(site: Site) -> None:
+    """An auto-delete queue leaves its topic to a group. A stream of its name begins after its messages."""
+    site.start()
+    channel = site.channel()
+    channel.queue_declare("orders", durable=True, auto_delete=True)
+    site.do("group seek billing orders --to start")
+    site.do("topic produce orders", "a\nb\n")
+    channel.basic_cancel(channel.basic_consume("orders", lambda *_: None))
+    until("the end of the queue", lambda: not site.walser("amqp", "queues"))
+    expect("what the group can read", site.do("topic consume orders --from start").split(), ["a", "b"])
+
+    channel.queue_declare("orders", durable=True, arguments={"x-queue-type": "stream"})
+    site.do("topic produce orders", "c\n")
+    channel.basic_qos(prefetch_count=10)
+    messages = channel.consume("orders", arguments={"x-stream-offset": "first"}, inactivity_timeout=PATIENCE_SECONDS)
+    expect("the stream's first message", next(messages)[2], b"c")
+
+
 def stuck_message(site: Site) -> None:
     """One unacknowledged message keeps only itself, on every replica, and comes again after a restart."""
     site.start()
@@ -109,21 +127,38 @@ def stuck_message(site: Site) -> None:
     until("an empty log", lambda: start_of(site, "jobs") == 121)
 
 
+def trimmed_queue(site: Site) -> None:
+    """The depth of an idle queue leaves out the returned messages that a trim has deleted."""
+    site.start()
+    with closing(site.channel()) as channel:
+        channel.queue_declare("jobs", durable=True)
+        site.do("topic produce jobs", "job\n" * 100)
+        for number in range(100):
+            tag = until("a job", lambda: channel.basic_get("jobs")[0]).delivery_tag
+            if number % 10:
+                channel.basic_ack(tag)
+    until("the returned jobs", lambda: site.depth("jobs") == (10, 0))
+    time.sleep(4)
+    site.do("topic trim jobs --before 55 --yes")
+    expect("the depth", site.depth("jobs"), (4, 0))
+
+
 def low_priority(site: Site) -> None:
-    """A message that waits behind busy higher priorities keeps only itself."""
+    """Small messages that wait behind busy higher priorities keep only themselves."""
     site.start()
     channel = site.channel()
     channel.queue_declare("jobs", durable=True, arguments={"x-max-priority": 5})
     site.do(f"topic alter jobs --config segment.bytes={MIB}")
     for body in (b"first", b"second"):
-        channel.basic_publish("", "jobs", body)
+        for _ in range(60):
+            channel.basic_publish("", "jobs", body)
         for _ in range(50):
             channel.basic_publish("", "jobs", os.urandom(100_000), BasicProperties(priority=5))
             expect("the size of an urgent job", len(channel.basic_get("jobs", auto_ack=True)[2]), 100_000)
 
     until("a free disk", lambda: max(sizes_of(site, "jobs")) < 2 * MIB)
-    expect("the depth", site.depth("jobs"), (2, 0))
-    expect("what is left", drain(channel, "jobs"), [b"first", b"second"])
+    expect("the depth", site.depth("jobs"), (120, 0))
+    expect("what is left", drain(channel, "jobs"), [b"first"] * 60 + [b"second"] * 60)
 
 
 def abandoned_group(site: Site) -> None:

@@ -38,6 +38,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use parking_lot::Mutex;
 use records::Offset;
 
+pub use self::filter::OffsetSet;
 use self::filter::{Filter, Selection};
 use self::hash::Secret;
 use self::key_map::{KeyMap, LOOKED_UP_TOGETHER, MapSize};
@@ -52,9 +53,6 @@ use crate::section::Section;
 use crate::segment::{Segment, SegmentCache};
 use crate::slice::Wait;
 use crate::transactions::aborted::Entry;
-
-/// A set of offsets.
-pub type OffsetSet = rangemap::RangeSet<Offset>;
 
 /// The size of the key map.
 #[derive(Clone, Copy, Debug, PartialEq)]

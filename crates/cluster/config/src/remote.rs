@@ -110,7 +110,7 @@ impl RemoteConfig {
             interval: Duration::from_millis(read.ms("remote.log.manager.task.interval.ms")),
             check_interval: Duration::from_millis(read.ms("remote.storage.check.interval.ms")),
             delete_grace_ms: read.parsed("remote.storage.delete.grace.ms"),
-            owner_id: read.text("remote.storage.owner.id").unwrap_or_default().to_owned(),
+            owner_id: read.text("remote.storage.owner.id").unwrap_or_default(),
             is_delete_paused: read.boolean("remote.storage.delete.paused"),
             ahead_found_ms: read.parsed("remote.storage.ahead.found.ms"),
             holds_retention: read.boolean("log.retention.hold"),

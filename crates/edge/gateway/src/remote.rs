@@ -138,24 +138,6 @@ impl Remote {
         insist(|| std::future::ready(find())).await
     }
 
-    /// A topic that stores MQTT's messages. If it is missing, it is created with one partition, which keeps the order across MQTT
-    /// topics, and with a batch limit that fits the largest packet.
-    pub async fn mqtt_topic(&self, name: &str) -> Result<Arc<TopicImage>> {
-        let config = self.node().config();
-        let usual = config.topic_defaults.log.max_message_bytes;
-        let limit = config.mqtt.raised_batch_bytes().filter(|bytes| *bytes > usual);
-        let new = broker::CreateTopic {
-            name: name.to_owned(),
-            partitions: Some(1),
-            configs: limit
-                .map(|bytes| ("max.message.bytes".to_owned(), bytes.to_string()))
-                .into_iter()
-                .collect(),
-            ..broker::CreateTopic::default()
-        };
-        self.ensure(name, self.replicas.create_topics(vec![new], &broker::Intent::Apply)).await
-    }
-
     /// Runs a state machine over the partitions of its topic that this node leads, until the gateway stops.
     pub fn run<M: Machine>(&self, coordinator: &Arc<Coordinator<M>>) {
         self.drivers.register(coordinator);

@@ -3,10 +3,8 @@
 //! Readers keep their progress in the shards of internal topics, on any node. A partition's leader collects their *claims* before it
 //! deletes records that no person has asked it to delete (docs/design/claims.md). It keeps everything while a shard does not answer.
 
-mod needs;
-mod register;
+pub(crate) mod needs;
 mod report;
 
-pub use register::Register;
 pub use report::{Claimant, ClaimsReport};
-pub(crate) use report::{FindClaims, NodeClaims};
+pub(crate) use report::{FindClaims, Key, NodeClaims};

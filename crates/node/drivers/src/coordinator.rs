@@ -612,7 +612,8 @@ impl<M: Machine> Shard<M> {
         let state = self.state.lock();
         if let Some(machine) = &state.machine {
             machine.report_claims(report);
-            report.cover(self.partition.clone(), self.epoch, state.appended);
+            let copied_end = M::COPIES_RECORDS.then_some(state.appended);
+            report.cover(self.partition.clone(), self.epoch, copied_end);
         }
     }
 

@@ -13,13 +13,14 @@ use records::{LeaderEpoch, Offset};
 use replicas::{Observer, Replicas, Topic, TopicRef};
 use replication::Partition;
 
-use crate::claims::{ClaimsReport, Register};
+use crate::claims::ClaimsReport;
 use crate::coordinator::{Coordinator, Machine};
 use crate::delay::Delays;
 use crate::drops::Drops;
 use crate::groups::Groups;
 use crate::positions::last_loss;
 use crate::queues::{Leases, Queues};
+use crate::register::Register;
 use crate::transactions::Transactions;
 
 /// All drivers. Each holds handles only to those before it.

@@ -167,7 +167,7 @@ impl Machine for GroupShard {
         for (topic, number) in report.wanted() {
             let Some(safety) = topic.partition(number).map(|it| &it.safety) else { continue };
             for (first, committed_in) in self.unread(&topic.name, number) {
-                let lost_after = recovered::epoch_before_loss(safety, committed_in);
+                let lost_after = epoch_before_loss(safety, committed_in);
                 let unread = [first..records::Offset::MAX];
                 report.add((topic.id, number), crate::claims::Claimant::Groups, lost_after, unread);
             }
@@ -275,4 +275,17 @@ fn group_config(config: &BrokerConfig) -> GroupConfig {
         offsets_check_interval: Duration::from_millis(config.offsets_retention_check_interval_ms),
         ..GroupConfig::default()
     }
+}
+
+/// The leader epoch of a commit, if its partition has lost records since.
+fn epoch_before_loss(
+    safety: &metadata::Safety,
+    committed_in: records::LeaderEpoch,
+) -> Option<records::LeaderEpoch> {
+    // Release 4a70d7a stored no epoch with a commit.
+    let epoch = match committed_in {
+        records::LeaderEpoch::NONE => safety.undated_epoch()?,
+        noted => noted,
+    };
+    (safety.last_loss() > epoch).then_some(epoch)
 }

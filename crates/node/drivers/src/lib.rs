@@ -13,6 +13,7 @@ mod group_operations;
 pub mod groups;
 mod positions;
 pub mod queues;
+pub mod register;
 mod requests;
 mod serving;
 pub mod transactions;

@@ -3,43 +3,20 @@
 //! The leader decides, and tells its followers. Nothing of that is stored: a replica that misses a request only keeps more, and the leader
 //! asks it again.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use log::{CompactionError, OffsetSet};
-use metadata::TopicId;
-use parking_lot::Mutex;
 use records::{LeaderEpoch, Offset};
 use replication::Partition;
-use serde::{Deserialize, Serialize};
-use tokio::sync::Notify;
 
+use crate::free_requests::FreeRecords;
 use crate::pace::Throttle;
 use crate::replicas::Replicas;
 use crate::topic_table::TopicRef;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-
-/// Asks a replica to free the records below `limit` that are not `needed`. The response says whether it will.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct FreeRecords {
-    topic: TopicId,
-    partition: i32,
-    leader_epoch: i32,
-    needed: Vec<(i64, i64)>,
-    limit: i64,
-}
-
-link::request!(FreeRecords, "replicas.free", Conditional, Background => bool);
-
-/// The newest request for each replica, until the background task takes it. The lock is held for a look-up.
-#[derive(Debug, Default)]
-pub(crate) struct FreeingQueue {
-    requests: Mutex<BTreeMap<(TopicId, i32), FreeRecords>>,
-    has_requests: Notify,
-}
 
 impl Replicas {
     /// Asks all replicas of a partition to free the records below `limit` that are not `needed`. Returns whether all of them will.
@@ -107,7 +84,9 @@ impl Replicas {
 
         let log = replica.log().map_err(CompactionError::from);
         let id = replica.id();
-        match log.and_then(|log| log.free(&needed, Offset(request.limit), &pace)) {
+        match log.and_then(|log| {
+            log.free(&needed, Offset(request.limit), replica.high_watermark(), &pace)
+        }) {
             Ok(freed) if freed.segments_before == 0 => {}
             Ok(freed) => tracing::info!(
                 topic = %id.topic, partition = id.index,

@@ -14,6 +14,7 @@ pub mod entries;
 pub mod error;
 pub mod flush;
 mod foreign_names;
+mod free_requests;
 mod freeing;
 pub mod full_disk;
 pub mod indexer;

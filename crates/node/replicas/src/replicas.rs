@@ -34,7 +34,7 @@ pub struct Replicas {
     pub replicator: Arc<Replicator>,
     /// The threads that compact its logs.
     pub cleaners: Cleaners,
-    pub(crate) freeing: crate::freeing::FreeingQueue,
+    pub(crate) freeing: crate::free_requests::FreeingQueue,
     /// Runs reads that have to wait for a disk.
     pub cold_reads: ColdReads,
     /// Downloads records from the bucket.
@@ -77,7 +77,7 @@ impl Replicas {
         Replicas {
             topics: TopicTable::default(),
             cleaners: Cleaners::new(&node.env, log_dirs.dirs()),
-            freeing: crate::freeing::FreeingQueue::default(),
+            freeing: crate::free_requests::FreeingQueue::default(),
             cold_reads: ColdReads::new(node.env.clock.clone()),
             downloads: bucket
                 .map(|it| Cache::new(&node.env, it, config.remote.cache_bytes))

@@ -75,6 +75,22 @@ pub enum TopicRefusal {
 }
 
 impl Replicas {
+    /// Creates a topic for MQTT's messages. It has one partition, which keeps the order across MQTT topics, and a batch limit that fits
+    /// the largest packet.
+    pub async fn create_mqtt_topic(&self, name: &str) -> Vec<Result<CreatedTopic, TopicRefusal>> {
+        let config = self.node.config();
+        let usual = config.topic_defaults.log.max_message_bytes;
+        let limit = config.mqtt.raised_batch_bytes().filter(|bytes| *bytes > usual);
+        let limit = limit.map(|bytes| ("max.message.bytes".to_owned(), bytes.to_string()));
+        let new = CreateTopic {
+            name: name.to_owned(),
+            partitions: Some(1),
+            configs: limit.into_iter().collect(),
+            ..CreateTopic::default()
+        };
+        self.create_topics(vec![new], &Intent::Apply).await
+    }
+
     /// Creates topics independently of each other. The answers are in order.
     #[env::boxed]
     pub async fn create_topics(

@@ -227,8 +227,8 @@ impl Client {
             BlockingRequest::Subscribe { id, requests } => self.subscribe(id, requests).await?,
             BlockingRequest::CreateTopicFor(name) => self.session.prepare(&name).await?,
             BlockingRequest::FindRetainedRoom(name, bytes) => {
-                let remote = self.session.remote().clone();
-                self.intake.has_retained_room = Some(remote.has_retained_room(&name, bytes).await?);
+                self.intake.has_retained_room =
+                    Some(self.session.has_retained_room(&name, bytes).await?);
             }
         }
         self.deadlines.restart_keep_alive(self.negotiated.keep_alive_seconds);

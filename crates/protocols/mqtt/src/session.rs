@@ -236,7 +236,18 @@ impl CurrentChunk {
     }
 }
 
+impl Session {
+    /// Asks whether the retained messages have room for one of `name` with so many bytes.
+    pub(crate) async fn has_retained_room(&self, name: &str, bytes: usize) -> Result<bool> {
+        self.remote().has_retained_room(name, bytes).await
+    }
+}
+
 impl MqttAgent {
+    /// Takes `bytes` for a retained message from this node's allowance. Returns false if [`Session::has_retained_room`] has to ask.
+    pub(crate) fn take_retained_room(&self, name: &str, bytes: usize) -> bool {
+        self.fanout.remote.take_retained_room(name, bytes)
+    }
     /// Takes the session of this agent's client id, also from another connection. If an earlier session goes on, this also
     /// returns its progress.
     pub async fn attach(

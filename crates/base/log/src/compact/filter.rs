@@ -20,8 +20,6 @@ use records::{
     TimestampType, recompress_section,
 };
 
-use super::OffsetSet;
-use super::free::needed_count;
 use super::key_map::{HashedKey, KeyMap, LOOKED_UP_TOGETHER};
 use super::transactions::Transactions;
 use crate::config::Compression;
@@ -341,4 +339,14 @@ fn without_records(header: &BatchHeader) -> Result<Vec<u8>, String> {
     let header = BatchHeader { record_count: 0, attributes, base_timestamp, ..*header };
     recompress_section(&Batch { header, bytes: &[] }, Codec::None, None, &[])
         .map_err(|error| error.to_string())
+}
+
+/// A set of offsets.
+pub type OffsetSet = rangemap::RangeSet<Offset>;
+
+/// How many offsets of a batch are needed.
+pub(super) fn needed_count(header: &BatchHeader, needed: &OffsetSet) -> u64 {
+    let offsets = header.base_offset..header.next_offset();
+    let len = |part: &Range<Offset>| part.end.min(offsets.end) - part.start.max(offsets.start);
+    needed.overlapping(&offsets).map(len).sum::<i64>().unsigned_abs()
 }

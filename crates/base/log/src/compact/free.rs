@@ -10,7 +10,7 @@ use std::sync::atomic::AtomicI64;
 use parking_lot::Mutex;
 use records::{BatchHeader, Offset};
 
-use super::filter::{Filter, Selection};
+use super::filter::{Filter, Selection, needed_count};
 use super::meter::Meter;
 use super::transactions::TransactionScan;
 use super::{Compacted, OffsetSet};
@@ -44,16 +44,18 @@ impl Usage {
 }
 
 impl Log {
-    /// Removes the records that are not `needed` from the sealed segments below `limit`, where that is worth it.
+    /// Removes the records that are not `needed` from the sealed segments below `limit`, where that is worth it. The records of a
+    /// transaction stay until its marker is below `committed`.
     pub fn free(
         &self,
         needed: &OffsetSet,
         limit: Offset,
+        committed: Offset,
         pace: &dyn Pace,
     ) -> Result<Compacted, CompactionError> {
         let _one_at_a_time = self.compaction.running.lock();
         self.check_open()?;
-        let freed = self.free_locked(needed, limit.min(self.durable_end()), pace);
+        let freed = self.free_locked(needed, limit.min(self.durable_end()), committed, pace);
 
         // By now nothing holds on to the replaced segments.
         self.fencing(self.remove_due())?;
@@ -72,6 +74,7 @@ impl Log {
         &self,
         needed: &OffsetSet,
         limit: Offset,
+        committed: Offset,
         pace: &dyn Pace,
     ) -> Result<Compacted, CompactionError> {
         let all = self.segments.load_full();
@@ -91,7 +94,7 @@ impl Log {
         }
 
         let TransactionScan { aborted, settled } =
-            self.scan_transactions(segments, &all[end..], limit).map_err(changed)?;
+            self.scan_transactions(segments, &all[end..], committed).map_err(changed)?;
         let settings = self.config();
         let keep_all_marks = AtomicI64::new(0);
         let mut meter = Meter { pace, waiting: 0, read: 0 };
@@ -175,11 +178,4 @@ fn needed_bytes(header: &BatchHeader, needed: &OffsetSet) -> u64 {
         return bytes;
     }
     bytes * needed_count(header, needed).min(count) / count
-}
-
-/// How many offsets of a batch are needed.
-pub(super) fn needed_count(header: &BatchHeader, needed: &OffsetSet) -> u64 {
-    let offsets = header.base_offset..header.next_offset();
-    let len = |part: &Range<Offset>| part.end.min(offsets.end) - part.start.max(offsets.start);
-    needed.overlapping(&offsets).map(len).sum::<i64>().unsigned_abs()
 }

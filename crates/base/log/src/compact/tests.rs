@@ -613,7 +613,23 @@ fn needed(ranges: &[(i64, i64)]) -> crate::OffsetSet {
 }
 
 fn free(bench: &Bench, needed: &crate::OffsetSet) -> Compacted {
-    bench.log.free(needed, bench.log.durable_end(), &FullSpeed).unwrap()
+    bench.log.free(needed, bench.log.durable_end(), bench.log.log_end(), &FullSpeed).unwrap()
+}
+
+#[test]
+fn a_transaction_is_freed_once_its_marker_in_the_active_segment_is_committed() {
+    let bench = Bench::new(LogConfig { segment_bytes: 1_000, ..LogConfig::default() });
+    for sequence in 0..30 {
+        transactional(&bench, 7, sequence, &[("a", Some(&"1".repeat(100)))]);
+    }
+    seal(&bench);
+    let marker = bench.log.log_end();
+    end_transaction(&bench, 7, true);
+    let needed = needed(&[(0, 1), (30, i64::MAX)]);
+    let free = |committed| bench.log.free(&needed, Offset(30), committed, &FullSpeed).unwrap();
+
+    assert_eq!(free(marker).segments_before, 0, "the marker may still be truncated");
+    assert_eq!(free(marker.next()).segments_after, 1);
 }
 
 #[test]

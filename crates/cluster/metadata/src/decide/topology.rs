@@ -34,7 +34,9 @@ pub(crate) fn decide(
                     (create(&topic).map_err(|it| TopologyRefusal::Refused(it.to_string()))?, true)
                 }
                 Some(it) if may_adopt && topology.queue_of(it.id).is_none() => {
-                    (it.id, topology.queue_starts(it.id).is_some())
+                    // A stream's own retention would delete what the topic was kept for.
+                    let is_stream = QueueArguments::read(&declared).is_ok_and(|it| it.is_stream());
+                    (it.id, topology.queue_starts(it.id).is_some() && !is_stream)
                 }
                 Some(it) => {
                     return Err(TopologyRefusal::Forbidden(format!(

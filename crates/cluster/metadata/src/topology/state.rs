@@ -226,6 +226,14 @@ impl Topology {
         self.queue_starts.get(&topic).map(Vec::as_slice)
     }
 
+    /// The entry of [`Topology::queue_starts`] for a partition, or zero.
+    #[must_use]
+    pub fn queue_start(&self, topic: TopicId, partition: i32) -> records::Offset {
+        let starts = self.queue_starts(topic).unwrap_or_default();
+        let start = usize::try_from(partition).ok().and_then(|index| starts.get(index));
+        records::Offset(start.copied().unwrap_or(0))
+    }
+
     /// All policies, sorted.
     pub fn policies(&self) -> impl Iterator<Item = &Arc<Policy>> {
         self.policies.iter().map(|it| it.1)
@@ -401,10 +409,10 @@ impl Topology {
                 self.kept_letters.insert(*topic, ends);
             }
             Change::SetEarlierTtls(topic, ttls) => {
-                _ = self.earlier_ttls.insert(*topic, ttls.clone())
+                _ = self.earlier_ttls.insert(*topic, ttls.clone());
             }
             Change::SetQueueStarts(topic, starts) => {
-                _ = self.queue_starts.insert(*topic, starts.clone())
+                _ = self.queue_starts.insert(*topic, starts.clone());
             }
             Change::SetQuorumDefault(host, true) => _ = self.quorum_hosts.insert(host.clone(), ()),
             Change::SetQuorumDefault(host, false) => _ = self.quorum_hosts.remove(host),

@@ -10,21 +10,23 @@ use records::Offset;
 use super::report::Claimant;
 
 /// All claims on one partition.
-pub(super) type Claims = BTreeMap<Claimant, OffsetSet>;
+pub(crate) type Claims = BTreeMap<Claimant, OffsetSet>;
 
 /// How far the claims of each kind of reader hold in one partition.
 #[derive(Clone, Debug)]
-pub(super) struct Bounds {
+pub(crate) struct Bounds {
     /// The names of the progress of its AMQP queue. Empty if it has none, or if a person has set a retention.
     pub queue_levels: Vec<Arc<str>>,
     /// Groups lose the records below this offset.
     pub groups_from: Offset,
     /// MQTT's sessions and shared subscriptions lose the records below this offset.
     pub sessions_from: Offset,
+    /// MQTT's search for retained messages loses the records below this offset.
+    pub scan_from: Offset,
 }
 
 /// The offsets that the readers of a partition need.
-pub(super) fn needed(claims: &Claims, bounds: &Bounds) -> OffsetSet {
+pub(crate) fn needed(claims: &Claims, bounds: &Bounds) -> OffsetSet {
     let mut needed = OffsetSet::new();
     let mut add = |offsets: &OffsetSet, from: Offset| {
         let clipped = offsets.iter().map(|range| range.start.max(from)..range.end);
@@ -38,10 +40,10 @@ pub(super) fn needed(claims: &Claims, bounds: &Bounds) -> OffsetSet {
     }
     for (claimant, offsets) in claims {
         match claimant {
-            Claimant::RetainedScan => add(offsets, Offset::ZERO),
+            Claimant::RetainedScan => add(offsets, bounds.scan_from),
             Claimant::Sessions => add(offsets, bounds.sessions_from),
             Claimant::Share(name) => {
-                add(progress_of(name).unwrap_or(offsets), bounds.sessions_from)
+                add(progress_of(name).unwrap_or(offsets), bounds.sessions_from);
             }
             // It counts through its AMQP queue or its shared subscription, as long as that exists.
             Claimant::Queue(name) if anchored::start_of(name).is_some() => {}
@@ -52,7 +54,7 @@ pub(super) fn needed(claims: &Claims, bounds: &Bounds) -> OffsetSet {
 }
 
 /// All offsets from `start` on.
-pub(super) fn from(start: Offset) -> OffsetSet {
+pub(crate) fn from(start: Offset) -> OffsetSet {
     (start < Offset::MAX).then_some(start..Offset::MAX).into_iter().collect()
 }
 
@@ -68,7 +70,12 @@ mod tests {
 
     fn bounds(queue_levels: &[&Arc<str>]) -> Bounds {
         let queue_levels = queue_levels.iter().map(|name| (*name).clone()).collect();
-        Bounds { queue_levels, groups_from: Offset(50), sessions_from: Offset(20) }
+        Bounds {
+            queue_levels,
+            groups_from: Offset(50),
+            sessions_from: Offset(20),
+            scan_from: Offset::ZERO,
+        }
     }
 
     #[test]

@@ -15,14 +15,14 @@ use serde::{Deserialize, Serialize};
 const ACKNOWLEDGED_WITHIN: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// A partition of a topic.
-pub(super) type Key = (TopicId, i32);
+pub(crate) type Key = (TopicId, i32);
 
 /// Asks a node for the claims on these partitions.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct FindClaims {
-    pub(super) wanted: BTreeSet<Key>,
+    pub(crate) wanted: BTreeSet<Key>,
     /// The topics that store MQTT's messages.
-    pub(super) mapped: BTreeSet<TopicId>,
+    pub(crate) mapped: BTreeSet<TopicId>,
 }
 
 link::request!(FindClaims, "claims.find", Read, Background => NodeClaims);
@@ -42,20 +42,24 @@ pub enum Claimant {
     Share(Arc<str>),
 }
 
+/// Offsets, as the starts and ends of their ranges.
+type Ranges = Vec<(i64, i64)>;
+
 /// The answer of one node.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct NodeClaims {
     /// The shards that it covers, each with its topic and its number.
-    pub(super) shards: Vec<(String, i32)>,
-    pub(super) claims: Vec<(Key, Claimant, Vec<(i64, i64)>)>,
+    pub(crate) shards: Vec<(String, i32)>,
+    pub(crate) claims: Vec<(Key, Claimant, Ranges)>,
 }
 
-/// A shard whose claims a report has. They count once its log is acknowledged up to `end`, because its next leader may need more before that.
+/// A shard whose claims a report has.
 #[derive(Debug)]
 struct ReportedShard {
     partition: Arc<Partition>,
     epoch: LeaderEpoch,
-    end: Offset,
+    /// The claims count once the shard's log is acknowledged up to here, because its next leader may need more before that.
+    end: Option<Offset>,
 }
 
 /// Collects the claims of a node's shards on the partitions that a leader has asked for.
@@ -118,16 +122,28 @@ impl ClaimsReport {
     }
 
     /// Notes that the report has all claims of a shard.
-    pub(crate) fn cover(&mut self, partition: Arc<Partition>, epoch: LeaderEpoch, end: Offset) {
+    pub(crate) fn cover(
+        &mut self,
+        partition: Arc<Partition>,
+        epoch: LeaderEpoch,
+        end: Option<Offset>,
+    ) {
         self.shards.push(ReportedShard { partition, epoch, end });
     }
 
     /// Waits for the shards' acknowledgements, and names only the shards that get them in time.
     pub(crate) async fn finish(self) -> NodeClaims {
         let deadline = Deadline::after(ACKNOWLEDGED_WITHIN);
+        let has_mqtt = !self.wanted_of_mqtt().is_empty();
         let mut shards = Vec::new();
         for ReportedShard { partition, epoch, end } in self.shards {
-            if timeout_at(deadline, acknowledged(&partition, end, epoch)).await == Some(Ok(())) {
+            let is_covered = match end.filter(|_| has_mqtt) {
+                Some(end) => {
+                    timeout_at(deadline, acknowledged(&partition, end, epoch)).await == Some(Ok(()))
+                }
+                None => true,
+            };
+            if is_covered {
                 shards.push((partition.id().topic.to_string(), partition.id().index));
             }
         }

@@ -17,6 +17,9 @@ pub trait Machine: Debug + Send + Sized + 'static {
     const HAS_FULL_RECORDS: bool = false;
     /// Whether an earlier release let users create a topic of that name. Such a topic is left alone.
     const MAY_BE_ORDINARY: bool = false;
+    /// Whether it copies records of other topics into its shard. It then needs those until the copies are acknowledged. A reader that has
+    /// finished a record needs it no more, even if its progress is lost.
+    const COPIES_RECORDS: bool = false;
     /// What a new machine needs.
     type Config: Clone + Debug + Send + Sync + 'static;
     /// What callers ask.

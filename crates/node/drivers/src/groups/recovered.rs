@@ -116,24 +116,11 @@ fn doubted_position(image: &Image, topic: &str, fetched: &FetchedPartition) -> O
     let stored = fetched.offset.as_ref()?;
     let topic = image.topic(topic)?;
     let safety = &topic.partition(fetched.partition)?.safety;
-    let epoch = epoch_before_loss(safety, stored.committed_in)?;
+    let epoch = super::epoch_before_loss(safety, stored.committed_in)?;
     Some(LogPosition {
         topic: topic.id,
         partition: fetched.partition,
         epoch,
         offset: stored.offset,
     })
-}
-
-/// The leader epoch of a commit, if its partition has lost records since.
-pub(super) fn epoch_before_loss(
-    safety: &metadata::Safety,
-    committed_in: LeaderEpoch,
-) -> Option<LeaderEpoch> {
-    // Release 4a70d7a stored no epoch with a commit.
-    let epoch = match committed_in {
-        LeaderEpoch::NONE => safety.undated_epoch()?,
-        noted => noted,
-    };
-    (safety.last_loss() > epoch).then_some(epoch)
 }

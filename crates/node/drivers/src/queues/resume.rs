@@ -197,9 +197,11 @@ impl Group {
         let is_of_amqp_queue = topology
             .queue_of(topic)
             .is_some_and(|it| super::progress_names(it).any(|name| *name == *self.id));
-        let starts = topology.queue_starts(topic).filter(|_| is_of_amqp_queue);
-        let start = starts.and_then(|starts| starts.get(usize::try_from(queue.id.partition).ok()?));
-        start.copied().map_or(Offset::ZERO, Offset)
+        if is_of_amqp_queue {
+            topology.queue_start(topic, queue.id.partition)
+        } else {
+            Offset::ZERO
+        }
     }
 
     /// Truncates the stored progress at the offset `at`, and reports the unfinished records from there on as lost.

@@ -37,10 +37,10 @@ impl Routing {
         Ok(TopologyRequest::KeepTopic { deletion: Box::new(deletion), ends })
     }
 
-    /// Whether a queue and its topic were made to end with its clients. Such a topic goes without a question, because a group that
-    /// subscribes to a pattern would otherwise leave one behind for each client.
+    /// Whether a queue and its topic were made for one connection. Such a topic goes without a question, because a group that subscribes
+    /// to a pattern would otherwise leave one behind for each client.
     pub(super) fn is_temporary(&self, queue: &Queue) -> bool {
-        (queue.declared.owner.is_some() || queue.declared.is_auto_delete)
+        queue.declared.owner.is_some()
             && self.node().image().topology().queue_starts(queue.topic).is_none()
     }
 

@@ -257,7 +257,7 @@ impl Routing {
     /// Creates a missing topic that stores MQTT's messages. A queue then only reads it, whether it comes before the first device or not.
     async fn create_if_mapped(&self, name: &str) -> Result<()> {
         if self.is_mapped(name) {
-            self.remote.mqtt_topic(name).await?;
+            self.remote.ensure(name, self.remote.replicas.create_mqtt_topic(name)).await?;
         }
         Ok(())
     }

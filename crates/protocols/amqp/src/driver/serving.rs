@@ -290,7 +290,8 @@ fn idle_depth(
     }
     let is_valid = |it: &&IdleSummary| {
         it.end == partition.high_watermark()
+            && (it.ready == 0 || partition.log_start() <= it.start)
             && it.expires_ms.is_none_or(|it| it > routing.remote.now_ms())
     };
-    summary.filter(is_valid).map(|it| it.ready.min(it.end - partition.log_start()))
+    summary.filter(is_valid).map(|it| it.ready.min(it.end - partition.log_start()).max(0))
 }

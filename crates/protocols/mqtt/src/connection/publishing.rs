@@ -147,7 +147,7 @@ impl RoundBuilder<'_> {
             crate::special::split_delay(&message.name).map_or(&*message.name, |(_, name)| name);
         let topic = &self.config.mqtt.rule_for(name).topic;
         let bytes = crate::machine::retained_bytes(name, message, self.packer.client_id(), topic);
-        if self.agent.fanout.remote.take_retained_room(name, bytes) {
+        if self.agent.take_retained_room(name, bytes) {
             Ok(true)
         } else if self.round.answers.is_empty() {
             Err(Deferred::Needs(BlockingRequest::FindRetainedRoom(name.to_owned(), bytes)))

@@ -30,7 +30,9 @@ pub(crate) struct ShardClient {
     remote: Arc<Remote>,
     /// The shards that this node leads.
     pub sessions: Sessions,
-    pub(super) allowances: super::retained_room::Allowances,
+    /// The bytes that this node may still retain in each shard without asking, and until when. The lock is held for a look-up.
+    pub(super) allowances:
+        parking_lot::Mutex<std::collections::BTreeMap<i32, (usize, env::clock::Deadline)>>,
     /// The connections that hold sessions.
     pub inboxes: Inboxes,
     /// Signalled when a request waits for the scan of a partition.
@@ -95,7 +97,7 @@ impl ShardClient {
 
     /// The topic that a mapping names. It is created if it is missing.
     pub(crate) async fn topic_of(&self, rule: &Rule) -> Result<Arc<TopicImage>> {
-        self.mqtt_topic(&rule.topic).await
+        self.ensure(&rule.topic, self.replicas.create_mqtt_topic(&rule.topic)).await
     }
 
     /// Creates the topic of the session shards if it is missing.

@@ -2,25 +2,19 @@
 //!
 //! A shard with plenty of room gives the asking node an allowance, so that few publishes have to ask.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use env::clock::Deadline;
 use gateway::{PartitionId, Result, incomplete};
-use parking_lot::Mutex;
 
 use super::client::ShardClient;
 use crate::machine::{ALLOWANCE_MS, Reply, Request};
-
-/// The bytes that this node may still retain in each shard without asking, and until when. The lock is held for a look-up.
-#[derive(Debug, Default)]
-pub(crate) struct Allowances(Mutex<BTreeMap<i32, (usize, Deadline)>>);
 
 impl ShardClient {
     /// Takes `bytes` for a retained message from this node's allowance. Returns false if the shard has to be asked.
     pub(crate) fn take_retained_room(&self, name: &str, bytes: usize) -> bool {
         let Ok(shard) = self.shard_of(name) else { return false };
-        let mut allowances = self.allowances.0.lock();
+        let mut allowances = self.allowances.lock();
         let left = allowances
             .get_mut(&shard)
             .filter(|(left, until)| *left >= bytes && !until.has_passed());
@@ -37,7 +31,7 @@ impl ShardClient {
         let until = Deadline::after(Duration::from_millis(ALLOWANCE_MS.unsigned_abs()));
         match self.ask(name, request).await? {
             Reply::Room { allowance } => {
-                self.allowances.0.lock().insert(self.shard_of(name)?, (allowance, until));
+                self.allowances.lock().insert(self.shard_of(name)?, (allowance, until));
                 Ok(true)
             }
             Reply::Full => Ok(false),

@@ -185,6 +185,7 @@ fn step(Changes { records, work }: Changes, replies: Vec<(Token, Reply)>) -> Ste
 /// The shard has no transactions and no parked requests, and [`Sessions::change`] passes on the time.
 impl Machine for SessionShard {
     const TOPIC: &'static str = SESSIONS_TOPIC;
+    const COPIES_RECORDS: bool = true;
     type Config = Arc<Node>;
     type Request = (Request, Limits);
     type Reply = Reply;

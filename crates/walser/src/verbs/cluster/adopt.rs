@@ -10,10 +10,11 @@ use crate::verbs::{connect, has_consent};
 
 pub(super) async fn run(args: &AdoptArgs) -> Result<(), Failure> {
     let admin = Admin::new(&connect(&args.remote).await?);
-    if !has_consent(
-        &args.consent,
-        "delete objects from now on, even if another cluster still needs them?",
-    )? {
+    eprintln!(
+        "warning: this cluster will write to its bucket, and delete the objects there that it no longer needs.\n\
+         If it is a copy of a cluster that still exists, that one loses its tiered records."
+    );
+    if !has_consent(&args.consent, "is this the only cluster that uses these objects?")? {
         eprintln!("nothing was changed: --dry-run");
         return Ok(());
     }

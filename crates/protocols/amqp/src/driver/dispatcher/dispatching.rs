@@ -74,7 +74,9 @@ impl Dispatcher {
     /// How many messages wait for a consumer.
     pub(super) fn ready(&self) -> i64 {
         if self.queue.rules.is_stream() {
-            return (self.partition.last_stable() - self.partition.log_start()).max(0);
+            let id = self.partition.id();
+            let first = self.routing.node().image().topology().queue_start(id.topic_id, id.index);
+            return (self.partition.last_stable() - self.partition.log_start().max(first)).max(0);
         }
 
         let put_back: i64 =
@@ -207,6 +209,9 @@ impl Dispatcher {
         })
     }
 }
+
+/// About what a record takes on the disk besides its body.
+const RECORD_OVERHEAD: i64 = 256;
 
 impl<'a> LevelPass<'a> {
     /// Delivers or discards the first ready record, until one has to wait. Returns an offset if the log has to be read there first.
@@ -380,14 +385,19 @@ impl<'a> LevelPass<'a> {
     /// While the head waits and most records after it are finished, opens those of this priority and passes the others. This priority
     /// would otherwise keep them all on the disk. Returns an offset if the log has to be read there first.
     fn pass_other_priorities(&mut self, progress: &mut Progress) -> Option<Offset> {
-        // A free consumer would move the read window back to the head.
-        if self.rules.level_of(u8::MAX) == 0 || self.head.is_none() || self.has_free_consumer() {
+        // A member with room would move the read window back.
+        let is_single = self.rules.has_single_consumer;
+        if self.rules.level_of(u8::MAX) == 0
+            || self.head.is_none()
+            || self.members.served(is_single).any(|(_, it)| it.has_room())
+            || !self.has_finished_most(progress.end())
+        {
             return None;
         }
         loop {
             let at = progress.end();
             let backlog = self.backlog.as_ref()?;
-            if self.end - at <= 2 * backlog.total().0 || !progress.reaches(at) {
+            if at >= self.end || !progress.reaches(at) {
                 return None;
             }
             if backlog.count(self.level) == 0 {
@@ -400,6 +410,19 @@ impl<'a> LevelPass<'a> {
                 Lookup::Unread => return Some(at),
             }
         }
+    }
+
+    /// Whether fewer than half of the records or of the bytes from `from` on still wait.
+    fn has_finished_most(&self, from: Offset) -> bool {
+        let Some((count, bytes)) = self.backlog.as_ref().map(Backlog::total) else { return false };
+        let stored_bytes = || {
+            let size =
+                self.partition.log_at_hand().map_or(0, |log| log.size_of_segments(from..self.end));
+            i64::try_from(size).unwrap_or(i64::MAX)
+        };
+        let offsets = self.end - from;
+        offsets > 2 * count
+            || (offsets > count && stored_bytes() > 2 * (bytes + count * RECORD_OVERHEAD))
     }
 
     /// Opens the first record that no member has looked at, and leaves it ready.

@@ -174,6 +174,9 @@ impl Follower<'_> {
             }
         };
 
+        let first = remote.node().image().topology().queue_start(topic.id, partition.number);
+        let offset = if first.0 > 0 { offset.max(first.0) } else { offset };
+
         let is_named = matches!(start, StreamStart::Offset(_));
         let position = StreamPosition { offset, epoch: (!is_named).then_some(epoch) };
         if let Some(subscription) = self.shared.lock().subscription(id) {

@@ -19,8 +19,8 @@ use replicas::{Replicas, TopicRef};
 use replication::Partition;
 use tokio::sync::Notify;
 
-use super::needs::{self, Bounds, Claims};
-use super::report::{Claimant, FindClaims, Key};
+use crate::claims::needs::{self, Bounds, Claims};
+use crate::claims::{Claimant, FindClaims, Key};
 use crate::delay::Delays;
 use crate::queues::{Queues, progress_names};
 
@@ -53,8 +53,6 @@ struct Known {
     readers: Readers,
     /// No reader needed an offset below this one.
     first_needed: Offset,
-    /// Its AMQP queue needed no offset below this one.
-    first_in_queue: Offset,
     /// All offsets from this one on were needed.
     tail: Offset,
     /// The pause before the next round, if something still holds records back.
@@ -72,11 +70,17 @@ struct Readers {
     has_mqtt: bool,
     /// Whether a person has given the topic a retention. That deletes whatever readers need.
     has_own_retention: bool,
+    /// MQTT cannot store its progress on a full disk, and only retention makes room there. So its claims then hold as those of groups do.
+    is_disk_full: bool,
 }
 
 impl Readers {
     fn have_claims(self) -> bool {
-        self.has_mqtt || (self.queue.is_some() && !self.has_own_retention)
+        self.include_mqtt() || (self.queue.is_some() && !self.has_own_retention)
+    }
+
+    fn include_mqtt(self) -> bool {
+        self.has_mqtt && (self.is_transient || !self.is_disk_full)
     }
 }
 
@@ -134,14 +138,7 @@ impl Register {
         let known = self.known_of(partition, readers);
         let mut limit = self.delays.floor(partition, log);
         if readers.have_claims() {
-            // MQTT cannot store its copies of retained messages on a full disk, and only retention makes room there.
-            let is_full = partition.storage().dir.is_full();
-            let first_needed = match known {
-                _ if is_full && (readers.queue.is_none() || readers.has_own_retention) => limit,
-                Some(known) if is_full => known.first_in_queue,
-                Some(known) => known.first_needed,
-                None => Offset::ZERO,
-            };
+            let first_needed = known.map_or(Offset::ZERO, |known| known.first_needed);
             limit = limit.min(first_needed.max(partition.start_beside(log.log_start())));
         }
 
@@ -166,6 +163,7 @@ impl Register {
             queue_levels: Vec::new(),
             groups_from: Offset::ZERO,
             sessions_from: Offset::ZERO,
+            scan_from: Offset::ZERO,
         };
         let first_needed = claims.into_iter().filter_map(|((_, number), claims)| {
             Some((number, needs::needed(&claims, &bounds).first()?.start))
@@ -217,7 +215,7 @@ impl Register {
             let is_complete = !readers.have_claims()
                 || ((has_groups || !readers.is_transient)
                     && (has_queues || readers.has_own_retention)
-                    && (has_sessions || !readers.has_mqtt));
+                    && (has_sessions || !readers.include_mqtt()));
             let claims = claims.remove(&key(&candidate.partition)).unwrap_or_default();
             async move {
                 let partition = key(&candidate.partition);
@@ -316,16 +314,14 @@ impl Register {
 
         // Only the AMQP queue tells this register of its progress.
         claims.retain(|claimant, _| matches!(claimant, Claimant::Queue(name) if bounds.queue_levels.contains(name)));
-        let in_queue = needs::needed(&claims, &bounds);
-        let first_in_queue = first_of(&in_queue).min(*end);
-        let is_held_back = needed != &in_queue | &unexpired;
+        let is_held_back = needed != &needs::needed(&claims, &bounds) | &unexpired;
 
         // In a later epoch, the offsets may be those of other records.
         if self.readers_of(partition) != *readers || !partition.is_leader() {
             return Err(LogError::Closed.into());
         }
         let pause = self.known_of(partition, *readers).map_or(SOON, |known| known.pause);
-        let known = Known { readers: *readers, first_needed, first_in_queue, tail, pause };
+        let known = Known { readers: *readers, first_needed, tail, pause };
         self.known.lock().insert(key(partition), known);
 
         if readers.is_transient {
@@ -364,6 +360,7 @@ impl Register {
             queue_levels: queue.into_iter().flat_map(progress_names).collect(),
             groups_from: Offset::MAX,
             sessions_from: Offset::MAX,
+            scan_from: Offset::ZERO,
         };
         // On any other topic, the retention itself is what groups get.
         if readers.is_transient {
@@ -371,7 +368,10 @@ impl Register {
             let by_size = defaults.retention_bytes.map_or(Offset::ZERO, |it| log.start_of_last(it));
             bounds.groups_from = younger_than(defaults.retention_ms)?.max(by_size);
         }
-        if readers.has_mqtt && !readers.has_own_retention {
+        if readers.is_disk_full {
+            bounds.sessions_from = bounds.groups_from;
+            bounds.scan_from = bounds.groups_from;
+        } else if readers.has_mqtt && !readers.has_own_retention {
             bounds.sessions_from = younger_than(Some(config.mqtt.queued_ms_max))?;
         }
         Ok(bounds)
@@ -416,6 +416,7 @@ impl Register {
             has_mqtt: image.topic(SESSIONS_TOPIC).is_some()
                 && node.config().mqtt.rules().any(|rule| rule.topic == *topic),
             has_own_retention: has_retention && has_own_retention(&image, topic),
+            is_disk_full: partition.storage().dir.is_full(),
         }
     }
 }
