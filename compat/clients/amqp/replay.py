@@ -154,7 +154,7 @@ def retention(lab: Lab, scene: Scene) -> None:
     time.sleep(7)
     read(reader(scene, queue, "first"), 2)
 
-    lab.walser("amqp", "policy", "delete", "keep")
+    lab.walser("amqp", "policy", "delete", "--yes", "keep")
 
     becomes("the records of the topic", lambda: lab.walser("topic", "consume", queue), [])
     expect("the messages that count as lost", lab.metric('walser_amqp_dropped_total{reason="retention"}'), 0)

@@ -135,7 +135,7 @@ def deleted_policy(site: Site) -> None:
     if len(site.nodes) > 1:
         # No leader sees the policy go.
         site.nodes[site.walser("topic", "describe", "work")[0]["partitions"][0]["leader"] - 1].kill()
-    until("the deletion", lambda: site.attempt("amqp policy delete letters").returncode == 0)
+    until("the deletion", lambda: site.attempt("amqp policy delete letters --yes").returncode == 0)
     site.restart()
     until("the kept letters", lambda: all(site.depth(it) == (0, 40) for it in queues), PATIENCE_SECONDS / 4)
     site.do("amqp queue purge work-purged --yes")

@@ -82,7 +82,7 @@ def waiting_letters(lab: Lab) -> None:
     send(channel, "", "jobs", "job")
     channel.basic_reject(take(channel, "jobs", auto_ack=False)[0].delivery_tag, requeue=False)
     time.sleep(1)
-    lab.walser("amqp", "policy", "delete", "letters")
+    lab.walser("amqp", "policy", "delete", "--yes", "letters")
     settles("the queue", lambda: depth(channel, "jobs"), 1)
     expect("its message", drain(channel, "jobs"), ["job"])
 

@@ -41,7 +41,7 @@ def limits(lab: Lab) -> None:
     channel = server.channel()
     expect("the policies", sorted(it["name"] for it in lab.walser("amqp", "policy", "list")), ["full", "own", "short", "weak"])
     expect("a confirm after a restart", send(channel, "", "full", "c"), False)
-    lab.walser("amqp", "policy", "delete", "full")
+    lab.walser("amqp", "policy", "delete", "--yes", "full")
     until("room under the next policy", lambda: send(channel, "", "full", "d"))
     expect("the messages", drain(channel, "full"), ["a", "b", "d"])
 
@@ -56,7 +56,7 @@ def lifetimes(lab: Lab) -> None:
     for queue in ("stale", "spared"):
         send(channel, "", queue, "old")
     set_policy(lab, "spared", "expires=4000", "message-ttl=4000")
-    lab.walser("amqp", "policy", "delete", "spared")
+    lab.walser("amqp", "policy", "delete", "--yes", "spared")
     spared = time.monotonic()
     lab.walser("amqp", "policy", "set", "unused", "^unused$", "expires=1000")
     set_policy(lab, "stale", "message-ttl=500", "dead-letter-exchange=amq.fanout")
