@@ -122,7 +122,7 @@ def hidden(lab: Lab) -> None:
     other.call("RecallMessage", 40000, recall_handle=kept.recall_handle + "0")
     other.call("RecallMessage", recall_handle=recalled.recall_handle)
     lab.produce("hidden", *["x" * 900_000] * 10, codec="none")
-    until("retention", lambda: producer.call("QueryOffset").offset > far.offset)
+    until("retention around the waiting messages", lambda: len(lab.values("hidden")) < 6)
     other.end(paid, COMMIT)
     other.end(undone, ROLLBACK)
     lab.crash()

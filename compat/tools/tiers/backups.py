@@ -104,7 +104,7 @@ def restore(site: Site) -> None:
     site.walser("config", "set", "--yes", "--topic=tiered", "retention.ms=1")
     time.sleep(1.5)
     expect("the start, and the finding", (site.offset("tiered", EARLIEST), "retention_held" in site.findings()), (0, True))
-    site.walser("config", "set", "log.retention.hold=false")
+    site.walser("config", "set", "--yes", "log.retention.hold=false")
     until("retention", lambda: site.offset("tiered", EARLIEST) == 900)
     expect("the objects that the first cluster has lost", objects.keys() - site.objects("").keys(), set())
     until("all replicas", lambda: len(site.walser("topic", "describe", "plain")[0]["partitions"][0]["replicas"]) == len(site.nodes))
@@ -132,7 +132,7 @@ def tombstones(site: Site) -> None:
     site.brokers.start()
     expect("whether the new cluster may not write either", "bucket_read_only" in site.findings(), False)
     expect("the tombstones", [count_after_a_write() for _ in range(5)], [1] * 5)
-    site.walser("config", "set", "log.retention.hold=false")
+    site.walser("config", "set", "--yes", "log.retention.hold=false")
     until("the end of the tombstone", lambda: count_after_a_write() == 0)
 
 
