@@ -9,6 +9,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 from collections.abc import Callable, Collection, Generator, Hashable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack, suppress
@@ -49,6 +50,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     brokers.Broker.binary = install.WALSER = config.getoption("binary").resolve()
     os.environ["XTASK_BINARY"] = str(install.WALSER)
+    # A broker would take the folders of an earlier run for the lost disks of a cluster.
+    os.environ["XDG_STATE_HOME"] = state_home = tempfile.mkdtemp(prefix="walser-state-")
+    config.add_cleanup(partial(shutil.rmtree, state_home, ignore_errors=True))
     # SIGTERM then tears the fixtures down, so that no process stays behind.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
 

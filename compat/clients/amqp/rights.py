@@ -139,7 +139,7 @@ def rights(lab: Lab) -> None:
         owner = scene.channel(is_confirmed=True, login=("admin", PASSWORD), tls=tls)
         queue = owner.queue_declare("", exclusive=True).method.queue
         owner.basic_publish("", queue, b"private")
-        for words in (["amqp", "queue", "purge", queue], ["topic", "consume", queue, "--from=start"]):
+        for words in (["amqp", "queue", "purge", queue, "--yes"], ["topic", "consume", queue, "--from=start"]):
             refusal = lab.run(*words, "--user=replier").stderr
             expect(f"the error of {words[:2]}", any(it in refusal for it in ("refused", "not authorized")) or refusal, True)
         expect("the owner's message", scene.get(owner, queue).body, b"private")

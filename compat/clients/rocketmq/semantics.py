@@ -135,8 +135,10 @@ def hidden(lab: Lab) -> None:
     expect("visible", [it for it in lab.values("hidden") if len(it) < 99], ["kept", "paid"])
     expect("the check", next(other.checks()).recover_orphaned_transaction_command.transaction_id, waiting.transaction_id)
     other.end(waiting, COMMIT)
-    until("retention after the commit", lambda: producer.call("QueryOffset").offset > waiting.offset)
+    until("the committed message", lambda: "waiting" in lab.values("hidden"))
     expect("committed", lab.values("hidden").count("waiting"), 1)
+    lab.produce("hidden", *["x" * 900_000] * 4, codec="none")
+    until("retention after the commit", lambda: producer.call("QueryOffset").offset > waiting.offset)
 
 
 def unresolved(lab: Lab) -> None:
