@@ -108,7 +108,8 @@ def test_the_alerts_are_the_packaged_ones_for_one_job():
 
 
 def test_existing_secrets_leave_nothing_random():
-    existing = {part: EVERYTHING.get(part, {}) | {"existingSecret": part} for part in ("admin", "backup", "monitoring")}
+    existing = {part: EVERYTHING.get(part, {}) | {"existingSecret": part.lower()}
+                for part in ("admin", "backup", "monitoring", "tieredStorage")}
     values = EVERYTHING | existing | {"tls": {"authoritySecret": "authority"}}
     objects = render(values)
     assert objects == render(values)

@@ -15,7 +15,7 @@ from faults.contract.machine import SHIM, Faults
 from harness import brokers, preload
 from harness.lab import expect, until
 from tools.tiers.history import trim
-from tools.tiers.site import EARLIEST, EARLIEST_LOCAL, LAST_TIERED, RECORD_BYTES, TIERED, Site, beside, numbers
+from tools.tiers.site import EARLIEST, EARLIEST_LOCAL, LAST_TIERED, RECORD_BYTES, TIERED, Site, numbers
 from tools.tiers.store import Answer, Request, refusal
 
 GRACE_SECONDS = 12
