@@ -137,8 +137,17 @@ def hidden(lab: Lab) -> None:
     other.end(waiting, COMMIT)
     until("the committed message", lambda: "waiting" in lab.values("hidden"))
     expect("committed", lab.values("hidden").count("waiting"), 1)
+    expect("whether the committed message is on a disk", is_on_disk(lab, "hidden", b"waiting"), True)
     lab.produce("hidden", *["x" * 900_000] * 4, codec="none")
-    until("retention after the commit", lambda: producer.call("QueryOffset").offset > waiting.offset)
+    until("retention after the commit", lambda: not is_on_disk(lab, "hidden", b"waiting"))
+
+
+def is_on_disk(lab: Lab, topic: str, body: bytes) -> bool:
+    """Whether a segment of a replica has these bytes."""
+    try:
+        return any(body in it.read_bytes() for it in lab.work.glob(f"*/data/{topic}-*/*.log"))
+    except FileNotFoundError:
+        return True
 
 
 def unresolved(lab: Lab) -> None:
