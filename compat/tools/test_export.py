@@ -18,6 +18,7 @@ CHECKS = {
     "typed.kept_bytes": ONE,
     "typed.protobuf": ONE,
     "typed.json_schema": ONE,
+    "engines.duckdb": ONE,
     "contents.memory": ONE,
     "weblog.check": ONE,
 }
@@ -32,6 +33,13 @@ def lab_class():
 @cases(CHECKS, slow=SLOW, ci=CHECKS.keys() - SLOW)
 def test_export(cluster, check):
     load("tools.export", check)(cluster)
+
+
+@pytest.mark.java
+@pytest.mark.slow
+@on_nodes(1)
+def test_spark(cluster):
+    load("tools.export", "engines.spark")(cluster)
 
 
 @pytest.mark.ci

@@ -1,26 +1,8 @@
-//! Converts cells to text, and to a wider type than their schema gave them.
+//! Converts cells to text.
 
 use jiff::SignedDuration;
 use jiff::civil::DateTime;
 use schemas::{Cell, ColumnType};
-
-/// Converts a cell of the type `from` to the wider type `to`.
-pub(crate) fn widened(cell: Cell, from: ColumnType, to: ColumnType) -> Cell {
-    match (cell, to) {
-        (Cell::Null, _) => Cell::Null,
-        (Cell::Int(it), ColumnType::Long) => Cell::Long(it.into()),
-        (Cell::Int(it), ColumnType::Double) => Cell::Double(it.into()),
-        (Cell::Long(it), ColumnType::Double) => Cell::Double(it as f64),
-        (Cell::Float(it), ColumnType::Double) => Cell::Double(it.into()),
-        (cell, ColumnType::Bytes) => Cell::Bytes(text(&cell, from).into_bytes()),
-        (cell, _) => Cell::Text(text(&cell, from)),
-    }
-}
-
-/// Whether widening the cell to `to` loses digits, as for a long above 2^53 in a double.
-pub(crate) fn is_rounded(cell: &Cell, to: ColumnType) -> bool {
-    matches!((cell, to), (Cell::Long(it), ColumnType::Double) if it.unsigned_abs() > 1 << 53)
-}
 
 /// Formats a cell as text. Dates and times are in ISO 8601, or plain numbers if they are beyond the year 9999.
 pub(crate) fn text(cell: &Cell, kind: ColumnType) -> String {

@@ -6,9 +6,10 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use schemas::{Column, ColumnType};
+use schemas::Column;
 
 use crate::limits::COLUMNS_MAX;
+use crate::widening::wider;
 
 /// Our own columns, and those that readers take from the folders' names.
 const RESERVED: [&str; 12] = [
@@ -80,18 +81,6 @@ impl Union {
             placement.indexes.push(*index);
         }
         Some(placement)
-    }
-}
-
-/// The narrowest type that can hold values of both types.
-fn wider(one: ColumnType, other: ColumnType) -> ColumnType {
-    use ColumnType::{Bytes, Double, Float, Int, Long, Text};
-    match (one, other) {
-        _ if one == other => one,
-        (Int | Long, Int | Long) => Long,
-        (Int | Long | Float | Double, Int | Long | Float | Double) => Double,
-        (Bytes, _) | (_, Bytes) => Bytes,
-        _ => Text,
     }
 }
 

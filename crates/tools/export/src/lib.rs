@@ -21,6 +21,7 @@ mod reader;
 mod row;
 mod sink;
 mod upload;
+mod widening;
 
 use client::Cluster;
 

@@ -60,3 +60,6 @@ pub(crate) const UNKNOWN_TOPIC_FOR: Duration = Duration::from_secs(10);
 pub(crate) const METADATA_EVERY: Duration = Duration::from_secs(5);
 /// How long a fetch waits for records, and the pause after a failure.
 pub(crate) const WAIT: Duration = Duration::from_millis(250);
+
+/// The leaves of a Parquet file's schema before the typed columns.
+pub(crate) const FIXED_LEAVES: usize = 7;

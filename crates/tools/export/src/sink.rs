@@ -23,10 +23,9 @@ use crate::error::ExportError;
 use crate::folder::Folder;
 use crate::lanes::{Job, Lanes};
 use crate::limits::{
-    BATCH_BYTES_MAX, BUFFERED_BYTES_MAX, CHUNK_BYTES, FILE_PIECES_MAX, PIECES_MAX,
+    BATCH_BYTES_MAX, BUFFERED_BYTES_MAX, CHUNK_BYTES, FILE_PIECES_MAX, FIXED_LEAVES, PIECES_MAX,
 };
 use crate::options::{Format, Options, Progress, Schemas};
-use crate::parquet::group::FIXED_LEAVES;
 use crate::row::Row;
 
 /// The end of the year 9999. DuckDB fails on a whole column for one time that it cannot hold.

@@ -4,16 +4,17 @@
 //! cost nothing for each row.
 
 use bytes::Bytes;
+use parquet::basic::Type as Physical;
 use parquet::schema::types::ColumnDescriptor;
 use schemas::{Cell, ColumnType};
 
+use super::schema::decimal_storage;
 use crate::cells;
 use crate::columns::Layout;
+use crate::limits::FIXED_LEAVES;
 use crate::limits::{COLUMN_BYTES, PAGE_BYTES};
 use crate::row::Row;
 
-/// The leaves of the schema before the typed columns.
-pub(crate) const FIXED_LEAVES: usize = 7;
 /// Enough for the levels of a page with few nulls.
 const HEAD_BYTES: usize = 64;
 
@@ -135,6 +136,19 @@ impl Leaf {
         self.fixed(row, value.to_le_bytes())
     }
 
+    /// Appends an unscaled number, which has at most `precision` digits.
+    fn decimal(&mut self, row: u32, number: i128, precision: u8) -> usize {
+        match decimal_storage(precision) {
+            Physical::INT32 => self.fixed(row, (number as i32).to_le_bytes()),
+            Physical::INT64 => self.long(row, number as i64),
+            _ => {
+                // Readers expect the shortest form.
+                let spare = ((number ^ (number >> 127)).leading_zeros() as usize - 1) / 8;
+                self.bytes(row, number.to_be_bytes().get(spare..))
+            }
+        }
+    }
+
     fn boolean(&mut self, row: u32, value: bool) -> usize {
         self.begin(row, 1);
         let page = &mut self.page;
@@ -214,13 +228,12 @@ impl Group {
                 Cell::Float(it) => leaf.fixed(at, it.to_le_bytes()),
                 Cell::Double(it) => leaf.fixed(at, it.to_le_bytes()),
                 Cell::Text(it) => leaf.bytes(at, Some(it.as_bytes())),
-                Cell::Bytes(it) if *kind == ColumnType::Bytes => leaf.bytes(at, Some(it)),
-                Cell::Bytes(it) => {
-                    // Readers expect a decimal in its shortest form.
-                    let number = cells::unscaled(it);
-                    let spare = ((number ^ (number >> 127)).leading_zeros() as usize - 1) / 8;
-                    leaf.bytes(at, number.to_be_bytes().get(spare..))
-                }
+                Cell::Bytes(it) => match kind {
+                    ColumnType::Decimal { precision, .. } => {
+                        leaf.decimal(at, cells::unscaled(it), *precision)
+                    }
+                    _ => leaf.bytes(at, Some(it)),
+                },
             };
         }
     }

@@ -8,6 +8,7 @@ use parquet::schema::types::{SchemaDescPtr, SchemaDescriptor, Type, TypePtr};
 use schemas::{Column, ColumnType};
 
 use crate::columns::Layout;
+use crate::limits::FIXED_LEAVES;
 
 /// Builds the Parquet schema of a file: the fixed columns, followed by those of `layout`.
 pub(super) fn of(layout: &Layout) -> Result<SchemaDescPtr> {
@@ -43,37 +44,48 @@ pub(super) fn typed_columns(schema: &SchemaDescriptor) -> Vec<Column> {
         Boolean, Bytes, Date, Decimal, Double, Float, Int, Long, Text, TimestampMicros,
         TimestampMillis, UnsignedLong,
     };
-    let typed =
-        schema.columns().iter().skip(crate::parquet::group::FIXED_LEAVES).filter_map(|column| {
-            let digits =
-                column.type_precision().try_into().ok().zip(column.type_scale().try_into().ok());
-            let plain = [
-                Boolean,
-                Int,
-                Long,
-                UnsignedLong,
-                Float,
-                Double,
-                Text,
-                Bytes,
-                Date,
-                TimestampMillis,
-                TimestampMicros,
-            ];
+    let typed = schema.columns().iter().skip(FIXED_LEAVES).filter_map(|column| {
+        let name = column.name().to_owned();
+        // Older files have every decimal as BYTE_ARRAY, so the physical type does not count.
+        if let (Ok(precision), Ok(scale)) =
+            (column.type_precision().try_into(), column.type_scale().try_into())
+        {
+            return Some(Column { name, kind: Decimal { precision, scale } });
+        }
 
-            let mut kinds = digits
-                .map(|(precision, scale)| Decimal { precision, scale })
-                .into_iter()
-                .chain(plain);
-            let is_same = |it: TypePtr| {
-                it.get_physical_type() == column.physical_type()
-                    && it.get_basic_info().logical_type_ref() == column.logical_type_ref()
-            };
-            let kind = kinds
-                .find(|it| leaf(column.name(), *it, Repetition::OPTIONAL).is_ok_and(is_same))?;
-            Some(Column { name: column.name().to_owned(), kind })
-        });
+        let plain = [
+            Boolean,
+            Int,
+            Long,
+            UnsignedLong,
+            Float,
+            Double,
+            Text,
+            Bytes,
+            Date,
+            TimestampMillis,
+            TimestampMicros,
+        ];
+
+        let is_same = |it: TypePtr| {
+            it.get_physical_type() == column.physical_type()
+                && it.get_basic_info().logical_type_ref() == column.logical_type_ref()
+        };
+        let kind = plain
+            .into_iter()
+            .find(|it| leaf(column.name(), *it, Repetition::OPTIONAL).is_ok_and(is_same))?;
+        Some(Column { name, kind })
+    });
     typed.collect()
+}
+
+/// The physical type of a decimal. Spark reads BYTE_ARRAY only if a long is too small.
+pub(super) fn decimal_storage(precision: u8) -> Physical {
+    match precision {
+        ..=9 => Physical::INT32,
+        10..=18 => Physical::INT64,
+        19.. => Physical::BYTE_ARRAY,
+    }
 }
 
 /// Builds the Parquet type of a primitive column, with the physical and the logical type for `kind`.
@@ -98,7 +110,7 @@ fn leaf(name: &str, kind: ColumnType, repetition: Repetition) -> Result<TypePtr>
         ColumnType::Decimal { precision, scale } => {
             digits = precision.into();
             fraction = scale.into();
-            (Physical::BYTE_ARRAY, Some(LogicalType::decimal(fraction, digits)))
+            (decimal_storage(precision), Some(LogicalType::decimal(fraction, digits)))
         }
     };
 
@@ -131,7 +143,8 @@ mod tests {
             TimestampMicros,
         ];
 
-        let kinds = kinds.into_iter().chain([Decimal { precision: 38, scale: 18 }]);
+        let kinds =
+            kinds.into_iter().chain([9, 18, 38].map(|precision| Decimal { precision, scale: 2 }));
         let columns = Vec::from_iter(kinds.map(|kind| Column { name: format!("{kind:?}"), kind }));
         let schema = of(&Layout { generation: 1, columns: columns.clone() }).unwrap();
         assert_eq!(typed_columns(&schema), columns);

@@ -9,13 +9,13 @@ use records::Record;
 use registry::{Mark, Side};
 use schemas::{Cell, Column, ColumnType, Schema};
 
-use crate::cells;
 use crate::columns::{self, Layout, Placement, Union};
 use crate::error::RegistryError;
 use crate::limits::{
     COLUMNS_MAX, LIKELY_ID_MAX, MISS_LASTS, MISSES_MAX, MISSES_TRUSTED, RECENT_MAX, SCHEMAS_MAX,
 };
 use crate::options::Schemas;
+use crate::widening;
 
 /// DuckDB keeps microseconds in 64 bits, and fails on a whole column for one time that it cannot hold.
 const MILLIS_MAX: u64 = 9_000_000_000_000_000;
@@ -49,8 +49,9 @@ impl DecodedRecord {
     pub(super) fn widen(&mut self, layout: &Layout) {
         for (index, kind, cell) in &mut self.cells {
             if let Some(column) = layout.columns.get(*index).filter(|it| it.kind != *kind) {
-                self.replaces_value &= !cells::is_rounded(cell, column.kind);
-                *cell = cells::widened(std::mem::replace(cell, Cell::Null), *kind, column.kind);
+                let widened = widening::widen(cell, *kind, column.kind);
+                self.replaces_value &= widened.is_exact;
+                *cell = widened.cell;
                 *kind = column.kind;
             }
         }

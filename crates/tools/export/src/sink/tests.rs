@@ -239,7 +239,7 @@ fn columns_get_distinct_names_and_only_widen() {
 
     let mut union = columns::Union::default();
     let kinds =
-        [ColumnType::Int, ColumnType::Long, ColumnType::Int, ColumnType::Date, ColumnType::Long];
+        [ColumnType::Int, ColumnType::Long, ColumnType::Int, ColumnType::Boolean, ColumnType::Long];
     let generations = kinds.map(|it| union.place(vec![column("a", it)]).unwrap().generation);
     assert_eq!(generations, [1, 2, 2, 3, 3]);
     assert_eq!(union.layout.columns, [column("a", ColumnType::Text)]);
