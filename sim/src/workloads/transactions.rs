@@ -24,8 +24,8 @@ const TOPIC: &str = "payments";
 const PARTITIONS: [i32; 2] = [0, 1];
 const ANSWER_WITHIN: Duration = Duration::from_secs(4);
 const TRANSACTION_TIMEOUTS_MS: [i32; 2] = [1_000, 10_000];
-/// A request is repeated for as long as such a transaction can last.
-const RETRY_TIME: Duration = Duration::from_secs(10);
+/// A request is repeated for at least as long as its transaction can last.
+const RETRY_TIME_MIN: Duration = Duration::from_secs(10);
 
 /// Kafka's defaults. Under heavy packet loss, one request takes seconds, so the short times above would fail every transaction.
 const USUAL_ANSWER_WITHIN: Duration = Duration::from_secs(30);
@@ -69,6 +69,7 @@ struct Producer {
     /// KIP-890: each transaction has its own epoch, and a write adds its partition.
     bumps_epochs: bool,
     answer_within: Duration,
+    retry_time: Duration,
     id: i64,
     epoch: i16,
     /// Each transaction has one record in each partition, so they share this.
@@ -103,6 +104,8 @@ impl Producer {
             name,
             bumps_epochs,
             answer_within,
+            retry_time: RETRY_TIME_MIN
+                .max(Duration::from_millis(transaction_timeout_ms.unsigned_abs().into())),
             id: answer.producer_id,
             epoch: answer.producer_epoch,
             sequence: 0,
@@ -220,7 +223,7 @@ impl Producer {
 
     /// Repeats a request with fresh metadata, as real clients do, unless its error is final.
     async fn insist<T, F: Future<Output = Result<T>>>(&self, attempt: impl Fn() -> F) -> Result<T> {
-        let deadline = Deadline::after(RETRY_TIME);
+        let deadline = Deadline::after(self.retry_time);
         while !deadline.has_passed() {
             match attempt().await {
                 Ok(answer) => return Ok(answer),
