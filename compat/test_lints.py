@@ -9,7 +9,8 @@ from harness.environments import COMPAT
 
 # mypy reads all of these in one run. A new package belongs here.
 PACKAGES = [
-    *(f"clients/{it}" for it in ("amqp10", "http_api", "mqtt", "nats", "notify", "pairs", "remoting", "rocketmq", "schemas", "stomp")),
+    *(f"clients/{it}" for it in ("amqp10", "faithful", "http_api", "mqtt", "nats", "notify", "pairs", "remoting", "rocketmq", "schemas",
+                                       "stomp")),
     *(f"faults/{it}" for it in ("alerts", "bounds", "chaos", "contract", "gateway", "levels", "slim.py", "slips")),
     *(f"tools/{it}" for it in ("balance", "export", "insight", "mirror", "outbox", "security", "tiers")),
     *(f"packages/{it}" for it in ("containers", "guide/protocols.py", "guide/servers.py", "helm", "quickstart")),

@@ -1,5 +1,7 @@
 """AMQP 1.0 and JMS on one node, on three, and on Artemis or RabbitMQ. A complete run writes docs/results/amqp10.json."""
 
+import json
+import subprocess
 from functools import partial
 
 import pytest
@@ -82,3 +84,12 @@ def test_scenario(request, side_by_side, stage, check, nodes):
 @cases({"failover": BOTH}, java=["failover"])
 def test_failover(cluster, check):
     jms.failover(cluster)
+
+
+@cases({"rabbitmq_client": BOTH})
+def test_the_client_of_rabbitmq(cluster, check):
+    cluster.start({"amqp.announce.rabbitmq": "true"})
+    command = [*python_program(HERE / check / "app.py"), str(cluster.ports["amqp"][-1])]
+    seen = json.loads(subprocess.run(command, stdout=subprocess.PIPE, timeout=120, check=True).stdout)
+    assert seen == {"types": ["quorum", "classic", "stream"], "conflict": True, "counts": [1, 2, 2], "purged": 2, "consumed": "first"}
+    assert cluster.walser("amqp", "queue", "list") == []

@@ -15,7 +15,8 @@ NEEDS = {"python": [], "node": ["node"], "java": ["java"], "go": ["go"], "hivemq
 # Only Walser can take these. Each gets new nodes.
 OWN = ("walser_only.records", "walser_only.neighbours", "walser_only.operating", "walser_only.limits", "walser_only.slow",
        "walser_only.newcomers", "walser_only.floods", "rights.rights", "rights.hidden", "rights.retired", "rights.certificates",
-       "framing.websocket", "logins.tokens", "logins.storm", "crashes.leftovers", "crashes.clean_stop", "crashes.kills")
+       "framing.websocket", "logins.tokens", "logins.storm", "crashes.leftovers", "crashes.clean_stop", "crashes.kills",
+       "node_red.overlapping_filters")
 OWN_IN_CI = ("walser_only.records", "walser_only.neighbours", "walser_only.operating", "walser_only.newcomers", "rights.rights",
              "rights.retired", "crashes.leftovers")
 
@@ -68,7 +69,7 @@ def test_portable(side_by_side, suite_work, stage, check, nodes):
     side_by_side(lambda ports: partial(play, ports), threads=8, servers="ports", alone=[*EXCHANGES, "tools"])
 
 
-@cases(dict.fromkeys(OWN, BOTH), ci_nodes=3, ci=OWN_IN_CI)
+@cases(dict.fromkeys(OWN, BOTH), ci_nodes=3, ci=OWN_IN_CI, node=["node_red.overlapping_filters"])
 def test_walser_only(cluster, check):
     load("clients.mqtt", check)(cluster)
 

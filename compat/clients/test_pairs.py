@@ -1,6 +1,7 @@
 """A message goes in through each protocol, and comes out through each. With three nodes, writer and reader use different ones.
 
-The message has a `traceparent` and a `tracestate`. Some writers send it on a detour: through a delay, or as a dead letter.
+Its body and headers are arbitrary, from a seed. It has a `traceparent` and a `tracestate`.
+Some writers send it on a detour: through a delay, or as a dead letter.
 """
 
 import itertools
@@ -16,7 +17,7 @@ CLIENTS = environments.ALL_PROTOCOLS
 pytestmark = pytest.mark.go
 READERS = ["kafka", "rocketmq", "remoting", "http", "mqtt", "amqp", "amqp10", "stomp", "nats"]
 WRITERS = [*READERS, "delay", "queue-letter", "share-letter"]
-PAIRS = list(itertools.product(WRITERS, READERS))
+PAIRS = list(itertools.product(WRITERS, READERS, range(3)))
 
 
 @pytest.fixture
@@ -35,7 +36,8 @@ def start(cluster):
     return lambda pair, _cleanup: cross(cluster, PAIRS.index(pair), *pair)
 
 
-@pytest.mark.parametrize(("stage", "check", "nodes"), [case("all", pair, name="-to-".join(pair), nodes=nodes, marks=["ci"] * (nodes == 1))
+@pytest.mark.parametrize(("stage", "check", "nodes"), [case("all", pair, name="{}-to-{}-seed{}".format(*pair), nodes=nodes,
+                                                            marks=["ci"] * (nodes == 1 and pair[2] == 0))
                                                        for nodes in BOTH for pair in PAIRS])
 def test_pairs(side_by_side, stage, check, nodes):
     side_by_side(start, threads=4)

@@ -120,7 +120,7 @@ const QUEUES: Step = Step {
     needs: &[&PYTHON],
     run: || {
         pytest::ci(
-            "clients/test_amqp.py clients/test_stomp.py clients/test_amqp10.py clients/test_pairs.py",
+            "clients/test_amqp.py clients/test_stomp.py clients/test_amqp10.py clients/test_pairs.py clients/test_faithful.py",
         )
     },
 };

@@ -53,12 +53,12 @@ def own_timeout(_: Lab, scene: Scene) -> None:
 
 
 def imported_type(lab: Lab, scene: Scene) -> None:
-    """The import keeps the type of a queue, also if the file does not repeat it among the arguments."""
+    """As in RabbitMQ, the import takes the type of a queue only from its arguments."""
     with NamedTemporaryFile("w") as file:
         json.dump({"queues": [{"name": scene.name(), "type": "quorum"}]}, file)
         file.flush()
         lab.walser("amqp", "import", file.name)
-    scene.queue(queue_type="quorum")
+    scene.queue()
 
 
 def small_target(lab: Lab, scene: Scene) -> None:

@@ -91,7 +91,7 @@ def invalid_filters(scene: Scene) -> None:
 
 @checks("3.3.5-1 3.8.4-3 3.8.4-4 3.8.4-5 3.9.3-1", "3.3.4-2 3.3.4-3 3.3.4-4 3.3.4-5 3.8.4-3 3.8.4-5 3.8.4-6 3.9.3-1")
 def overlaps(scene: Scene) -> None:
-    """Filters that overlap give the highest QoS and all their ids; an equal filter replaces its subscription."""
+    """Filters that overlap give the highest QoS, and in MQTT 5 a copy each; an equal filter replaces its subscription."""
     client = scene.connect()
     expect("codes", client.subscribe(f"{scene.name}/#", f"{scene.name}/b", options=0, properties=[("subscription", 1)]), [0, 0])
     client.subscribe(f"{scene.name}/+", options=0, properties=[("subscription", 2)])
@@ -101,7 +101,8 @@ def overlaps(scene: Scene) -> None:
     copies = list(iter(lambda: (it := client.receive()).payload == b"x" and it, False))
     expect("the highest QoS", max(it.qos for it in copies if it), 1)
     if scene.version == 5:
-        expect("ids", {number for it in copies if it for number in it.get("subscription")}, {1, 268_435_455})
+        expect("the id and the QoS of each copy", sorted((it.get("subscription"), it.qos) for it in copies if it),
+               [([1], 0), ([268_435_455], 1)])
 
 
 @checks("3.10.4-1 3.10.4-2 3.10.4-3 3.10.4-4 3.10.4-5 3.10.4-6", "3.10.4-1 3.10.4-2 3.10.4-3 3.10.4-4 3.10.4-5 3.10.4-6 3.11.3-1 3.11.3-2")

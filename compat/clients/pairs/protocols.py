@@ -54,8 +54,8 @@ Reading = Iterator[Message | None]
 
 
 def own(headers: Any) -> dict[str, Any]:
-    """Picks the application's headers from all that a client has received."""
-    return {name: (headers or {}).get(name) for name in HEADERS}
+    """All headers that a client has received."""
+    return dict(headers or {})
 
 
 def from_headers(body: bytes, headers: Any) -> Message:
@@ -153,7 +153,8 @@ def read_http(port: int, name: str) -> Reading:
     yield None
     url = f"http://{HOST}:{port}/api/v1/topics/{name}/records"
     record = until("a record", lambda: json.load(urlopen(url, timeout=WAIT_SECONDS))["records"], WAIT_SECONDS)[0]
-    yield from_headers(base64.b64decode(record["value_base64"]), {it["name"]: it.get("value") for it in record["headers"]})
+    body = base64.b64decode(record["value_base64"]) if "value_base64" in record else record["value"].encode()
+    yield from_headers(body, {it["name"]: it.get("value") for it in record["headers"]})
 
 
 def mqtt_client(port: int, cleanup: ExitStack) -> Any:

@@ -187,7 +187,7 @@ const STEPS: &[&Step] = &[
     },
     &Step {
         name: "export",
-        about: "DuckDB reads exports, through kills and changes of schemas",
+        about: "DuckDB and Spark read exports, through kills and changes of schemas",
         needs: &[&PYTHON],
         run: || pytest::full("tools/test_export.py"),
     },
@@ -315,9 +315,9 @@ const STEPS: &[&Step] = &[
     },
     &Step {
         name: "pairs",
-        about: "a message through every pair of protocols",
+        about: "arbitrary messages through every pair of protocols, and counts that leave out the broker's records",
         needs: &[&PYTHON],
-        run: || pytest::full("clients/test_pairs.py"),
+        run: || pytest::full("clients/test_pairs.py clients/test_faithful.py"),
     },
     &Step {
         name: "admin",

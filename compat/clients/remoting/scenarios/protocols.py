@@ -59,11 +59,11 @@ def kafka(scene: Scene) -> None:
     expect("the record", (record.value(), record.partition(), record.offset()), (b"classic", receipt.queue, receipt.offset))
     expect("its headers", [headers.get(it) for it in ("rocketmq.id", "rocketmq.tag", "rocketmq.key", "p")], [receipt.id, *MARKS])
     lab.produce(scene.name, "kafka", "")
-    got, again = (scene.consumer(group=f"{scene.name}-{it}", tags="t").gets(["classic", "kafka", "\0"]) for it in range(2))
+    got, again = (scene.consumer(group=f"{scene.name}-{it}", tags="t").gets(["classic", "kafka", ""]) for it in range(2))
     expect("the message from Kafka", marks(got["kafka"]), MARKS)
     expect("its id in another group", again["kafka"].id, got["kafka"].id)
     expect("different ids", len({it.id for it in got.values()}), 3)
-    expect("messages with WALSER_EMPTY", [body for body, it in got.items() if "WALSER_EMPTY" in it.properties], ["\0"])
+    expect("messages with WALSER_EMPTY", [body for body, it in got.items() if "WALSER_EMPTY" in it.properties], [""])
 
 
 def await_shown(scene: Scene, group: str, members: int, lag: int) -> None:

@@ -96,7 +96,7 @@ impl NotifyAgent {
                 (epoch, expires, erased_at, Issuer::Anonymous)
             }
             Grant::Issued { epoch, expires, erased_at, login: Some(sealed) } => {
-                let (login, address) = tokens::unseal(&app, sealed).ok_or_else(bad_token)?;
+                let (login, address) = tokens::unseal(&app, &sealed).ok_or_else(bad_token)?;
                 (epoch, expires, erased_at, Issuer::Login(login, address))
             }
             Grant::Unsubscribe(_) => return Err(bad_token()),

@@ -6,14 +6,16 @@ use std::net::IpAddr;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use broker::access::Login;
-use ring::{aead, hmac};
+use broker::access::{Login, Secret};
+use ring::hmac;
 use serde::{Deserialize, Serialize};
 use templates::{App, Catalog, UserTag};
 
 /// The longest token that is decoded. One with the longest names fits.
 const TOKEN_BYTES_MAX: usize = 2_240;
 const SIGNATURE_BYTES: usize = 32;
+/// The purpose for which logins are sealed.
+const LOGIN: &str = "login";
 
 /// What a token allows. Mails hold tokens for years, so new variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,30 +51,13 @@ pub(crate) fn tag(app: &App, user: &str) -> UserTag {
 }
 
 /// Encrypts a login and its address for a token, because end users have no business knowing the broker's users.
-///
-/// The nonce is a keyed hash of the login, so two different logins never share one.
 pub(crate) fn seal(app: &App, login: &(Login, IpAddr)) -> Option<Vec<u8>> {
-    let mut sealed = postcard::to_stdvec(login).ok()?;
-    let hash = hmac::sign(&key(app), &[b"login nonce ", sealed.as_slice()].concat());
-    let nonce = *hash.as_ref().first_chunk()?;
-    let unique = aead::Nonce::assume_unique_for_key(nonce);
-    sealing_key(app)?.seal_in_place_append_tag(unique, aead::Aad::empty(), &mut sealed).ok()?;
-    Some([nonce.as_slice(), &sealed].concat())
+    Secret::new(app.secret.0).seal(LOGIN, &postcard::to_stdvec(login).ok()?)
 }
 
 /// Undoes [`seal`].
-pub(crate) fn unseal(app: &App, mut sealed: Vec<u8>) -> Option<(Login, IpAddr)> {
-    let (nonce, text) = sealed.split_first_chunk_mut()?;
-    let nonce = aead::Nonce::assume_unique_for_key(*nonce);
-    let plain = sealing_key(app)?.open_in_place(nonce, aead::Aad::empty(), text).ok()?;
-    postcard::from_bytes(plain).ok()
-}
-
-fn sealing_key(app: &App) -> Option<aead::LessSafeKey> {
-    let secret = hmac::sign(&key(app), b"login key");
-    aead::UnboundKey::new(&aead::CHACHA20_POLY1305, secret.as_ref())
-        .ok()
-        .map(aead::LessSafeKey::new)
+pub(crate) fn unseal(app: &App, sealed: &[u8]) -> Option<(Login, IpAddr)> {
+    postcard::from_bytes(&Secret::new(app.secret.0).unseal(LOGIN, sealed)?).ok()
 }
 
 pub(crate) fn sign(app: &App, user: &str, grant: Grant) -> String {
@@ -108,7 +93,7 @@ mod tests {
         let login = (login, IpAddr::from([0xffff; 8]));
         let sealed = seal(&app, &login).unwrap();
         assert!(!sealed.windows(8).any(|part| part == b"nnnnnnnn"), "the name is readable");
-        assert_eq!(unseal(&app, sealed.clone()), Some(login));
+        assert_eq!(unseal(&app, &sealed), Some(login));
 
         let grant = Grant::Issued {
             epoch: u32::MAX,

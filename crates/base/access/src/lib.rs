@@ -19,6 +19,7 @@ mod quota;
 mod regex;
 mod resource;
 pub mod scram;
+mod sealing;
 mod secret;
 mod user_id;
 

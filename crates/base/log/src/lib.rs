@@ -100,3 +100,5 @@ pub use slice::{Slice, Wait};
 pub use sync::{Notifier, SyncResults, Syncer, ThreadError};
 pub use transactions::{AbortedTransaction, Marker};
 pub use validate::{Intake, Origin};
+
+pub use validate::copy_allowance;

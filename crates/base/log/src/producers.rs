@@ -229,7 +229,7 @@ impl Producers {
             }
             producer.batches.push_back(ProducedBatch::of(header));
         }
-        begins.then_some(Change::Began(header.base_offset))
+        begins.then_some(Change::Began(header.base_offset, producer_id))
     }
 
     /// Removes producers that have written nothing for `after_ms` and have no open transaction.
@@ -326,6 +326,14 @@ impl Producers {
     /// Whether any producer has ended a transaction.
     pub(crate) fn has_ended_transactions(&self) -> bool {
         self.table.values().any(|producer| producer.coordinator_epoch.is_some())
+    }
+
+    /// Whether a producer with a reserved id has begun or ended a transaction.
+    pub(crate) fn has_brokers_transactions(&self) -> bool {
+        let mut reserved = self.table.iter().filter(|(id, _)| id.is_reserved());
+        reserved.any(|(_, producer)| {
+            producer.txn_start.is_some() || producer.coordinator_epoch.is_some()
+        })
     }
 
     /// First offset of each open transaction.
@@ -531,7 +539,7 @@ pub(crate) fn known_epoch(epoch: LeaderEpoch) -> Option<LeaderEpoch> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     /// A transaction began at this offset.
-    Began(Offset),
+    Began(Offset, ProducerId),
     /// A transaction ended.
     Ended(Ended),
 }

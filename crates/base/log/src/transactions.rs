@@ -121,6 +121,15 @@ impl Log {
         first.map_or(high_watermark, |first| first.max(self.log_start()).min(high_watermark))
     }
 
+    /// Like [`Log::last_stable`], but only a log with transactions of the broker's own holds readers back.
+    #[must_use]
+    pub fn last_stable_of_broker(&self, high_watermark: Offset) -> Offset {
+        let stable = self.last_stable(high_watermark);
+        let is_held_back =
+            stable < high_watermark && self.transactions.ongoing.lock().has_brokers_own;
+        if is_held_back { stable } else { high_watermark }
+    }
+
     /// Tells a reopened log the last stable offset that it had when it was closed.
     pub fn assume_stable(&self, stable: Offset) {
         self.transactions.change(|ongoing| ongoing.assume_stable(stable));

@@ -159,6 +159,8 @@ fn prepare_one<'a>(
     config: &LogConfig,
     now: Now,
 ) -> Result<Prepared<'a>, AppendError> {
+    let intake =
+        Intake { added_bytes: intake.added_bytes + copy_allowance(batch.bytes, config), ..intake };
     check_size(batch.bytes.len().saturating_sub(intake.added_bytes), origin, config)?;
     batch.check_crc()?;
     let header = &batch.header;
@@ -286,6 +288,27 @@ fn recompress<'a>(
     let header = BatchHeader::parse(&bytes)?;
     let rest = bytes.split_off(HEADER_LEN.min(bytes.len()));
     Ok(Prepared { header, head: header.to_bytes(), head_len: HEADER_LEN, rest: Cow::Owned(rest) })
+}
+
+/// The bytes by which a batch may exceed the limit, because the broker has added fields to a copy of its record: the id of the original, or
+/// the history of an AMQP dead letter.
+///
+/// A redrive sends such a record like any client. A client that writes these headers itself gains no more than these bytes.
+#[must_use]
+pub fn copy_allowance(batch: &[u8], config: &LogConfig) -> usize {
+    const BY_HEADER: [(&str, usize); 2] =
+        [(records::id::FIRST_ID, 80), ("x-last-death-queue", 4 << 10)];
+    if batch.len() <= config.max_message_bytes as usize {
+        return 0;
+    }
+
+    let batch = Batch::parse(batch).ok().filter(|batch| batch.header.codec() == Codec::None);
+    let Some(Ok(record)) = batch.and_then(|batch| batch.records(batch.record_section()).next())
+    else {
+        return 0;
+    };
+    let has_header = |name: &str| record.headers.clone().any(|(key, _)| key == name.as_bytes());
+    BY_HEADER.iter().filter(|(name, _)| has_header(name)).map(|(_, bytes)| bytes).sum()
 }
 
 fn check_size(size: usize, origin: Origin, config: &LogConfig) -> Result<(), AppendError> {

@@ -69,6 +69,15 @@ pub fn get<'a>(block: &'a [u8], name: &'a str) -> Option<&'a str> {
     str::from_utf8(values(block, name).next()?).ok()
 }
 
+/// Whether a message only asks where it would go, and must reach nobody. As in nats-server, that needs a destination for the trace.
+#[must_use]
+pub fn is_trace_only(block: &[u8]) -> bool {
+    let is_on = |value: &str| ["1", "true", "on"].iter().any(|it| value.eq_ignore_ascii_case(it));
+    !block.is_empty()
+        && get(block, "Nats-Trace-Only").is_some_and(is_on)
+        && get(block, "Nats-Trace-Dest").is_some()
+}
+
 /// Whether a block says "no responders".
 #[must_use]
 pub fn is_no_responders(block: &[u8]) -> bool {

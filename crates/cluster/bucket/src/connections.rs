@@ -2,6 +2,8 @@
 //!
 //! They run on threads of their own, because an object would hold up a thread that serves clients for milliseconds.
 
+use std::error::Error;
+use std::io;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -9,7 +11,7 @@ use std::time::Duration;
 use env::{Env, JoinSet};
 use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Full};
-use hyper::Response;
+use hyper::{Response, Uri};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
@@ -19,6 +21,9 @@ use parking_lot::Mutex;
 use security::web::{self, Connection, Failure};
 use tokio::runtime::{Builder, Runtime};
 
+use crate::refusal::printable;
+use crate::store::{BucketError, Fault, while_progressing};
+
 /// S3 closes a connection after about 20 idle seconds.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 /// Idle connections that are kept.
@@ -27,6 +32,9 @@ const KEPT_MAX: usize = 32;
 const ANSWER_BYTES_MAX: usize = 1 << 30;
 /// One thread for this many processors. That limits how much CPU the bucket traffic can take.
 const PROCESSORS_PER_THREAD: usize = 2;
+
+/// With a larger buffer, the kernel would take a whole object at once, and its slow upload would look like silence.
+const UNSENT_BYTES_MAX: u32 = 256 << 10;
 
 pub(crate) const CANCELLED: &str = "the request was cancelled";
 
@@ -99,52 +107,74 @@ impl Connections {
     }
 
     /// Sends a request over an idle connection to its server, or over a new one, and reads the whole response.
-    async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, Failure> {
-        let Shared { plain, with_tls, idle, .. } = &*self.0;
-        let (head, body) = request.into_parts();
-        let server = format!("{:?}{:?}", head.uri.scheme(), head.uri.authority());
-
-        let reused = {
-            let mut idle = idle.lock();
-            let now = plain.clock.monotonic();
-            idle.retain(|IdleConnection { connection, used, .. }| {
-                now.saturating_sub(*used) < IDLE_MAX && !connection.is_closed()
-            });
-            idle.iter().rposition(|it| it.server == server).map(|at| idle.remove(at).connection)
-        };
-
-        let mut connection = match reused {
+    async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, Fault> {
+        let url = request.uri();
+        let server = format!("{:?}{:?}", url.scheme(), url.authority());
+        let mut connection = match self.take_idle(&server) {
             Some(connection) => connection,
-            None if head.uri.scheme_str() == Some("https") => {
-                Connection::open(
-                    &with_tls.get_or_init(|| trusting(plain, None)).clone()?,
-                    &head.uri,
-                )
-                .await?
-            }
-            None => Connection::open(plain, &head.uri).await?,
+            None => while_progressing(|| 0, self.connect_to(url)).await?.map_err(classify)?,
         };
 
-        // The connection adds the host itself.
-        let headers = head.headers.iter().filter(|(name, _)| *name != "host");
-        let headers = headers
-            .map(|(name, value)| Ok((name.as_str(), str::from_utf8(value.as_bytes())?)))
-            .collect::<Result<Vec<_>, Failure>>()?;
+        let socket = connection.socket();
+        let bytes_moved = || socket.iter().flat_map(|socket| socket.traffic()).sum();
+        let response = while_progressing(bytes_moved, send(&mut connection, request)).await?;
+        let response = response.map_err(classify)?;
 
-        let response = connection
-            .send(head.method.clone(), &head.uri, &headers, body.collect().await?.to_bytes())
-            .await?;
-        let (head, body) = response.into_parts();
-        let body = web::body(Response::new(body), ANSWER_BYTES_MAX).await?;
-        let mut idle = idle.lock();
+        let mut idle = self.0.idle.lock();
         if idle.len() < KEPT_MAX {
-            idle.push(IdleConnection { server, connection, used: plain.clock.monotonic() });
+            idle.push(IdleConnection { server, connection, used: self.0.plain.clock.monotonic() });
         }
+        Ok(response)
+    }
 
-        Ok(Response::from_parts(
-            head,
-            HttpResponseBody::new(Full::new(body).map_err(|never| match never {})),
-        ))
+    fn take_idle(&self, server: &str) -> Option<Connection> {
+        let mut idle = self.0.idle.lock();
+        let now = self.0.plain.clock.monotonic();
+        idle.retain(|IdleConnection { connection, used, .. }| {
+            now.saturating_sub(*used) < IDLE_MAX && !connection.is_closed()
+        });
+        idle.iter().rposition(|it| it.server == server).map(|at| idle.remove(at).connection)
+    }
+
+    async fn connect_to(&self, url: &Uri) -> Result<Connection, Failure> {
+        let Shared { plain, with_tls, .. } = &*self.0;
+        let env = match url.scheme_str() {
+            Some("https") => with_tls.get_or_init(|| trusting(plain, None)).clone()?,
+            _ => plain.clone(),
+        };
+
+        let connection = Connection::open(&env, url).await?;
+        if let Some(socket) = connection.socket() {
+            socket.limit_unsent(UNSENT_BYTES_MAX);
+        }
+        Ok(connection)
+    }
+}
+
+async fn send(connection: &mut Connection, request: HttpRequest) -> Result<HttpResponse, Failure> {
+    let (head, body) = request.into_parts();
+    // The connection adds the host itself.
+    let headers = head.headers.iter().filter(|(name, _)| *name != "host");
+    let headers = headers
+        .map(|(name, value)| Ok((name.as_str(), str::from_utf8(value.as_bytes())?)))
+        .collect::<Result<Vec<_>, Failure>>()?;
+    let body = body.collect().await?.to_bytes();
+
+    let response = connection.send(head.method.clone(), &head.uri, &headers, body).await?;
+    let (head, body) = response.into_parts();
+    let body = web::body(Response::new(body), ANSWER_BYTES_MAX).await?;
+    let body = HttpResponseBody::new(Full::new(body).map_err(|never| match never {}));
+    Ok(Response::from_parts(head, body))
+}
+
+/// A handshake that TLS refuses, as for a certificate, is final. Every other failure of a connection can pass.
+#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
+fn classify(failure: Failure) -> Fault {
+    let causes = std::iter::successors(Some(&*failure as &dyn Error), |cause| (*cause).source());
+    let cause = printable(&causes.last().map(ToString::to_string).unwrap_or_default());
+    match failure.downcast_ref::<io::Error>().map(io::Error::kind) {
+        Some(io::ErrorKind::InvalidData) => BucketError::Failed(cause).into(),
+        _ => Fault::Transient(cause),
     }
 }
 
@@ -161,12 +191,12 @@ impl HttpService for Connections {
         'a: 'b,
         Self: 'b,
     {
-        let failure = |error| HttpError::new(HttpErrorKind::Request, std::io::Error::other(error));
+        let failure = |fault: Fault| HttpError::new(HttpErrorKind::Request, fault);
         let connections = self.clone();
         Box::pin(async move {
             let answer =
                 self.on_own_threads(async move { connections.exchange(request).await }).await;
-            answer.unwrap_or_else(|| Err(Failure::from(CANCELLED))).map_err(failure)
+            answer.unwrap_or_else(|| Err(Fault::Transient(CANCELLED.to_owned()))).map_err(failure)
         })
     }
 }

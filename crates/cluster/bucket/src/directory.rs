@@ -7,16 +7,29 @@
 use std::io::{self, ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use env::disk::OpenMode;
 use env::{Disk, Env};
 use tokio::sync::Semaphore;
 
-use crate::store::{BucketError, Fault, Request, Store};
+use crate::store::{BucketError, Fault, Request, Store, while_progressing};
 
 /// A network file system can hang, and must not take all threads then.
 const THREADS_MAX: usize = 16;
+/// A file system does not show its progress inside a call. So a file is read, or written and synced, in pieces of this size.
+const PIECE_BYTES: usize = 2 << 20;
+
+/// Counts the steps that a blocking thread has finished.
+#[derive(Default)]
+struct Progress(AtomicU64);
+
+impl Progress {
+    fn advance(&self) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+}
 
 #[derive(Clone)]
 pub(crate) struct Directory {
@@ -41,17 +54,24 @@ impl Directory {
     fn run<'a, T: Send + 'static>(
         &'a self,
         name: &'a str,
-        work: impl FnOnce(&dyn Disk, &Path) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&dyn Disk, &Path, &Progress) -> io::Result<T> + Send + 'static,
     ) -> Request<'a, T> {
         Box::pin(async move {
             let disk = self.env.disk.clone();
             let path = self.root.join(name);
-            let thread = self.threads.clone().acquire_owned().await;
-            let working = env::blocking(move || {
-                let _thread = thread;
-                work(&*disk, &path)
-            });
-            working.await.map_err(io::Error::other).flatten().map_err(|error| {
+            let progress = Arc::new(Progress::default());
+            let reported = progress.clone();
+            let working = async {
+                let thread = self.threads.clone().acquire_owned().await;
+                env::blocking(move || {
+                    let _thread = thread;
+                    work(&*disk, &path, &reported)
+                })
+                .await
+            };
+
+            let outcome = while_progressing(|| progress.0.load(Ordering::Relaxed), working).await?;
+            outcome.map_err(io::Error::other).flatten().map_err(|error| {
                 let cause = format!("{}: {error}", self.root.display());
                 match error.kind() {
                     ErrorKind::NotFound => BucketError::Missing(name.to_owned()).into(),
@@ -78,7 +98,7 @@ impl Store for Directory {
         let random = self.env.random.next_u64();
         let private_root = self.is_private.then(|| self.root.clone());
         let top_folder = name.split_once('/').map(|(first, _)| self.root.join(first));
-        self.run(name, move |disk, path| {
+        self.run(name, move |disk, path, progress| {
             if let Some(folder) = top_folder {
                 // Earlier releases left its permissions to the umask. It may be missing, or belong to another node's user.
                 let _ = disk.make_private(&folder);
@@ -89,7 +109,8 @@ impl Store for Directory {
             }
 
             let unfinished = PathBuf::from(format!("{}.{random:016x}.tmp", path.display()));
-            let outcome = write(disk, private_root.as_deref(), &unfinished, path, &content);
+            let outcome =
+                write(disk, private_root.as_deref(), &unfinished, path, &content, progress);
             if outcome.is_err() {
                 let _ = disk.remove_file(&unfinished);
             }
@@ -103,23 +124,37 @@ impl Store for Directory {
     }
 
     fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> Request<'a, Bytes> {
-        self.run(name, move |disk, path| disk.read(path, bytes_max).map(Bytes::from))
+        self.run(name, move |disk, path, progress| {
+            let file = disk.open(path, OpenMode::Read)?;
+            let len = Some(file.len()?)
+                .filter(|len| *len <= bytes_max)
+                .and_then(|len| len.try_into().ok());
+            let mut content = vec![0; len.ok_or(ErrorKind::FileTooLarge)?];
+            for (piece, position) in content.chunks_mut(PIECE_BYTES).zip((0..).step_by(PIECE_BYTES))
+            {
+                file.read_exact_at(piece, position)?;
+                progress.advance();
+            }
+            Ok(content.into())
+        })
     }
 
     fn list<'a>(&'a self, folder: &'a str, count_max: usize) -> Request<'a, Vec<String>> {
         let prefix = folder.to_owned();
-        self.run(folder, move |disk, path| {
+        self.run(folder, move |disk, path, progress| {
             let mut names = Vec::new();
-            walk(disk, path, &prefix, count_max, &mut names).map(|()| names)
+            walk(disk, path, &prefix, count_max, &mut names, progress).map(|()| names)
         })
     }
 
     fn delete<'a>(&'a self, names: &'a [String]) -> Request<'a, ()> {
         let names = names.to_vec();
-        self.run("", move |disk, root| {
-            names.iter().try_for_each(|name| match disk.remove_file(&root.join(name)) {
-                Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-                outcome => outcome,
+        self.run("", move |disk, root, progress| {
+            names.iter().inspect(|_| progress.advance()).try_for_each(|name| {
+                match disk.remove_file(&root.join(name)) {
+                    Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+                    outcome => outcome,
+                }
             })
         })
     }
@@ -133,6 +168,7 @@ fn write(
     unfinished: &Path,
     path: &Path,
     content: &[u8],
+    progress: &Progress,
 ) -> io::Result<()> {
     let folder = path.parent().unwrap_or(path);
     let missing = folder.ancestors().take_while(|it| !disk.exists(it)).count();
@@ -141,8 +177,14 @@ fn write(
     }
     disk.create_private_dir(folder)?;
     let file = disk.open(unfinished, OpenMode::CreateNew)?;
-    file.write_all_at(&[IoSlice::new(content)], 0)?;
-    file.sync_data()?;
+    for (piece, position) in content.chunks(PIECE_BYTES).zip((0..).step_by(PIECE_BYTES)) {
+        file.write_all_at(&[IoSlice::new(piece)], position)?;
+        file.sync_data()?;
+        progress.advance();
+    }
+    if content.is_empty() {
+        file.sync_data()?;
+    }
 
     // Drop the file from the page cache. The check of an upload then reads the disk, and old records take no memory from live ones.
     file.evict();
@@ -163,7 +205,9 @@ fn walk(
     prefix: &str,
     count_max: usize,
     names: &mut Vec<String>,
+    progress: &Progress,
 ) -> io::Result<()> {
+    progress.advance();
     let entries = match disk.read_dir(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         entries => entries?,
@@ -174,7 +218,7 @@ fn walk(
             break;
         }
         if entry.is_dir {
-            walk(disk, &path.join(&entry.name), &name, count_max, names)?;
+            walk(disk, &path.join(&entry.name), &name, count_max, names, progress)?;
         } else {
             names.push(name);
         }

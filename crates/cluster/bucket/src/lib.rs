@@ -1,11 +1,13 @@
 //! A [`Bucket`] stores whole objects by name, in S3 or in a directory.
 //!
 //! Most callers name an object after its content. So a write may be repeated, or land after its caller has timed out, and the store
-//! needs no conditional writes. Each attempt has a deadline. A request is retried with exponential backoff, unless the store has
+//! needs no conditional writes. An attempt lasts for as long as it makes progress. A request is retried with exponential backoff, unless the store has
 //! refused it for good.
 
 mod connections;
+mod container;
 mod directory;
+mod refusal;
 mod s3;
 mod store;
 
@@ -19,9 +21,7 @@ use env::{Backoff, Env};
 use parking_lot::Mutex;
 
 pub use crate::store::BucketError;
-use crate::store::{
-    BYTES_PER_SECOND_MIN, DEADLINE, Fault, Request, Store, deadline_for, silent_for,
-};
+use crate::store::{Fault, Request, SILENCE_MAX, Store};
 
 /// The pauses between two attempts double from the first to the longest.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
@@ -42,16 +42,6 @@ pub struct Traffic {
     pub failures: AtomicU64,
     /// The cause of the latest failed attempt, if its request has waited for longer than [`SHORT_PATIENCE`].
     pub waiting_for: Mutex<Option<String>>,
-    /// Each attempt that has run for longer than [`DEADLINE`] holds a clone.
-    overdue: Arc<()>,
-}
-
-impl Traffic {
-    /// Whether an attempt has run for longer than a small one may. A large transfer gets more time.
-    #[must_use]
-    pub fn is_overdue(&self) -> bool {
-        Arc::strong_count(&self.overdue) > 1
-    }
 }
 
 /// An object store. The names of objects have `/` between folders. Cheap to clone.
@@ -129,7 +119,7 @@ impl Bucket {
     #[env::boxed]
     pub async fn put(&self, name: &str, content: Bytes) -> Result<(), BucketError> {
         let bytes = content.len() as u64;
-        self.attempt(bytes, &|| self.store.put(name, content.clone(), false)).await?;
+        self.attempt(&|| self.store.put(name, content.clone(), false)).await?;
         self.traffic.bytes_written.fetch_add(bytes, Ordering::Relaxed);
         Ok(())
     }
@@ -155,7 +145,7 @@ impl Bucket {
     #[env::boxed]
     pub async fn put_new(&self, name: &str, content: Bytes) -> Result<bool, BucketError> {
         let bytes = content.len() as u64;
-        self.attempt(bytes, &|| self.store.put(name, content.clone(), true)).await?;
+        self.attempt(&|| self.store.put(name, content.clone(), true)).await?;
         // Compare the content: an attempt that timed out may have stored the object, so that the retry found the name taken.
         match self.get(name, bytes).await {
             Err(BucketError::Damaged(_)) => Ok(false),
@@ -166,7 +156,7 @@ impl Bucket {
     /// Reads an object. One with more than `bytes_max` is damaged.
     #[env::boxed]
     pub async fn get(&self, name: &str, bytes_max: u64) -> Result<Bytes, BucketError> {
-        let content = self.attempt(bytes_max, &|| self.store.get(name, bytes_max)).await?;
+        let content = self.attempt(&|| self.store.get(name, bytes_max)).await?;
         self.traffic.bytes_read.fetch_add(content.len() as u64, Ordering::Relaxed);
         Ok(content)
     }
@@ -174,43 +164,35 @@ impl Bucket {
     /// The whole names of the first objects in a folder and below it. Most stores sort them by their bytes.
     #[env::boxed]
     pub async fn list(&self, folder: &str, count_max: usize) -> Result<Vec<String>, BucketError> {
-        // A millisecond for each name.
-        let size = count_max.min(1 << 22) as u64 * BYTES_PER_SECOND_MIN / 1_000;
-        self.attempt(size, &|| self.store.list(folder, count_max)).await
+        self.attempt(&|| self.store.list(folder, count_max)).await
     }
 
     /// Deletes objects. They need not exist.
     #[env::boxed]
     pub async fn delete(&self, names: &[String]) -> Result<(), BucketError> {
         for some in names.chunks(DELETED_AT_ONCE) {
-            self.attempt(0, &|| self.store.delete(some)).await?;
+            self.attempt(&|| self.store.delete(some)).await?;
         }
         Ok(())
     }
 
-    /// Runs `request`, and retries transient failures with backoff for as long as `patience` allows. The deadline of each attempt grows
-    /// with `bytes`, the size of the transfer.
+    /// Runs `request`, and retries transient failures with backoff for as long as `patience` allows.
     async fn attempt<'a, T>(
         &self,
-        bytes: u64,
         request: &(dyn Fn() -> Request<'a, T> + Sync),
     ) -> Result<T, BucketError> {
-        let deadline = deadline_for(bytes);
         let mut backoff = None;
         loop {
-            let mut attempt = request();
-            let mut outcome = env::clock::timeout(DEADLINE, &mut attempt).await;
-            if outcome.is_none() {
-                let _overdue = self.traffic.overdue.clone();
-                outcome = env::clock::timeout(deadline.saturating_sub(DEADLINE), attempt).await;
-            }
-            let has_hung = outcome.is_none();
-            let (cause, is_transient) = match outcome {
-                Some(Ok(answer)) => return Ok(answer),
-                Some(Err(Fault::Final(BucketError::Failed(cause)))) => (cause, false),
-                Some(Err(Fault::Final(error))) => return Err(error),
-                Some(Err(Fault::Transient(cause))) => (cause, true),
-                None => (silent_for(deadline), self.patience > DEADLINE),
+            let fault = match request().await {
+                Ok(answer) => return Ok(answer),
+                Err(fault) => fault,
+            };
+            let has_hung = matches!(fault, Fault::Silent);
+            let (cause, is_transient) = match fault {
+                Fault::Final(BucketError::Failed(cause)) => (cause, false),
+                Fault::Final(error) => return Err(error),
+                Fault::Transient(cause) => (cause, true),
+                Fault::Silent => (fault.to_string(), self.patience > SILENCE_MAX),
             };
             self.traffic.failures.fetch_add(1, Ordering::Relaxed);
 

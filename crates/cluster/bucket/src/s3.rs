@@ -2,23 +2,23 @@
 //!
 //! Without keys, that library asks the machine's metadata address. So each source of credentials is checked here first.
 
-use std::error::Error;
-use std::time::Duration;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use config::{BucketConfig, BucketLogin};
 use env::Env;
-use env::clock::timeout;
 use futures_util::StreamExt;
-use hyper::Uri;
+use hyper::{StatusCode, Uri};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode, RetryConfig, RetryError};
+use object_store::{ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
 use parking_lot::Mutex;
-use quick_xml::events::Event;
 
 use crate::connections::{CANCELLED, Connections};
-use crate::store::{BucketError, DEADLINE, Fault, Request, Store, deadline_for, silent_for};
+use crate::container::ContainerCredentials;
+use crate::refusal::Refusal;
+use crate::store::{BucketError, Request, Store};
 
 /// An environment variable of AWS, and the setting of `object_store` that gets its value.
 type Variable = (&'static str, Key);
@@ -39,14 +39,15 @@ const INSTANCE: [Variable; 4] = [
     ("AWS_EC2_METADATA_SERVICE_ENDPOINT", Key::MetadataEndpoint),
 ];
 
-/// The most characters of a failure's text.
-const FAILURE_CHARS_MAX: usize = 200;
-
 pub(crate) struct S3 {
     store: AmazonS3,
     /// A second client, which sends `remote.storage.checksum`. It is dropped once the server has accepted an upload
     /// only without a checksum.
     with_checksums: Mutex<Option<AmazonS3>>,
+    /// A third client, for stores without DeleteObjects.
+    deleting_singly: AmazonS3,
+    /// Whether the server has refused `If-None-Match`.
+    lacks_conditional_writes: AtomicBool,
     connections: Connections,
     /// Empty, or with a slash at its end.
     prefix: String,
@@ -85,18 +86,30 @@ impl S3 {
         };
 
         let connections = Connections::new(env, config.authorities.as_deref())?;
-        let builder = login(&config.login, &variable)?
+        let mut builder = builder.with_http_connector(connections.clone());
+        let settings = login(&config.login, &variable)?;
+        if let Some(url) = container_url_without_token_file(&settings) {
+            let token =
+                variable("AWS_CONTAINER_AUTHORIZATION_TOKEN").map(|it| it.trim().to_owned());
+            let credentials = ContainerCredentials::new(env, &connections, url.clone(), token);
+            builder = builder.with_credentials(Arc::new(credentials));
+        }
+        let builder = settings
             .into_iter()
-            .fold(builder, |builder, (key, value)| builder.with_config(key, value))
-            .with_http_connector(connections.clone());
+            .fold(builder, |builder, (key, value)| builder.with_config(key, value));
+
         let store = builder.clone().build().map_err(|error| error.to_string())?;
-        let with_checksums = config.checksum.as_ref().map(|algorithm| {
-            let builder = builder.with_credentials(store.credentials().clone());
-            builder.with_config(Key::Checksum, algorithm).build()
-        });
+        let builder = builder.with_credentials(store.credentials().clone());
+        let with_checksums = config
+            .checksum
+            .as_ref()
+            .map(|algorithm| builder.clone().with_config(Key::Checksum, algorithm).build());
+        let deleting_singly = builder.with_disable_bulk_delete(true).build();
         Ok(S3 {
             store,
             with_checksums: with_checksums.transpose().map_err(|error| error.to_string())?.into(),
+            deleting_singly: deleting_singly.map_err(|error| error.to_string())?,
+            lacks_conditional_writes: AtomicBool::new(false),
             connections,
             prefix: if prefix.is_root() { String::new() } else { format!("{prefix}/") },
         })
@@ -107,31 +120,90 @@ impl S3 {
             .map_err(|error| BucketError::Failed(error.to_string()))
     }
 
-    /// Stores one object through `store`. With `is_new`, an existing object stays as it is, and that counts as success.
+    /// Stores one object, with a checksum unless the server refuses that.
     async fn upload(
         &self,
-        store: AmazonS3,
-        path: Path,
-        content: Bytes,
-        is_new: bool,
-    ) -> Result<(), Fault> {
-        let mode = if is_new { PutMode::Create } else { PutMode::Overwrite };
+        path: &Path,
+        content: &Bytes,
+        mode: PutMode,
+    ) -> object_store::Result<()> {
+        let Some(checking) = self.with_checksums.lock().clone() else {
+            return self.upload_through(&self.store, path, content, mode).await;
+        };
+
+        let outcome = self.upload_through(&checking, path, content, mode.clone()).await;
+        // An older server does not know the header of a checksum.
+        let may_refuse_checksum = refusal_in(&outcome).is_some_and(|refusal| {
+            refusal.is_unsupported()
+                || (refusal.status == Some(StatusCode::BAD_REQUEST) && !refusal.is_transient())
+        });
+        if may_refuse_checksum
+            && self.upload_through(&self.store, path, content, mode).await.is_ok()
+        {
+            *self.with_checksums.lock() = None;
+            return Ok(());
+        }
+        outcome
+    }
+
+    async fn upload_through(
+        &self,
+        store: &AmazonS3,
+        path: &Path,
+        content: &Bytes,
+        mode: PutMode,
+    ) -> object_store::Result<()> {
+        let store = store.clone();
+        let path = path.clone();
+        let payload = content.clone().into();
 
         // The library computes the checksum on the thread that calls it.
-        let putting = self.connections.on_own_threads(async move {
-            store.put_opts(&path, content.into(), mode.into()).await
-        });
-        match putting.await.ok_or_else(|| Fault::Transient(CANCELLED.to_owned()))? {
-            Err(object_store::Error::AlreadyExists { .. }) if is_new => Ok(()),
-            outcome => outcome.map(drop).map_err(|it| failed(&it)),
+        let putting = async move { store.put_opts(&path, payload, mode.into()).await.map(drop) };
+        let cancelled =
+            || Err(object_store::Error::Generic { store: "S3", source: CANCELLED.into() });
+        self.connections.on_own_threads(putting).await.unwrap_or_else(cancelled)
+    }
+
+    /// Stores an object unless one has its name. A store without conditional writes is asked first, so there two writers at the same
+    /// moment can both succeed.
+    async fn upload_new(&self, path: &Path, content: &Bytes) -> object_store::Result<()> {
+        if !self.lacks_conditional_writes.load(Ordering::Relaxed) {
+            let outcome = self.upload(path, content, PutMode::Create).await;
+            match refusal_in(&outcome) {
+                Some(refusal) if refusal.is_unsupported() => {
+                    self.lacks_conditional_writes.store(true, Ordering::Relaxed);
+                }
+                // The library takes 409 for an existing object too, but that status asks for another attempt.
+                Some(Refusal {
+                    status: Some(StatusCode::PRECONDITION_FAILED | StatusCode::NOT_MODIFIED),
+                    ..
+                }) => return Ok(()),
+                _ => return outcome,
+            }
+        }
+
+        match self.store.get(path).await {
+            Err(object_store::Error::NotFound { .. }) => {
+                self.upload(path, content, PutMode::Overwrite).await
+            }
+            existing => existing.map(drop),
         }
     }
 }
 
-/// Whether an older server could answer so because it does not know the header of a checksum.
-fn may_refuse_checksum(fault: &Fault) -> bool {
-    let Fault::Final(BucketError::Failed(cause)) = fault else { return false };
-    cause.starts_with("400 ") || cause.starts_with("501 ")
+fn refusal_in(outcome: &object_store::Result<()>) -> Option<Refusal> {
+    outcome.as_ref().err().and_then(Refusal::of)
+}
+
+async fn delete_through(store: &AmazonS3, paths: Vec<Path>) -> object_store::Result<()> {
+    let mut outcomes = store.delete_stream(futures_util::stream::iter(paths).map(Ok).boxed());
+    while let Some(outcome) = outcomes.next().await {
+        match outcome {
+            Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 /// Where the requests go. A setting comes before AWS's variables.
@@ -234,86 +306,37 @@ pub(crate) fn login(
     }
 }
 
-/// Waits for one step of a request. Another attempt follows if that takes too long.
-async fn within<T>(time: Duration, step: impl Future<Output = T>) -> Result<T, Fault> {
-    timeout(time, step).await.ok_or_else(|| Fault::Transient(silent_for(time)))
-}
-
-/// The text of the first element `Code`, where S3 and STS name an error.
-fn error_code(answer: &str) -> Option<String> {
-    let mut reader = quick_xml::Reader::from_str(answer);
-    loop {
-        match reader.read_event().ok()? {
-            Event::Start(tag) if tag.name().as_ref() == "Code" => {
-                return Some(reader.read_text(tag.name()).ok()?.into_inner().into_owned());
-            }
-            Event::Eof => return None,
-            _ => {}
-        }
-    }
-}
-
-/// Classifies an error of `object_store` as transient or final. Of the server's answer, only the status and the error code are
-/// retained, because the rest can repeat the request with its token.
-fn failed(error: &object_store::Error) -> Fault {
-    let causes = || std::iter::successors(Some(error as &dyn Error), |cause| (*cause).source());
-    let answer = causes().find_map(|cause| cause.downcast_ref::<RetryError>());
-    let cause = match answer.and_then(|answer| Some((answer.status()?, answer.body()))) {
-        Some((status, body)) => {
-            format!("{status} {}", body.and_then(error_code).unwrap_or_default())
-        }
-        None => causes().last().map(ToString::to_string).unwrap_or_default(),
-    };
-    let cause: String =
-        cause.trim().chars().filter(|it| !it.is_control()).take(FAILURE_CHARS_MAX).collect();
-    if is_final(&cause) { BucketError::Failed(cause).into() } else { Fault::Transient(cause) }
-}
-
-/// Whether a person has to change something before the request can succeed. `cause` begins with the status, if there is one.
-pub(crate) fn is_final(cause: &str) -> bool {
-    match cause.split(' ').next().and_then(|it| it.parse::<u16>().ok()) {
-        Some(408 | 409 | 429) => false,
-        Some(400) => {
-            !["RequestTimeout", "IncompleteBody", "BadDigest"].iter().any(|it| cause.contains(it))
-        }
-        Some(status @ 300..=501) => status != 500,
-        _ => ["certificate", "redirect", "AccessDenied"].iter().any(|it| cause.contains(it)),
-    }
+/// The URL of a container's credentials, if the library would ignore it. The relative URL comes first, as in the AWS SDKs.
+pub(crate) fn container_url_without_token_file(settings: &[(Key, String)]) -> Option<&String> {
+    let get = |wanted| settings.iter().find(|(key, _)| *key == wanted).map(|(_, value)| value);
+    let is_ignored = get(Key::ContainerCredentialsRelativeUri).is_none()
+        && get(Key::ContainerAuthorizationTokenFile).is_none();
+    get(Key::ContainerCredentialsFullUri).filter(|_| is_ignored)
 }
 
 impl Store for S3 {
     fn put<'a>(&'a self, name: &'a str, content: Bytes, is_new: bool) -> Request<'a, ()> {
         Box::pin(async move {
             let path = self.path(name)?;
-            let Some(checking) = self.with_checksums.lock().clone() else {
-                return self.upload(self.store.clone(), path, content, is_new).await;
-            };
-
-            let outcome = self.upload(checking, path.clone(), content.clone(), is_new).await;
-            if outcome.as_ref().is_err_and(may_refuse_checksum)
-                && self.upload(self.store.clone(), path, content, is_new).await.is_ok()
-            {
-                *self.with_checksums.lock() = None;
-                return Ok(());
+            if is_new {
+                Ok(self.upload_new(&path, &content).await?)
+            } else {
+                Ok(self.upload(&path, &content, PutMode::Overwrite).await?)
             }
-            outcome
         })
     }
 
     fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> Request<'a, Bytes> {
         Box::pin(async move {
-            // The caller's deadline is that of the largest possible object, which is too late for a request that hangs.
-            match within(DEADLINE, self.store.get(&self.path(name)?)).await? {
+            match self.store.get(&self.path(name)?).await {
                 Ok(found) if found.meta.size > bytes_max => {
                     Err(BucketError::Damaged(name.to_owned()).into())
                 }
-                Ok(found) => within(deadline_for(found.meta.size), found.bytes())
-                    .await?
-                    .map_err(|it| failed(&it)),
+                Ok(found) => Ok(found.bytes().await?),
                 Err(object_store::Error::NotFound { .. }) => {
                     Err(BucketError::Missing(name.to_owned()).into())
                 }
-                Err(error) => Err(failed(&error)),
+                Err(error) => Err(error.into()),
             }
         })
     }
@@ -323,9 +346,8 @@ impl Store for S3 {
             let mut found = self.store.list(Some(&self.path(folder)?)).take(count_max);
             let mut names = Vec::new();
 
-            // The deadline of a long listing is too late for a page that hangs.
-            while let Some(next) = within(DEADLINE, found.next()).await? {
-                let name = next.map_err(|it| failed(&it))?.location;
+            while let Some(next) = found.next().await {
+                let name = next?.location;
                 names.push(name.as_ref().strip_prefix(&self.prefix).unwrap_or_default().to_owned());
             }
             Ok(names)
@@ -335,15 +357,11 @@ impl Store for S3 {
     fn delete<'a>(&'a self, names: &'a [String]) -> Request<'a, ()> {
         Box::pin(async move {
             let paths = names.iter().map(|it| self.path(it)).collect::<Result<Vec<_>, _>>()?;
-            let mut outcomes =
-                self.store.delete_stream(futures_util::stream::iter(paths).map(Ok).boxed());
-            while let Some(outcome) = outcomes.next().await {
-                match outcome {
-                    Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
-                    Err(error) => return Err(failed(&error)),
-                }
+            let outcome = delete_through(&self.store, paths.clone()).await;
+            if refusal_in(&outcome).is_some_and(|refusal| refusal.is_unsupported()) {
+                return Ok(delete_through(&self.deleting_singly, paths).await?);
             }
-            Ok(())
+            Ok(outcome?)
         })
     }
 }

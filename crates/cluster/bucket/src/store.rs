@@ -1,24 +1,35 @@
 //! What S3 and a directory have in common.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
-/// The deadline of one attempt. A large transfer gets more time on top.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
+/// An attempt fails once it has made no progress for so long. The AWS SDKs wait 30 to 60 seconds for a byte.
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(30);
+const PROGRESS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A slower transfer counts as hung.
-pub(crate) const BYTES_PER_SECOND_MIN: u64 = 256 << 10;
+/// Runs `work` for as long as `progress` keeps changing, however long that takes.
+pub(crate) async fn while_progressing<T>(
+    progress: impl Fn() -> u64,
+    work: impl Future<Output = T>,
+) -> Result<T, Fault> {
+    let mut work = pin!(work);
+    let mut last_seen = progress();
+    let mut silence = Duration::ZERO;
+    while silence < SILENCE_MAX {
+        if let Some(outcome) = env::clock::timeout(PROGRESS_CHECK_INTERVAL, &mut work).await {
+            return Ok(outcome);
+        }
 
-/// The deadline of a transfer of so many bytes.
-pub(crate) fn deadline_for(bytes: u64) -> Duration {
-    DEADLINE + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN)
-}
-
-pub(crate) fn silent_for(time: Duration) -> String {
-    format!("no answer within {} s", time.as_secs())
+        let seen = progress();
+        silence =
+            if seen == last_seen { silence + PROGRESS_CHECK_INTERVAL } else { Duration::ZERO };
+        last_seen = seen;
+    }
+    Err(Fault::Silent)
 }
 
 /// Why an object cannot be used.
@@ -36,10 +47,16 @@ pub enum BucketError {
 }
 
 /// Why one attempt has failed.
+#[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum Fault {
     /// Another attempt may succeed.
+    #[error("{0}")]
     Transient(String),
+    /// The attempt has stopped making progress.
+    #[error("no answer within {} s", SILENCE_MAX.as_secs())]
+    Silent,
     /// Another attempt would get the same answer.
+    #[error("{0}")]
     Final(BucketError),
 }
 

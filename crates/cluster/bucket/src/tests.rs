@@ -6,6 +6,8 @@ use env::sim::{CrashLoss, Sim};
 
 use super::*;
 
+mod stores;
+
 fn config(url: &str) -> BucketConfig {
     let login = BucketLogin::Keys("id".to_owned(), Secret::new("secret"));
     BucketConfig { login, ..BucketConfig::at(url) }
@@ -94,38 +96,20 @@ fn settings_come_before_the_variables_of_aws() {
     );
 }
 
-#[test]
-fn only_failures_that_can_pass_are_repeated() {
-    for cause in [
-        "503 Service Unavailable SlowDown",
-        "429 Too Many Requests",
-        "400 Bad Request RequestTimeout",
-        "connection closed",
-    ] {
-        assert!(!s3::is_final(cause), "{cause}");
-    }
-    for cause in [
-        "403 Forbidden AccessDenied",
-        "404 Not Found NoSuchBucket",
-        "400 Bad Request InvalidRequest",
-        "invalid peer certificate",
-    ] {
-        assert!(s3::is_final(cause), "{cause}");
-    }
+#[tokio::test(start_paused = true)]
+async fn a_transfer_lasts_while_it_progresses_and_fails_soon_after_it_stops() {
+    let start = env::clock::Deadline::after(Duration::ZERO);
+    let progress = || start.elapsed().as_secs().min(3_600) / 20;
+    let outcome = store::while_progressing(progress, std::future::pending::<()>()).await;
+    assert!(matches!(outcome, Err(Fault::Silent)));
+    assert_eq!(start.elapsed().as_secs(), 3_630);
 }
 
-#[tokio::test(start_paused = true)]
-async fn an_attempt_without_an_answer_counts_as_overdue_while_it_lasts() {
+#[tokio::test]
+async fn a_directory_returns_objects_of_every_size() {
     let bucket = Bucket::open(&Sim::new(1).env(), &config("file:///mnt/archive")).unwrap();
-    let hang = || -> Request<'_, ()> { Box::pin(std::future::pending()) };
-    let watching = async {
-        env::clock::sleep(DEADLINE / 2).await;
-        let early = bucket.traffic().is_overdue();
-        env::clock::sleep(DEADLINE).await;
-        (early, bucket.traffic().is_overdue())
-    };
-
-    let (outcome, seen) = tokio::join!(bucket.attempt(64 << 20, &hang), watching);
-    assert!(outcome.is_err());
-    assert_eq!((seen, bucket.traffic().is_overdue()), ((false, true), false));
+    for size in [0, 2 << 20, (5 << 20) + 1] {
+        let content = Bytes::from_iter((0..size).map(|at| u8::try_from(at % 251).unwrap()));
+        bucket.put_verified("a/b", content).await.unwrap();
+    }
 }

@@ -50,6 +50,17 @@ pub fn read_properties(path: &str, bytes: &[u8]) -> Result<BTreeMap<String, Stri
     Ok(entries.into_iter().map(|entry| (entry.name, entry.value.trim().to_owned())).collect())
 }
 
+/// The entries of a file of librdkafka, in which a backslash is an ordinary character. `path` is the name for error messages.
+pub fn read_plain_properties(
+    path: &str,
+    bytes: &[u8],
+) -> Result<BTreeMap<String, String>, ConfigError> {
+    let text = text_of(Format::Properties, bytes)
+        .map_err(|(line, problem)| syntax(&Arc::from(path), line, problem.to_owned()))?;
+    let entries = properties(&Arc::from(path), &text.replace('\\', "\\\\"))?;
+    Ok(entries.into_iter().map(|entry| (entry.name, entry.value.trim().to_owned())).collect())
+}
+
 /// Decodes a configuration file, and returns its entries in the order of their lines. `path` is the name for error messages.
 pub(crate) fn parse(
     path: &Arc<str>,

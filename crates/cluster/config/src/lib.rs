@@ -63,7 +63,7 @@ pub use demands::{Demands, FrontEnd};
 pub use describe::{DescribedConfig, DescribedSynonym, keys_not_written_back};
 pub use environment::RESERVED_VARIABLES;
 pub use error::ConfigError;
-pub use file::{Format, read_properties};
+pub use file::{Format, read_plain_properties, read_properties};
 pub use group::{GroupSettings, MemberSettings, Migration, QueueSettings, TaskSettings};
 pub use group_keys::GROUP_KEYS;
 pub use group_table::GroupSettingsTable;

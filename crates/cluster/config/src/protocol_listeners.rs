@@ -50,7 +50,8 @@ impl BrokerConfig {
     /// `None` if `protocols` does not name the protocol, or if the protocol has its own `listeners` setting or no usual port.
     #[must_use]
     pub fn beside_kafka(&self, protocol: Protocol) -> Option<(Listener, bool)> {
-        let is_in_all = !protocol.is_on_by_default && protocol != Protocol::AMQP_MANAGEMENT;
+        let is_in_all = !protocol.is_on_by_default
+            && ![Protocol::AMQP_MANAGEMENT, Protocol::AMQP_METRICS].contains(&protocol);
         let is_meant = |name: &String| name == protocol.name || (name == "all" && is_in_all);
         if protocol.port == 0
             || self.has_listeners_of(protocol)

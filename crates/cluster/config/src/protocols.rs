@@ -54,6 +54,9 @@ impl Protocol {
     /// RabbitMQ's management API. `all` leaves it off, so that an upgrade opens no new interface for administration.
     pub const AMQP_MANAGEMENT: Protocol =
         Protocol { name: "amqp-management", port: 15672, tls_port: 15671, is_on_by_default: false };
+    /// RabbitMQ's metrics for Prometheus. `all` leaves them off too.
+    pub const AMQP_METRICS: Protocol =
+        Protocol { name: "amqp-metrics", port: 15692, tls_port: 15691, is_on_by_default: false };
     /// STOMP.
     pub const STOMP: Protocol =
         Protocol { name: "stomp", port: 61613, tls_port: 61614, is_on_by_default: false };
@@ -64,7 +67,7 @@ impl Protocol {
     pub const NATS_WEBSOCKET: Protocol =
         Protocol { name: "nats.websocket", port: 0, tls_port: 0, is_on_by_default: false };
     /// The protocols that the setting `protocols` can name.
-    pub const ALL: [Protocol; 8] = [
+    pub const ALL: [Protocol; 9] = [
         Protocol::ROCKETMQ,
         Protocol::HTTP,
         Protocol::MQTT,
@@ -73,6 +76,7 @@ impl Protocol {
         Protocol::NATS,
         Protocol::ROCKETMQ_REMOTING,
         Protocol::AMQP_MANAGEMENT,
+        Protocol::AMQP_METRICS,
     ];
 
     /// The name of its own `listeners` setting.

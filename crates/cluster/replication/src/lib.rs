@@ -26,3 +26,5 @@ pub use partition::{
 pub use replicator::{FollowerStream, OPEN_STREAM, Replicator, Reports, answer_head};
 pub use throttle::Throttled;
 pub use waiters::{Ticket, WaiterKey, Waiters};
+
+pub use partition::{Span, Spans};

@@ -30,6 +30,9 @@ mod leading;
 mod leaving;
 mod mirror;
 mod opening;
+mod spans;
+
+pub use self::spans::{Span, Spans};
 mod reports;
 mod safety;
 pub(crate) mod seal;
@@ -96,6 +99,7 @@ pub struct Partition {
     config: ArcSwap<LogConfig>,
     /// The topic has `delivery.delay`.
     delays_delivery: AtomicBool,
+    spans: Mutex<Option<Box<Spans>>>,
     log: ArcSwapOption<Log>,
     opening: Mutex<OpenState>,
     cutting: Mutex<()>,
@@ -284,6 +288,7 @@ impl Partition {
 
         let partition = Arc::new(Partition {
             delays_delivery: AtomicBool::new(delays_delivery),
+            spans: Mutex::default(),
             config: ArcSwap::new(config),
             context: context.clone(),
             log: ArcSwapOption::empty(),
@@ -497,6 +502,16 @@ impl Partition {
         let high_watermark = self.high_watermark();
         match &*self.log.load() {
             Some(log) => log.last_stable(high_watermark),
+            None => high_watermark,
+        }
+    }
+
+    /// No record below this offset belongs to an open transaction of the broker's own.
+    #[must_use]
+    pub fn last_stable_of_broker(&self) -> Offset {
+        let high_watermark = self.high_watermark();
+        match &*self.log.load() {
+            Some(log) => log.last_stable_of_broker(high_watermark),
             None => high_watermark,
         }
     }

@@ -19,6 +19,7 @@ pub mod limits;
 mod mapping;
 mod meter;
 mod oauth;
+mod pause;
 mod pool;
 mod random;
 mod revoked;
@@ -47,3 +48,5 @@ pub use oauth::endpoint::{NoToken, OauthClient, TokenEndpoint};
 pub use pool::{Pool, Portion};
 pub use random::random_text;
 pub use tls::{Connector, Secured, connect, dial_as_node, dial_trusting, dial_with_tls};
+
+pub use pause::{Allowance, Pause};

@@ -99,6 +99,11 @@ impl Material {
             })?;
             material.chain =
                 certificates.iter().map(|der| Certificate::parse(der)).collect::<Result<_, _>>()?;
+            if material.provider.key_provider.load_private_key(key.clone_key()).is_err() {
+                return Err(SetupError(format!(
+                    "Walser cannot use the key in {name}; it takes RSA with 2,048 to 4,096 bits, ECDSA with P-256 or P-384, and Ed25519"
+                )));
+            }
             let own = CertifiedKey::from_der(certificates, key, &material.provider)
                 .map_err(because(format!("{name} needs a certificate of version 3 that belongs to its key, before any other")))?;
             material.own = Some(Arc::new(own));
@@ -309,10 +314,15 @@ pub(crate) fn dial_to_join(env: &Env, fingerprint: &[u8]) -> Result<Env, SetupEr
 /// Connects to the first address of a host that accepts.
 #[env::boxed]
 pub async fn connect(env: &Env, host_and_port: &str) -> io::Result<Stream> {
+    env.net.shake_hands(connect_plain(env, host_and_port).await?, host_and_port).await
+}
+
+/// Like [`connect`], but without the handshake of `env`.
+pub(crate) async fn connect_plain(env: &Env, host_and_port: &str) -> io::Result<Stream> {
     let mut failure = io::ErrorKind::NotFound.into();
     for address in env.net.resolve(host_and_port).await? {
         match env.net.connect(address).await {
-            Ok(stream) => return env.net.shake_hands(stream, host_and_port).await,
+            Ok(stream) => return Ok(stream),
             Err(error) => failure = error,
         }
     }

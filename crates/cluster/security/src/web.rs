@@ -1,10 +1,14 @@
 //! The client's side of HTTP/1.1, for servers that the settings name.
 //!
-//! A connection has TLS if its `Env` dials with TLS. Deliberately absent: redirects, timeouts and proxies.
+//! A connection has TLS if its `Env` dials with TLS. Deliberately absent: redirects and timeouts.
+
+mod proxy;
 
 use std::error::Error;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use env::net::Socket;
 use env::{Env, JoinSet};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Body, Incoming};
@@ -12,6 +16,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::{Method, Request, Response, Uri};
 use hyper_util::rt::TokioIo;
 
+use self::proxy::Proxy;
 use crate::tls;
 
 /// Why a request has no answer. The text holds no part of the request.
@@ -35,6 +40,7 @@ pub fn address(url: &Uri) -> Option<String> {
 #[derive(Debug)]
 pub struct Connection {
     sender: SendRequest<Full<Bytes>>,
+    socket: Option<Arc<Socket>>,
     _running: JoinSet<hyper::Result<()>>,
 }
 
@@ -43,11 +49,22 @@ impl Connection {
     #[env::boxed]
     pub async fn open(env: &Env, url: &Uri) -> Result<Connection, Failure> {
         let address = address(url).ok_or("the URL is neither http nor https")?;
-        let stream = TokioIo::new(tls::connect(env, &address).await?);
-        let (sender, connection) = http1::handshake(stream).await?;
+        let stream = match Proxy::for_url(url, &|name| std::env::var(name).ok())? {
+            Some(proxy) => proxy.tunnel(env, &address).await?,
+            None => tls::connect(env, &address).await?,
+        };
+
+        let socket = stream.socket();
+        let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         let mut running = JoinSet::new();
         running.spawn(connection);
-        Ok(Connection { sender, _running: running })
+        Ok(Connection { sender, socket, _running: running })
+    }
+
+    /// The TCP connection below it, which counts its traffic.
+    #[must_use]
+    pub fn socket(&self) -> Option<Arc<Socket>> {
+        self.socket.clone()
     }
 
     /// Whether the server has closed it.

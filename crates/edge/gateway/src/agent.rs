@@ -8,7 +8,7 @@ use broker::activity;
 use broker::admin::{AdminError, AdminOperation, Author, Mode, Throttling};
 use broker::budget::DeliveryReservation;
 use broker::is_internal;
-use broker::security::{Caller, Logout};
+use broker::security::{Allowance, Caller, Logout, Pause};
 
 use crate::error::{Error, Kind, Result, incomplete};
 use crate::flow::Flow;
@@ -183,11 +183,21 @@ impl Agent {
         self.gateway.guard().charge(&self.caller, &self.client, kind, amount as f64)
     }
 
+    /// Counts `amount` against the caller's quota. Returns the pause that it has to make, if the quota is exceeded.
+    #[must_use]
+    pub fn pause_for(&self, kind: QuotaKind, amount: usize) -> Option<Pause> {
+        let length = Some(self.charge(kind, amount)).filter(|it| !it.is_zero())?;
+        let guard = self.gateway.guard().clone();
+        Some(Pause::new(
+            Allowance { guard, caller: self.caller.clone(), client: self.client.clone(), kind },
+            length,
+        ))
+    }
+
     /// Counts `amount` against the caller's quota, and sleeps if the quota is exceeded.
     pub async fn pay(&self, kind: QuotaKind, amount: usize) {
-        let pause = self.charge(kind, amount);
-        if !pause.is_zero() {
-            env::clock::sleep(pause).await;
+        if let Some(pause) = self.pause_for(kind, amount) {
+            pause.await;
         }
     }
 

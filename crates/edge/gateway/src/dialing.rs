@@ -78,6 +78,10 @@ fn login(
     user: Option<&str>,
     password: Option<Secret>,
 ) -> Result<Login, ClientSettingsError> {
+    if user.is_none() {
+        file.refuse_kerberos()?;
+    }
+
     let mechanism = match file.get("sasl.mechanism") {
         Some(name) => Mechanism::named(name).ok_or_else(|| {
             file.unknown_value(

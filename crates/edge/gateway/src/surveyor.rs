@@ -181,6 +181,7 @@ async fn renew(
     let reports = live.into_iter().zip(reports).collect();
     let joining = env::blocking(move || Survey::join(&broker, now, reports, &last));
     let Ok(mut survey) = joining.await else { return };
+    Box::pin(survey.count_lags_in_messages(&surveyor.remote.replicas)).await;
     timeout(REPORT_WAIT, Box::pin(read_ledger(surveyor, &survey, ledger))).await;
 
     let none = Tally::default();

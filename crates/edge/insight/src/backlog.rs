@@ -1,11 +1,15 @@
 //! What every reader of the cluster has not finished.
 
 use std::cmp::Reverse;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 
 use broker::access::{Action, Resource};
+use env::clock::Deadline;
 use gateway::{Agent, Kind, Result};
 use serde::{Deserialize, Serialize};
 
+use crate::letter_counts::{LetterCounts, READING_TIME};
 use crate::nodes::{Listing, NodeReply, NodeRequest, ask_all, page};
 use crate::protocol::{Backlog, Reader};
 
@@ -51,7 +55,18 @@ pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Backlog>> {
         NodeReply::Readers(of_node) => of_node,
         _ => Vec::new(),
     });
-    let shown = parts.filter(|Reader { backlog: it, need, .. }| {
+    let readers = joined(parts.collect());
+    let mut readers_by_letter_topic = BTreeMap::<String, BTreeSet<String>>::new();
+    for reader in &readers {
+        for topic in &reader.letter_topics {
+            readers_by_letter_topic
+                .entry(topic.clone())
+                .or_default()
+                .insert(reader.backlog.reader.clone());
+        }
+    }
+
+    let shown = readers.into_iter().filter(|Reader { backlog: it, need, .. }| {
         query.kind.as_ref().is_none_or(|kind| *kind == it.kind)
             && (query.topic.is_none() || query.topic == it.topic)
             && (text.is_empty() || it.reader.to_lowercase().contains(&text))
@@ -66,23 +81,39 @@ pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Backlog>> {
         survey.topic(topic.id).open_letters
     };
 
-    let mut all = Vec::from_iter(joined(shown.collect()).into_iter().map(|it| {
-        Backlog {
-            dead_letters: it
-                .letter_topics
-                .iter()
-                .filter_map(open_letters)
-                .reduce(|sum, it| sum + it)
-                .or(it.backlog.dead_letters),
-            ..it.backlog
+    let deadline = Deadline::after(READING_TIME);
+    let mut shared_topics = BTreeMap::new();
+    let mut all = Vec::new();
+    for Reader { mut backlog, letter_topics, .. } in Vec::from_iter(shown) {
+        let mut counts = Vec::new();
+        for name in letter_topics {
+            let Some((open, topic)) = open_letters(&name).zip(survey.image.topic(&name)) else {
+                continue;
+            };
+            if open == 0 || readers_by_letter_topic[&name].len() == 1 {
+                counts.push(open);
+                continue;
+            }
+
+            let letters = match shared_topics.entry(name) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(new) => {
+                    new.insert(Box::pin(LetterCounts::read(agent, topic, deadline)).await)
+                }
+            };
+            backlog.estimated |= !letters.is_complete;
+            counts.push(letters.of(&backlog));
         }
-    }));
+        backlog.dead_letters =
+            counts.into_iter().reduce(|sum, it| sum + it).or(backlog.dead_letters);
+        all.push(backlog);
+    }
     all.sort_by_key(|it| Reverse((it.waiting.unwrap_or(i64::MAX), it.in_flight, it.dead_letters)));
     Ok(Listing::of(agent, all, page, answers.missing))
 }
 
 /// The number of open dead letters in each topic that has some, as far as the caller may see it.
-pub async fn open_letters(agent: &Agent) -> Result<std::collections::BTreeMap<String, i64>> {
+pub async fn open_letters(agent: &Agent) -> Result<BTreeMap<String, i64>> {
     let survey = agent.gateway().surveyor().survey().await;
     let seen =
         survey.image.topics().filter(|it| agent.may(Action::Describe, Resource::topic(&it.name)));

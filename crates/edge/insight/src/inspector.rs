@@ -3,9 +3,12 @@
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use broker::activity::Connections;
+use broker::counting::COUNTING_BYTES_MAX;
 use broker::read::Isolation;
 use broker::{Partition, TopicRef};
 use env::clock::timeout;
@@ -254,13 +257,26 @@ impl Inspector {
     }
 
     pub(crate) async fn led_heads(&self, places: Vec<(PartitionId, i64)>) -> Vec<Option<Head>> {
-        let reading = Vec::from_iter(places.into_iter().map(|(id, offset)| self.head(id, offset)));
+        let bytes_each = COUNTING_BYTES_MAX / places.len().clamp(1, AT_ONCE);
+        let bytes_left = AtomicUsize::new(COUNTING_BYTES_MAX);
+        let with_share = |(id, offset)| {
+            let bytes_left = &bytes_left;
+            async move {
+                let granted = bytes_left.load(Relaxed).min(bytes_each);
+                let mut unused = granted;
+                let head = self.head(id, offset, &mut unused).await;
+                _ = bytes_left
+                    .fetch_update(Relaxed, Relaxed, |it| Some(it.saturating_sub(granted - unused)));
+                head
+            }
+        };
+        let reading = Vec::from_iter(places.into_iter().map(with_share));
         stream::iter(reading).buffered(AT_ONCE).collect().await
     }
 
-    /// Describes a partition from `offset` on: how many offsets follow, and the timestamp of the first message. `None` if this node does
+    /// Describes a partition from `offset` on: how many messages follow, and the timestamp of the first message. `None` if this node does
     /// not lead the partition or cannot read it.
-    async fn head(&self, id: PartitionId, offset: i64) -> Option<Head> {
+    async fn head(&self, id: PartitionId, offset: i64, bytes_left: &mut usize) -> Option<Head> {
         let partition = self.led(id)?;
         let from = Offset(offset).max(partition.log_start());
         let end = partition.high_watermark();
@@ -292,10 +308,12 @@ impl Inspector {
             _ => {}
         }
 
-        head.has_gaps = head.offsets > 0
-            && (partition.config().cleanup.compact
-                || partition.delays_delivery()
-                || partition.has_ended_transactions());
+        if head.offsets > 0 {
+            let count =
+                self.remote.replicas.count_messages(&partition, from..end, bytes_left).await;
+            head.offsets = count.messages;
+            head.has_gaps = !count.is_exact;
+        }
         Some(head)
     }
 

@@ -14,6 +14,8 @@ pub mod drops;
 mod groups;
 pub mod health;
 mod inspector;
+pub mod lags;
+mod letter_counts;
 mod limits;
 mod metrics;
 mod nodes;

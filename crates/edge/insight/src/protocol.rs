@@ -27,7 +27,7 @@ pub struct Backlog {
     pub consumers: Option<usize>,
     /// The timestamp of the oldest message that is neither acknowledged nor rejected.
     pub oldest: Option<i64>,
-    /// Open dead letters in the backlog's dead-letter topic. Other groups or queues may use the same topic.
+    /// Its own open dead letters. Null if it has no dead-letter topic.
     pub dead_letters: Option<i64>,
     /// Whether `waiting` is an estimate that may be too high.
     pub estimated: bool,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::permission::{self, PermissionQuery};
 use crate::protocol::Question;
-use crate::{access, backlog, connections, drops, health, peek, route, subscriptions, trace};
+use crate::{access, backlog, connections, drops, health, lags, peek, route, subscriptions, trace};
 
 /// A request. Each has the arguments and the answer of its view.
 #[derive(Debug, Serialize, Deserialize)]
@@ -20,6 +20,8 @@ pub enum InsightRequest {
     Backlog(backlog::ViewQuery),
     /// [`backlog::open_letters`]
     OpenLetters,
+    /// [`lags::count`]
+    Lags(Vec<lags::NamedCursor>),
     /// [`peek::list`]
     Peek(peek::ViewQuery),
     /// [`route::explain`]
@@ -65,6 +67,7 @@ impl AdminRequest for InsightRequest {
             InsightRequest::Close(id) => json(&connections::close(&agent, &id).await),
             InsightRequest::Backlog(query) => json(&backlog::list(&agent, query).await),
             InsightRequest::OpenLetters => json(&backlog::open_letters(&agent).await),
+            InsightRequest::Lags(cursors) => json(&Ok(lags::count(&agent, cursors).await)),
             InsightRequest::Peek(query) => json(&peek::list(&agent, query).await),
             InsightRequest::Route(question) => json(&route::explain(&agent, question).await),
             InsightRequest::Trace(query) => json(&trace::follow(&agent, query).await),

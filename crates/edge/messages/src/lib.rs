@@ -18,10 +18,16 @@ pub const CORRELATION_ID: &str = "correlation-id";
 pub const REPLY_TO: &str = "reply-to";
 /// The header with the application's name for a message.
 pub const MESSAGE_ID: &str = "message-id";
+/// The first header of a W3C trace context.
+pub const TRACE_PARENT: &str = "traceparent";
+/// The second one.
+pub const TRACE_STATE: &str = "tracestate";
 /// The headers in which applications name their messages, for a person who looks for one.
-pub const GIVEN_IDS: [&str; 4] = [MESSAGE_ID, CORRELATION_ID, "Nats-Msg-Id", "traceparent"];
+pub const GIVEN_IDS: [&str; 4] = [MESSAGE_ID, CORRELATION_ID, "Nats-Msg-Id", TRACE_PARENT];
 /// The headers that only AMQP and STOMP read begin with this.
 pub const AMQP: &str = "amqp.";
+/// Precedes a header of an AMQP or STOMP message whose name [is reserved](is_reserved).
+pub const AMQP_ESCAPE: &str = "amqp.user.";
 /// The header with the exchange that a message was published to. Without it, that is the default exchange.
 pub const EXCHANGE: &str = "amqp.exchange";
 
@@ -154,7 +160,17 @@ pub fn message_group<'a>(record: &Record<'a>, all_keys: bool) -> Option<&'a [u8]
 /// Whether a header means something to the broker or to one of its protocols. A client's own header must not pose as one.
 #[must_use]
 pub fn is_reserved(name: &str) -> bool {
-    ["mqtt.", "rocketmq.", AMQP, "walser-", "__", CONTENT_TYPE, CORRELATION_ID, REPLY_TO]
-        .iter()
-        .any(|it| name.starts_with(it))
+    ["mqtt.", "rocketmq.", AMQP, "walser-", "__dlq."].iter().any(|it| name.starts_with(it))
+        || [CONTENT_TYPE, CORRELATION_ID, REPLY_TO].contains(&name)
+}
+
+/// The headers from which a protocol makes its message of a record that any protocol wrote. AMQP's fields are left out, because they
+/// repeat the message in its own encoding.
+pub fn shared_headers<'a>(
+    record: &Record<'a>,
+) -> impl Iterator<Item = records::stamps::Header<'a>> + Clone + use<'a> {
+    let is_amqp_field = |name: &[u8]| {
+        name.starts_with(AMQP.as_bytes()) && !name.starts_with(AMQP_ESCAPE.as_bytes())
+    };
+    record.headers.take(HEADERS_MAX).filter(move |(name, _)| !is_amqp_field(name))
 }

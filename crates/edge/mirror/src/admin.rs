@@ -311,13 +311,13 @@ impl MirrorAdmin {
         Some(topic.mirror.as_ref()?.mirror.clone())
     }
 
-    /// The topics that belong to AMQP queues and that the caller may describe.
+    /// The topics that belong to AMQP queues and that the caller may describe. A stream queue has no progress, so its topic is left out.
     fn queue_topics(&self) -> Vec<String> {
         let image = self.mirrors.node().image();
         let topics = image
             .topology()
             .queues()
-            .filter(|it| it.owns_topic)
+            .filter(|it| it.owns_topic && !it.rules.is_stream())
             .filter_map(|it| image.topic_by_id(it.topic));
         topics.filter(|it| self.sees(&it.name)).map(|it| it.name.to_string()).collect()
     }

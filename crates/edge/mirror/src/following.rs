@@ -166,7 +166,7 @@ async fn work(
     }
 }
 
-/// Names the patterns that may be mistyped. No promotion waits for them, and the quick part reports a source that fails.
+/// Names the patterns that may be mistyped, and the topics that are passed over. No promotion waits for them, and the quick part reports a source that fails.
 async fn unmatched(round: &Round<'_>) -> Vec<String> {
     let choice = &round.mirror.choice;
     let mut problems = Vec::new();
@@ -177,8 +177,11 @@ async fn unmatched(round: &Round<'_>) -> Vec<String> {
                 .map(|it| format!("'{it}' matches no {kind} that the source shows to this user")),
         );
     };
+    let mut passed_over = Vec::new();
     if let Ok(topics) = round.source.cluster.topics().await {
-        check("topic", &choice.topics, topics.iter().map(|it| &*it.name).collect());
+        let names = Vec::from_iter(topics.iter().map(|it| &*it.name));
+        passed_over = topics::passed_over(round, &names).await;
+        check("topic", &choice.topics, names);
     }
 
     if !choice.groups.is_empty()
@@ -186,5 +189,5 @@ async fn unmatched(round: &Round<'_>) -> Vec<String> {
     {
         check("group", &choice.groups, groups.iter().map(|it| &*it.id).collect());
     }
-    problems
+    [problems, passed_over].concat()
 }

@@ -108,10 +108,6 @@ test("queues that share a dead-letter queue count only their own letters", async
   const letters = user.rows("Backlogs").locator("td:last-child");
   await expect(letters).toHaveText(["5", "2", "0"]);
   await page.screenshot({ path: info.outputPath("backlog.png") });
-
-  await page.route("**/dead-letters/parked", (route) => route.fulfill({ status: 403 }));
-  await page.reload();
-  await expect(letters).toHaveText(["~7", "~7", "~7"]);
 });
 
 test("health lists only the checks that passed", async ({ start, user, page }, info) => {

@@ -57,6 +57,29 @@ test("records are found by text, key, filter, offset and time", async ({ broker,
   await user.sees("Sent to t, partition 1, offset 150.");
 });
 
+test("a resend keeps every byte, and neither it nor a link guesses", async ({ broker, user }) => {
+  broker.run("topic create t -p 1");
+  const values = ["gone", "a\r\nb\r", "\u0000\u0001"];
+  broker.produce(
+    "t",
+    values.map((value) => ({ value })),
+  );
+  for (const offset of [1, 2]) {
+    await user.open(broker, `topics/t?partition=0&from=${offset}`);
+    await user.press(`Details of 0:${offset}`, "Resend", "Send");
+    await user.sees(`Sent to t, partition 0, offset ${offset + 2}.`);
+  }
+  expect(broker.run("topic consume t --from 3")).toBe(`${values[1]}\n${values[2]}\n`);
+
+  broker.run("topic trim t --before 1 --partition 0 --yes");
+  await user.open(broker, "topics/t?partition=0&from=0");
+  await user.sees("There is no record at offset 0.");
+  await user.press("Details of 0:1", "Resend");
+  await user.fill({ Topic: "mistyped" }, "Send");
+  await user.isRefused("mistyped");
+  expect(broker.run("topic list")).not.toContain("mistyped");
+});
+
 test("a long search shows its progress, stops and continues", async ({ broker, user, page }) => {
   broker.produce("t", [{ value: "needle", partition: 0 }]);
   broker.produce(

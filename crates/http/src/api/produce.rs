@@ -253,9 +253,30 @@ fn batch_of<'a>(drafts: impl Iterator<Item = &'a Draft>, now: i64) -> Result<Byt
     if builder.is_empty() { Ok(Bytes::new()) } else { builder.build().map_err(invalid) }
 }
 
+/// Gives the request's W3C trace context to the records that have none of their own.
+fn add_trace_context(call: &Call, drafts: &mut [Draft]) -> Result<()> {
+    let request = &call.head.headers;
+    let Some(parent) = request.get(messages::TRACE_PARENT) else { return Ok(()) };
+    let state =
+        Vec::from_iter(request.get_all(messages::TRACE_STATE).iter().map(|it| it.as_bytes()))
+            .join(&b',');
+
+    for Draft { headers, .. } in drafts {
+        if headers.iter().all(|(name, _)| name != messages::TRACE_PARENT) {
+            headers.push(messages::TRACE_PARENT, Some(parent.as_bytes())).map_err(invalid)?;
+            if !state.is_empty() {
+                headers.push(messages::TRACE_STATE, Some(&state)).map_err(invalid)?;
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Appends records to the topic in the path, and returns the outcome of each in the order of the request.
-async fn append(call: &Call, drafts: Vec<Draft>) -> Result<Vec<Result<Stored>>> {
+async fn append(call: &Call, mut drafts: Vec<Draft>) -> Result<Vec<Result<Stored>>> {
+    // A retry has another span, so the trace context is no part of the key.
     let key = idempotency_key(call, &drafts)?;
+    add_trace_context(call, &mut drafts)?;
     let topic = topic_or_create(call).await?;
     let config = call.gateway().wait_for_config(topic.id).await?;
     let remembered_ms = config.log.producer_id_expiration_ms;

@@ -152,7 +152,7 @@ impl Reset {
             };
 
             let after = wanted.max(start).min(end);
-            let extent = Extent { start, end, bytes: 0 };
+            let extent = Extent { start, end, ..Extent::default() };
             let lag_before = lag.or(before.map(|it| extent.lag(it)));
             changes.push(OffsetChange {
                 topic: place.topic,

@@ -79,7 +79,7 @@ pub(crate) struct Tail {
     /// The records that were sent in that second.
     sent_in_second: usize,
     /// What the quota demands before the next fetch.
-    pause: Duration,
+    pause: Option<broker::security::Pause>,
 }
 
 impl Tail {
@@ -93,7 +93,7 @@ impl Tail {
             chunks: Vec::new(),
             second_ends_at: Duration::ZERO,
             sent_in_second: 0,
-            pause: Duration::ZERO,
+            pause: None,
         }
     }
 
@@ -145,11 +145,10 @@ impl Tail {
     /// Rewinds the positions that a recovery or a recreated topic has made invalid.
     async fn fetch(&mut self) -> Result<()> {
         let Plan { source, call, only, rate, .. } = &self.plan;
-        let pause = std::mem::take(&mut self.pause);
-        if !pause.is_zero() {
+        if let Some(pause) = self.pause.take() {
             // Cancel the fetches in flight, because their answers would hold memory during the pause.
             (self.fetches, self.asked) = Default::default();
-            sleep(pause).await;
+            pause.await;
         }
 
         let topic = call.gateway().current(source.topic.id)?;
@@ -234,8 +233,9 @@ impl Tail {
             }
         }
 
-        self.pause =
-            call.agent.charge(QuotaKind::Fetch, self.chunks.iter().map(|it| it.bytes.len()).sum());
+        self.pause = call
+            .agent
+            .pause_for(QuotaKind::Fetch, self.chunks.iter().map(|it| it.bytes.len()).sum());
         Ok(())
     }
 

@@ -324,6 +324,12 @@ impl Settings {
     #[must_use]
     pub fn describe_broker_config(&self) -> Vec<DescribedConfig> {
         let mut described = self.node.config().describe_broker();
+        let factor =
+            described.iter_mut().find(|config| config.name == "default.replication.factor");
+        if let Some(config) = factor.filter(|config| config.source == Source::Default) {
+            config.value = Some(self.node.usual_factor().to_string());
+            config.synonyms.iter_mut().for_each(|synonym| synonym.value.clone_from(&config.value));
+        }
         described.push(DescribedConfig::release());
         let first = self.guard.certificates().first().map(|it| it.expires_ms);
         described.extend(first.map(DescribedConfig::certificate_expiry));

@@ -67,8 +67,8 @@ pub use replicas::{
     ColdReads, Node, OfflineLogDir, Replicas, StartError, Topic, TopicRef, TopicTable,
 };
 pub use replicas::{
-    address, append, budget, entries, error, limits, offsets, pauses, read, refusals, schema_gate,
-    search, sources, stored,
+    address, append, budget, counting, entries, error, limits, offsets, pauses, read, refusals,
+    schema_gate, search, sources, stored,
 };
 pub use replication::{
     AnswerFault, AnswerPart, AnswerRecords, AppendRefusal, Appended, FollowerStream, OPEN_STREAM,

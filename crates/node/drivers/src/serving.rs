@@ -5,6 +5,8 @@ use std::sync::Arc;
 use crate::claims::{ClaimsReport, FindClaims, NodeClaims};
 use crate::drivers::Drivers;
 use crate::groups::Groups;
+use replicas::counting::CountMessages;
+
 use crate::queues::{CountQueues, Queues};
 use crate::requests::{
     AccessQueueState, CountWaiting, ForgetQueues, LogRanges, OpenAtCoordinator, OpenInPartitions,
@@ -37,6 +39,9 @@ impl Drivers {
 
     fn serve_queues(&self) {
         let link = self.replicas.node.link();
+        link.serve(&self.replicas, |replicas, request: CountMessages, _| {
+            replicas.count_led(request)
+        });
         link.serve(&self.queues, async |queues: Arc<Queues>, request: ForgetQueues, _| {
             queues.forget_queues(&request);
         });

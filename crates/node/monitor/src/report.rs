@@ -52,6 +52,8 @@ pub struct Extent {
     pub end: i64,
     /// The size of the segments.
     pub bytes: u64,
+    /// Whether some offsets may be no messages.
+    pub has_bookkeeping: bool,
 }
 
 /// A group of any kind.
@@ -83,7 +85,7 @@ pub struct Position {
     pub partition: i32,
     /// The committed offset, or the start of a queue.
     pub offset: i64,
-    /// The number of offsets that are left, if the leader has answered.
+    /// The number of messages that are left, if the leader has answered.
     pub lag: Option<i64>,
 }
 
@@ -145,7 +147,15 @@ fn partitions(broker: &Broker) -> Report {
             if replica.is_leader() {
                 let start = replica.log_start().0;
                 let end = replica.high_watermark().0;
-                led.push((replica.id().index, Extent { start, end: end.max(start), bytes }));
+                led.push((
+                    replica.id().index,
+                    Extent {
+                        start,
+                        end: end.max(start),
+                        bytes,
+                        has_bookkeeping: broker::counting::has_bookkeeping(&replica),
+                    },
+                ));
             }
         }
         if !led.is_empty() {

@@ -7,6 +7,9 @@ use std::time::Duration;
 
 use broker::{Broker, Image, NodeId, PartitionImage, TopicId, TopicImage, TopicRef};
 
+use broker::counting::Cursor;
+use records::Offset;
+
 use crate::report::{Disk, Extent, Group, Report};
 
 /// The shortest time over which a rate is computed. A shorter one would make the rates erratic.
@@ -143,6 +146,41 @@ impl Survey {
         survey.add_up(before);
         survey.compute_lags();
         survey
+    }
+
+    /// Lowers the lags in partitions where some offsets are no messages. It asks their leaders.
+    pub async fn count_lags_in_messages(&mut self, replicas: &Arc<broker::Replicas>) {
+        let mut cursors = Vec::new();
+        let mut lags = Vec::new();
+        for (topic, positions) in self.groups.iter_mut().flat_map(|group| &mut group.topics) {
+            let Some(topic) = self.image.topic(topic).map(|it| it.id) else { continue };
+            for position in positions {
+                let extent = self.topics.get(&topic).and_then(|it| it.extent(position.partition));
+                if let Some(lag @ 1..) = &mut position.lag
+                    && extent.is_some_and(|it| it.has_bookkeeping)
+                {
+                    cursors.push(Cursor {
+                        topic,
+                        partition: position.partition,
+                        offset: Offset(position.offset),
+                    });
+                    lags.push(lag);
+                }
+            }
+        }
+
+        for (lag, count) in lags.into_iter().zip(replicas.lags(&cursors).await) {
+            // A share group has finished some of the later messages, and the log may have grown.
+            *lag = count.map_or(*lag, |count| count.messages.min(*lag));
+        }
+        for group in &mut self.groups {
+            group.lag = group
+                .topics
+                .iter()
+                .flat_map(|(_, positions)| positions)
+                .filter_map(|it| it.lag)
+                .sum();
+        }
     }
 
     /// Marks a topic as a dead-letter topic, so that [`Survey::count_open_letters`] includes it.

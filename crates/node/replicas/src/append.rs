@@ -100,7 +100,9 @@ fn hide_delayed(
     let config = partition.config();
     let size = batch.len();
     let max = config.max_message_bytes;
-    if size > usize::try_from(max).unwrap_or(usize::MAX) {
+    if size - log::copy_allowance(batch, &config).min(size)
+        > usize::try_from(max).unwrap_or(usize::MAX)
+    {
         return Err(AppendError::BatchTooLarge { size, max });
     }
 

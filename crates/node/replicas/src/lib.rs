@@ -10,6 +10,7 @@ pub mod cleaner;
 pub mod cleaner_state;
 mod cold_reads;
 pub mod conditional;
+pub mod counting;
 pub mod entries;
 pub mod error;
 pub mod flush;

@@ -9,13 +9,14 @@ use archive::Object;
 use bytes::Bytes;
 pub use coordinators::delay::has_hidden;
 use log::{AbortedTransaction, Log, ReadError, Region, Slice, Wait};
-use records::{BatchHeader, LeaderEpoch, Offset};
+use records::{LeaderEpoch, Offset};
 use replication::Partition;
 use tokio::sync::Notify;
 
 use crate::error::{PartitionError, ReadRefusal};
 use crate::tiers;
 pub use crate::tiers::reads::{BUCKET_WAIT, downloaded};
+pub use crate::visible::is_aborted;
 use crate::visible::{self, VisibleSlice};
 
 /// The isolation level of a Fetch that stands for [`Isolation::Stored`].
@@ -28,6 +29,9 @@ pub const STORED_SINCE: i16 = 2;
 pub enum Isolation {
     /// All acknowledged records.
     Uncommitted,
+    /// Kafka's `read_uncommitted`. The broker's own transactions still show only once they are committed: their protocols promise that
+    /// nobody gets the messages of a rollback.
+    ClientUncommitted,
     /// Only those before the first open transaction. The reader leaves out aborted ones itself.
     Committed,
     /// All acknowledged records as they are stored, including the hidden ones. Mirrors read at this level.
@@ -40,6 +44,7 @@ impl Isolation {
     pub fn end(self, partition: &Partition) -> Offset {
         match self {
             Isolation::Uncommitted | Isolation::Stored => partition.high_watermark(),
+            Isolation::ClientUncommitted => partition.last_stable_of_broker(),
             Isolation::Committed => partition.last_stable(),
         }
     }
@@ -76,6 +81,20 @@ impl Fetched {
         Fetched {
             last_stable,
             ..Fetched::nothing(offset, partition.high_watermark(), partition.log_start())
+        }
+    }
+
+    /// Leaves out what clients with old versions of Fetch cannot read, such as kafka-go.
+    pub fn suit_old_client(&mut self) {
+        if !self.is_stand_in {
+            return visible::join_empty_batches(&mut self.slice);
+        }
+
+        // They would mistake the marker for a record. The leader remembers how far the hidden records go, and the next fetch goes on there.
+        self.slice.regions.clear();
+        self.in_older_segment = false;
+        if !self.is_cut {
+            self.bytes_available = 0;
         }
     }
 
@@ -143,58 +162,39 @@ pub fn read(
     let last_stable = log.last_stable(high_watermark);
     let end = match isolation {
         Isolation::Uncommitted | Isolation::Stored => high_watermark,
+        Isolation::ClientUncommitted => log.last_stable_of_broker(high_watermark),
         Isolation::Committed => last_stable,
     };
     if offset >= end {
         return Ok(Fetched { last_stable, ..Fetched::nothing(offset, high_watermark, log_start) });
     }
 
+    let reading = Reading {
+        downloads,
+        partition,
+        log: &log,
+        end,
+        bytes_max,
+        at_least_one,
+        wait,
+        isolation,
+        high_watermark,
+    };
     // Read after the high watermark: the setting is older than any hidden record below it.
-    let may_hide = partition.delays_delivery() && isolation != Isolation::Stored;
-    let bytes_max = if may_hide { bytes_max.min(visible::READ_BYTES_MAX) } else { bytes_max };
-    let found = match wait {
-        // Removing hidden records takes too long for a thread that serves connections.
-        Wait::Never if may_hide => Ok(None),
-        _ => log.try_read(offset..end, (bytes_max, at_least_one), wait),
-    };
-
-    // The object in the bucket, if the batches come from there.
-    let mut remote = None;
-    let VisibleSlice { slice, is_stand_in } = match found {
-        Ok(Some(slice)) if may_hide => {
-            let read_on = |at| log.read(at, end, bytes_max, at_least_one).ok();
-            visible::only(slice, offset, read_on)?
-        }
-        Ok(Some(slice)) => VisibleSlice::all_of(slice),
-        Ok(None) => return Err(ReadRefusal::NotInMemory),
-        Err(ReadError::OutOfRange { log_start: local_start, .. }) => {
-            let start = partition.start_beside(local_start);
-            if !(start..local_start).contains(&offset) {
-                return Err(ReadRefusal::OutOfRange { asked: offset, start, end: high_watermark });
-            }
-            if wait == Wait::Never {
-                // Data from the bucket is not in a file, so it has to be copied. The threads for cold reads do that, which limits how
-                // much is copied at a time.
-                return Err(ReadRefusal::NotInMemory);
-            }
-
-            let (slice, object) =
-                tiers::reads::read(downloads, partition, offset..end, bytes_max, at_least_one)?;
-            remote = Some(object);
-            if may_hide {
-                visible::only(slice, offset, |_| None)?
+    let (VisibleSlice { slice, is_stand_in }, remote) =
+        if partition.delays_delivery() && isolation != Isolation::Stored {
+            reading.visible(offset)?
+        } else {
+            let (slice, remote) = reading.stored(offset, bytes_max)?;
+            if reading.rolled_back(&slice, remote.as_deref())?.is_empty() {
+                (VisibleSlice::all_of(slice), remote)
             } else {
-                VisibleSlice::all_of(slice)
+                reading.visible(offset)?
             }
-        }
-        Err(error) if partition.awaits_repair(&error) => {
-            return Err(ReadRefusal::Repairing);
-        }
-        Err(error) => return Err(refusal(&error)),
-    };
+        };
 
     let aborted = match isolation {
-        Isolation::Uncommitted | Isolation::Stored => Vec::new(),
+        Isolation::Uncommitted | Isolation::ClientUncommitted | Isolation::Stored => Vec::new(),
         Isolation::Committed => aborted_within(&log, remote.as_deref(), offset..slice.next, wait)?,
     };
 
@@ -211,6 +211,107 @@ pub fn read(
         aborted,
         log_start: partition.start_beside(log.log_start()),
     })
+}
+
+/// The limits of one read.
+struct Reading<'a> {
+    downloads: &'a Cache,
+    partition: &'a Arc<Partition>,
+    log: &'a Log,
+    end: Offset,
+    high_watermark: Offset,
+    bytes_max: usize,
+    at_least_one: bool,
+    wait: Wait,
+    isolation: Isolation,
+}
+
+impl Reading<'_> {
+    /// Reads batches as they are stored. Also returns the object in the bucket, if they come from there.
+    fn stored(
+        &self,
+        from: Offset,
+        bytes_max: usize,
+    ) -> Result<(Slice, Option<Arc<Object>>), ReadRefusal> {
+        let Reading { downloads, partition, log, end, at_least_one, wait, .. } = *self;
+        match log.try_read(from..end, (bytes_max, at_least_one), wait) {
+            Ok(Some(slice)) => Ok((slice, None)),
+            Ok(None) => Err(ReadRefusal::NotInMemory),
+            Err(ReadError::OutOfRange { log_start: local_start, .. }) => {
+                let start = partition.start_beside(local_start);
+                if !(start..local_start).contains(&from) {
+                    return Err(ReadRefusal::OutOfRange {
+                        asked: from,
+                        start,
+                        end: self.high_watermark,
+                    });
+                }
+
+                if wait == Wait::Never {
+                    // Data from the bucket is not in a file, so it has to be copied. The threads for cold reads do that, which limits how
+                    // much is copied at a time.
+                    return Err(ReadRefusal::NotInMemory);
+                }
+
+                let (slice, object) =
+                    tiers::reads::read(downloads, partition, from..end, bytes_max, at_least_one)?;
+                Ok((slice, Some(object)))
+            }
+            Err(error) if partition.awaits_repair(&error) => Err(ReadRefusal::Repairing),
+            Err(error) => Err(refusal(&error)),
+        }
+    }
+
+    /// Reads batches without their hidden and rolled-back records.
+    fn visible(&self, from: Offset) -> Result<(VisibleSlice, Option<Arc<Object>>), ReadRefusal> {
+        // Removing records takes too long for a thread that serves connections.
+        if self.wait == Wait::Never {
+            return Err(ReadRefusal::NotInMemory);
+        }
+
+        // Only for consumers, because their stand-in may be left out, so that they ask for the same offset again.
+        let epoch = self.partition.leader_epoch();
+        let is_consumer =
+            matches!(self.isolation, Isolation::ClientUncommitted | Isolation::Committed);
+        let hidden = self.partition.with_spans(epoch, |it| it.hidden.clone()).unwrap_or_default();
+        let start = if is_consumer && hidden.contains(&from) && hidden.end < self.end {
+            hidden.end
+        } else {
+            from
+        };
+
+        let bytes_max = self.bytes_max.min(visible::READ_BYTES_MAX);
+        let (slice, remote) = self.stored(start, bytes_max)?;
+        let rolled_back = |slice: &Slice| self.rolled_back(slice, remote.as_deref());
+        let read_on = |at| {
+            remote
+                .is_none()
+                .then(|| self.log.read(at, self.end, bytes_max, self.at_least_one).ok())
+                .flatten()
+        };
+        let found = visible::only(slice, start, rolled_back, read_on)?;
+        if found.is_stand_in && is_consumer {
+            self.partition.with_spans(epoch, |it| it.hidden = from..found.slice.start);
+        }
+        Ok((found, remote))
+    }
+
+    /// The broker's own aborted transactions in a slice, if the reader would not leave them out itself. Sorted for [`is_aborted`].
+    fn rolled_back(
+        &self,
+        slice: &Slice,
+        remote: Option<&Object>,
+    ) -> Result<Vec<AbortedTransaction>, ReadRefusal> {
+        if self.isolation != Isolation::ClientUncommitted {
+            return Ok(Vec::new());
+        }
+
+        let stable_end = slice.next.min(self.log.last_stable(self.high_watermark));
+        let mut aborted = aborted_within(self.log, remote, slice.start..stable_end, self.wait)?;
+        aborted.retain(|it| it.producer_id.is_reserved());
+        aborted.sort_unstable_by_key(|it| (it.producer_id, it.last));
+        Ok(aborted)
+    }
 }
 
 /// The aborted transactions among `offsets`: from the object in the bucket that has these records, or else from the log.
@@ -277,19 +378,6 @@ impl Wake for LongPollWaker {
     fn wake(self: Arc<LongPollWaker>) {
         self.0.notify_one();
     }
-}
-
-/// Whether the batch belongs to one of the `aborted` transactions, which are sorted by producer and offset.
-#[must_use]
-pub fn is_aborted(header: &BatchHeader, aborted: &[AbortedTransaction]) -> bool {
-    let Some(producer) = header.producer_id else { return false };
-    if !header.attributes.is_transactional() {
-        return false;
-    }
-
-    let offset = header.base_offset;
-    let at = aborted.partition_point(|it| (it.producer_id, it.last) < (producer, offset));
-    aborted.get(at).is_some_and(|next| next.producer_id == producer && next.first <= offset)
 }
 
 /// Reads a region into memory.

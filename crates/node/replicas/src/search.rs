@@ -272,7 +272,9 @@ impl Search<'_> {
                 (Isolation::Committed, None) => {
                     log.aborted(from, slice.next).map_err(|it| storage(&it))?
                 }
-                (Isolation::Uncommitted | Isolation::Stored, _) => Vec::new(),
+                (Isolation::Uncommitted | Isolation::ClientUncommitted | Isolation::Stored, _) => {
+                    Vec::new()
+                }
             };
 
             aborted.sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.last));

@@ -14,6 +14,7 @@ use metadata::{
 use crate::error::QuorumUnavailable;
 use crate::limits::COPIES_MAX;
 use crate::node::Intent;
+use crate::node::Node;
 use crate::replicas::Replicas;
 use config::{
     ConfigError, StateTopic, TopicConfig, is_of_other_release, is_without_effect,
@@ -217,20 +218,13 @@ impl Replicas {
         let placement = if topic.assignments.is_empty() {
             Placement::Spread {
                 partitions: topic.partitions.unwrap_or(config.num_partitions),
-                replication_factor: factor.unwrap_or_else(|| self.usual_factor()),
+                replication_factor: factor.unwrap_or_else(|| self.node.usual_factor()),
             }
         } else {
             let manual = topic.assignments.into_iter();
             Placement::Manual(manual.map(|(partition, nodes)| (partition, ids(nodes))).collect())
         };
         Ok(NewTopic { name: topic.name, placement, configs, internal, fixed_factor })
-    }
-
-    /// The number of replicas of a topic whose creator gave none. It grows as brokers join.
-    fn usual_factor(&self) -> i16 {
-        let image = self.node.image();
-        let alive = image.brokers().filter(|broker| !broker.fenced).count();
-        i16::try_from(alive.clamp(1, COPIES_MAX)).unwrap_or(1)
     }
 
     /// Adds partitions to topics. The answers are in order.
@@ -321,4 +315,13 @@ fn merge<T>(
 
 fn ids(nodes: Vec<i32>) -> Vec<NodeId> {
     nodes.into_iter().map(NodeId).collect()
+}
+
+impl Node {
+    /// The number of replicas of a topic whose creator gave none. It grows as brokers join.
+    #[must_use]
+    pub fn usual_factor(&self) -> i16 {
+        let alive = self.image().brokers().filter(|broker| !broker.fenced).count();
+        i16::try_from(alive.clamp(1, COPIES_MAX)).unwrap_or(1)
+    }
 }

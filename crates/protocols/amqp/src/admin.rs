@@ -6,6 +6,7 @@ mod consuming;
 pub mod definitions;
 mod export;
 pub mod import;
+mod letter_queues;
 pub(crate) mod parameters;
 pub mod policies;
 pub mod publishing;
@@ -13,6 +14,7 @@ pub mod request;
 #[cfg(feature = "http")]
 pub(crate) mod routes;
 
+use self::letter_queues::Content;
 use crate::agent::AmqpAgent;
 use broker::TopicImage;
 use broker::queues::SHARE_STATE_TOPIC;
@@ -249,6 +251,13 @@ impl AmqpAgent {
     /// checked the caller's permission.
     pub(crate) async fn finished_offsets(self, topic: Arc<TopicImage>) -> Result<Consumed> {
         let mut consumed = Consumed::new();
+        if self.dead_letter_targets(|it| it == Content::Passing).contains(&*topic.name) {
+            return Ok((0..)
+                .take(topic.partitions.len())
+                .map(|partition| (partition, 0..i64::MAX))
+                .collect());
+        }
+
         let queue = self.gateway().image().topology().queue_of(topic.id).cloned();
         // A queue on the dead-letter topic of a consumer group only reads that topic, so its progress does not count.
         let queue = queue
@@ -268,49 +277,23 @@ impl AmqpAgent {
         Ok(consumed)
     }
 
-    /// The topics of the queues that a dead-letter exchange leads to directly.
+    /// The topics of the queues whose dead letters an operator can redrive.
     #[must_use]
     pub fn topics_of_dead_letters(&self) -> BTreeSet<String> {
-        self.dead_letter_targets(false)
+        self.dead_letter_targets(|content| content != Content::Passing)
     }
 
-    /// Returns the topics of the queues that dead-letter exchanges route to directly, as far as the caller may describe them.
-    ///
-    /// Applications delay and retry messages in queues that have both a TTL and a dead-letter exchange. With `are_final`, such a queue
-    /// counts neither as a source of dead letters nor as a target.
-    pub(crate) fn dead_letter_targets(&self, are_final: bool) -> BTreeSet<String> {
-        let is_step = |Queue { rules, .. }: &Queue| {
-            are_final && rules.message_ttl_ms.is_some() && rules.dead_letter_exchange.is_some()
-        };
+    /// The topics of the queues whose dead letters count as open.
+    pub(crate) fn topics_of_failures(&self) -> BTreeSet<String> {
+        self.dead_letter_targets(|content| content == Content::Failed)
+    }
+
+    /// The topics of the queues behind dead-letter exchanges that have the wanted content, as far as the caller may describe them.
+    fn dead_letter_targets(&self, is_wanted: impl Fn(Content) -> bool) -> BTreeSet<String> {
         let image = self.gateway().image();
-        let mut exchanges = BTreeSet::new();
-        let mut queues = BTreeSet::new();
-        for Queue { declared, rules, .. } in
-            image.topology().queues().map(|it| &**it).filter(|it| !is_step(it))
-        {
-            match (&rules.dead_letter_exchange, &rules.dead_letter_key) {
-                (Some(exchange), Some(key)) if exchange.is_empty() => {
-                    queues.insert((&declared.name.host, key))
-                }
-                (Some(exchange), _) => exchanges.insert((&declared.name.host, exchange)),
-                (None, _) => false,
-            };
-        }
-
-        for binding in image
-            .topology()
-            .bindings()
-            .filter(|it| exchanges.contains(&(&it.source.host, &it.source.local)))
-        {
-            if let Target::Queue(name) = &binding.target {
-                queues.insert((&binding.source.host, name));
-            }
-        }
-
-        let shown = queues.into_iter().filter(|(host, name)| {
-            image.topology().queue(host, name).is_some_and(|it| !is_step(it))
-                && self.sees_queue(host, name)
-        });
-        shown.map(|(host, name)| topic_of(host, name)).collect()
+        let targets = letter_queues::classify(image.topology()).into_iter();
+        let shown = targets
+            .filter(|((host, name), content)| is_wanted(*content) && self.sees_queue(host, name));
+        shown.map(|((host, name), _)| topic_of(host, name)).collect()
     }
 }

@@ -4,6 +4,7 @@
 //! appends a copy of each to its queues. Each node also lists its `clients` and counts their `traffic`. The `census` adds those up over
 //! all nodes, for limits and monitoring.
 
+mod blind_keys;
 pub(crate) mod capacity;
 pub(crate) mod census;
 pub(crate) mod clients;

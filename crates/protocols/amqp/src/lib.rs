@@ -18,6 +18,8 @@ pub mod message;
 mod metrics;
 pub mod naming;
 mod permissions;
+#[cfg(all(feature = "amqp", feature = "http"))]
+pub mod prometheus;
 #[cfg(feature = "amqp")]
 mod server;
 pub mod session;
@@ -62,7 +64,7 @@ pub fn attach(gateway: &Gateway) {
     remote.when_given_up(move || _ = routing.evict(Eviction::Lost).now_or_never());
     gateway.attach(&Arc::new(LetterQueues {
         topics: |agent| AmqpAgent::new(agent).topics_of_dead_letters(),
-        final_topics: |agent| AmqpAgent::new(agent).dead_letter_targets(true),
+        final_topics: |agent| AmqpAgent::new(agent).topics_of_failures(),
         consumed: |agent, topic| AmqpAgent::new(agent).finished_offsets(topic).boxed(),
     }));
     gateway.administer::<admin::request::AmqpRequest>();

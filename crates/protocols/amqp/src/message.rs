@@ -3,6 +3,8 @@
 //! The key is the routing key, and the value is the body. One header has the properties as they came. Others repeat what
 //! other protocols can use.
 
+mod repeated;
+
 use std::borrow::Cow;
 use std::collections::HashMap;
 
@@ -12,8 +14,8 @@ use gateway::filter::{Selector, Source, Value as Operand};
 use gateway::limits::{FOREIGN_HEADERS_BYTES_MAX, HEADERS_MAX};
 use gateway::{Kind, Result};
 use messages::{
-    AMQP, CONTENT_TYPE, CORRELATION_ID, EXCHANGE, FIRST_ID, GZIP_HEADER, ID_HEADER, MESSAGE_ID,
-    REPLY_TO, is_reserved,
+    AMQP_ESCAPE, CONTENT_TYPE, CORRELATION_ID, EXCHANGE, FIRST_ID, GZIP_HEADER, ID_HEADER,
+    MESSAGE_ID, REPLY_TO, shared_headers,
 };
 use records::{BatchBuilder, Record, Timestamp};
 
@@ -58,10 +60,12 @@ pub struct Message<'a> {
     pub jms: Jms<'a>,
     /// How many of the first entries of `x-death` the broker has added since a client published the message.
     pub deaths: usize,
-    /// Encoded [`Properties`] with only the header `BCC`, which consumers do not get. It routes the dead letter.
+    /// Encrypted [`Properties`] with only the header `BCC`, which consumers do not get. It routes the dead letter.
     pub blind_keys: Option<&'a [u8]>,
     /// The broker has derived the `message-id`, so `sections` lack it.
     pub has_derived_id: bool,
+    /// A program has changed the headers of the record, so `sections` only tell the kind of the body.
+    pub is_edited: bool,
 }
 
 /// The fields of JMS for which AMQP 0-9-1 has no property.
@@ -181,31 +185,13 @@ impl<'a> Message<'a> {
             (SECTIONS, self.sections),
             (PROPERTIES, Some(&*self.properties)),
             (DELIVER_AT, due.as_ref().map(String::as_bytes)),
-            (CONTENT_TYPE, properties.content_type),
-            (CORRELATION_ID, properties.correlation_id),
-            (REPLY_TO, properties.reply_to),
-            (MESSAGE_ID, properties.message_id),
         ];
 
-        let plain = |(name, value): (_, Value<'_>)| {
-            Some((
-                str::from_utf8(name).ok().filter(|it| !is_reserved(it) && *it != MESSAGE_ID)?,
-                value.plain()?.into_owned(),
-            ))
-        };
-
-        let plain: Vec<_> = properties
-            .headers
-            .into_iter()
-            .flatten()
-            .filter_map(plain)
-            .take(HEADERS_MAX / 2)
-            .collect();
-
+        let plain = Vec::from_iter(repeated::headers_of(properties));
         let mut headers = Vec::with_capacity(own.len() + more.len() + plain.len());
         headers.extend(own.into_iter().filter(|it| it.1.is_some()));
         headers.extend(more.iter().map(|(name, value)| (*name, Some(value.as_bytes()))));
-        headers.extend(plain.iter().map(|(name, value)| (*name, Some(&**value))));
+        headers.extend(plain.iter().map(|(name, value)| (&**name, Some(&**value))));
         batch.push(now, Some(self.key.as_bytes()), Some(self.body), &headers);
     }
 
@@ -220,6 +206,7 @@ impl<'a> Message<'a> {
             ..Message::default()
         };
 
+        let unusable_key = if short(record.key).is_none() { record.key } else { None };
         for (name, value) in record.headers.take(HEADERS_MAX) {
             if name == EXCHANGE.as_bytes() {
                 message.exchange = short(value).unwrap_or_default();
@@ -236,14 +223,26 @@ impl<'a> Message<'a> {
             } else if name == CREATED.as_bytes() {
                 message.jms.created_ms = number(value);
             } else if name == PROPERTIES.as_bytes()
-                && let Some(value) = value.filter(|it| Properties::parse(it).is_ok())
+                && let Some(encoded) = value
+                && let Ok(stored) = Properties::parse(encoded)
             {
-                return Message { properties: value.into(), ..message };
+                let message = Message { properties: encoded.into(), ..message };
+                if repeated::is_unchanged(record, &stored) {
+                    return message;
+                }
+
+                let derived = foreign_properties(record, timestamp, None);
+                let derived = Properties::parse(&derived).unwrap_or_default();
+                return match repeated::with_changes(record, &stored, &derived) {
+                    Some(edited) => {
+                        Message { properties: edited.into(), is_edited: true, ..message }
+                    }
+                    None => message,
+                };
             }
         }
 
         // The record has no valid AMQP properties, so they are derived from it.
-        let unusable_key = if short(record.key).is_none() { record.key } else { None };
         Message {
             properties: foreign_properties(record, timestamp, unusable_key).into(),
             sections: None,
@@ -268,7 +267,7 @@ fn foreign_properties(
         ..Properties::default()
     };
     let mut table = TableBuilder::default();
-    let all = record.headers.take(HEADERS_MAX).enumerate();
+    let all = shared_headers(record).enumerate();
 
     // A table has each name once. As in Kafka's clients, the last header of a name counts.
     let last: HashMap<&[u8], usize> = all.clone().map(|(index, it)| (it.0, index)).collect();
@@ -285,9 +284,14 @@ fn foreign_properties(
             Ok(ID_HEADER) if last.contains_key(FIRST_ID.as_bytes()) => {}
             Ok(ID_HEADER) => properties.message_id = properties.message_id.or(short),
             Ok(GZIP_HEADER) => properties.content_encoding = Some(b"gzip"),
-            // `CC` would route a dead letter, and a delivery has the first id as its `message-id`.
-            Ok("CC" | "BCC" | FIRST_ID) => {}
-            Ok(name) if name.len() <= u8::MAX.into() && !name.starts_with(AMQP) && fits => {
+            // A delivery has the first id as its `message-id`.
+            Ok(FIRST_ID) => {}
+            Ok(name) if fits => {
+                let name = name.strip_prefix(AMQP_ESCAPE).unwrap_or(name);
+                // `CC` would route a dead letter.
+                if name.len() > u8::MAX.into() || matches!(name, "CC" | "BCC") {
+                    continue;
+                }
                 table.put(
                     name,
                     value.map_or(Value::Void, |it| {
@@ -390,7 +394,11 @@ mod tests {
             |record| {
                 let names: Vec<_> =
                     record.headers.map(|it| str::from_utf8(it.0).unwrap()).collect();
-                assert_eq!(names, [EXCHANGE, PRIORITY, PROPERTIES, "n"]);
+                let escaped = [EXPIRES, DELIVER_AT, "mqtt.retain", REPLY_TO]
+                    .map(|it| format!("amqp.user.{it}"));
+                assert_eq!(names[..3], [EXCHANGE, PRIORITY, PROPERTIES]);
+                assert_eq!(names[3..7], escaped);
+                assert_eq!(names[7..], ["n"]);
                 assert_eq!(
                     (DispatchInfo::of(&record).priority, DispatchInfo::of(&record).expires_ms),
                     (3, None)
@@ -400,6 +408,57 @@ mod tests {
                     format!("{sent:?}")
                 );
             },
+        );
+    }
+
+    #[test]
+    fn the_changed_headers_of_a_copied_record_count() {
+        let mut table = TableBuilder::default();
+        table
+            .put("same", Value::long(1))
+            .put("changed", Value::long(2))
+            .put("removed", Value::long(3));
+        table
+            .put("list", Value::Table(fields::Table::default()))
+            .put("__TypeId__", Value::text("lacking in 1.0.0"));
+        let stored = Properties {
+            headers: Some(table.table()),
+            reply_to: Some(b"a"),
+            priority: Some(3),
+            ..Properties::default()
+        }
+        .encode();
+        let read = |headers: &[(&str, &str)]| {
+            let headers = headers.iter().map(|(name, value)| (*name, Some(value.as_bytes())));
+            let headers = Vec::from_iter([(PROPERTIES, Some(&*stored))].into_iter().chain(headers));
+            let mut properties = Vec::new();
+            with_record(
+                |it| _ = it.push(Timestamp(1), None, None, &headers),
+                |record| {
+                    properties = Message::of(&record, Timestamp(1), "q").properties.into_owned();
+                },
+            );
+            properties
+        };
+
+        assert_eq!(
+            read(&[
+                (REPLY_TO, "a"),
+                ("same", "1"),
+                ("changed", "2"),
+                ("removed", "3"),
+                ("walser-id", "x")
+            ]),
+            stored
+        );
+        let edited = read(&[(REPLY_TO, "b"), ("same", "1"), ("changed", "two"), ("added", "4")]);
+        let edited = Properties::parse(&edited).unwrap();
+        assert_eq!((edited.reply_to, edited.priority), (Some(&b"b"[..]), Some(3)));
+        let names = Vec::from_iter(edited.headers.unwrap().map(|it| str::from_utf8(it.0).unwrap()));
+        assert_eq!(names, ["same", "list", "__TypeId__", "changed", "added"]);
+        assert_eq!(
+            [edited.header("same"), edited.header("changed")],
+            [Some(Value::long(1)), Some(Value::text("two"))]
         );
     }
 

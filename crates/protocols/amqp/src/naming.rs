@@ -6,3 +6,12 @@ pub use broker::topology::naming::{escaped_host, exchange_resource, topic_of};
 pub const REPLY_QUEUE: &str = "amq.rabbitmq.reply-to";
 /// The name of the default exchange in patterns and in the management API.
 pub(crate) const DEFAULT_EXCHANGE: &str = "amq.default";
+
+/// The release of RabbitMQ whose management API and metrics Walser follows. NServiceBus refuses old ones.
+pub const RABBITMQ_VERSION: &str = "4.2.0";
+
+/// The name of a node for RabbitMQ's tools.
+#[must_use]
+pub fn node_name(node: broker::NodeId) -> String {
+    format!("walser@{node}")
+}

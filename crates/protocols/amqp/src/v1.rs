@@ -7,6 +7,7 @@ mod connection;
 mod failure;
 pub mod frames;
 mod handshake;
+mod management;
 pub mod message;
 mod session;
 mod terms;

@@ -228,7 +228,14 @@ impl Rights {
     /// Charges `amount` to the client's quota of this kind, and pauses the connection if that is exceeded. Returns the pause.
     pub(crate) fn charge(&self, kind: QuotaKind, amount: f64) -> Duration {
         let pause = self.guard().charge(&self.caller, &self.client_id, kind, amount);
-        self.peer.pause(pause);
+        if !pause.is_zero() {
+            let guard = self.peer.broker.guard().clone();
+            let client = self.client_id.as_str().into();
+            self.peer.pause(
+                pause,
+                broker::security::Allowance { guard, caller: self.caller.clone(), client, kind },
+            );
+        }
         pause
     }
 

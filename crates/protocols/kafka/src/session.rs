@@ -8,8 +8,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use broker::Broker;
+use broker::security::Allowance;
 use broker::security::{Caller, Login, Logout};
-use env::clock::{Deadline, Timer};
 use parking_lot::Mutex;
 use wire::Str;
 
@@ -21,7 +21,7 @@ pub(crate) struct Session {
     pub(crate) address: SocketAddr,
     client_id: Option<Str>,
     peer: Option<Arc<Peer>>,
-    pause: Option<Timer>,
+    pause: Option<broker::security::Pause>,
     logout: Logout,
     /// The last request may change users. It gets its answer even if it ends the connection's own login.
     pub(crate) is_changing_users: bool,
@@ -34,7 +34,8 @@ pub(crate) struct Peer {
     pub(crate) login_state: Mutex<LoginState>,
     /// A login that is under way.
     pub(crate) login: Mutex<Option<Box<Login>>>,
-    paused_until: Mutex<Option<Duration>>,
+    /// The end of the longest pause, and the quota that demands it.
+    paused_until: Mutex<Option<(Duration, Allowance)>>,
 }
 
 /// Whether a peer has logged in.
@@ -116,28 +117,44 @@ impl Session {
     #[inline]
     pub(crate) fn poll_turn(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let Some(peer) = &self.peer else { return Poll::Ready(()) };
-        let left = peer.pause_left();
-        if !left.is_zero() {
-            ready!(
-                self.pause.get_or_insert_with(|| Timer::at(Deadline::after(left))).poll(context)
-            );
+        if self.pause.is_none() {
+            self.pause = peer.begin_pause();
         }
-        self.pause = None;
+        if let Some(pause) = &mut self.pause {
+            ready!(pause.poll(context));
+            self.pause = None;
+            peer.shorten_pause();
+        }
         Poll::Ready(())
     }
 }
 
 impl Peer {
     /// Holds back further requests for at least this long.
-    pub(crate) fn pause(&self, pause: Duration) {
-        if !pause.is_zero() {
-            let mut until = self.paused_until.lock();
-            *until = (*until).max(Some(self.broker.env().clock.monotonic() + pause));
+    pub(crate) fn pause(&self, pause: Duration, allowance: Allowance) {
+        let end = self.broker.env().clock.monotonic() + pause;
+        let mut until = self.paused_until.lock();
+        if until.as_ref().is_none_or(|(known_end, _)| *known_end < end) {
+            *until = Some((end, allowance));
+        }
+    }
+
+    /// What is left of the pause, if anything.
+    fn begin_pause(&self) -> Option<broker::security::Pause> {
+        let length = Some(self.pause_left()).filter(|length| !length.is_zero())?;
+        let (_, allowance) = self.paused_until.lock().clone()?;
+        Some(broker::security::Pause::new(allowance, length))
+    }
+
+    /// Ends the pause earlier if its quota was raised or removed.
+    fn shorten_pause(&self) {
+        if let Some((end, allowance)) = &mut *self.paused_until.lock() {
+            *end = (self.broker.env().clock.monotonic() + allowance.debt()).min(*end);
         }
     }
 
     pub(crate) fn pause_left(&self) -> Duration {
-        let until = *self.paused_until.lock();
+        let until = self.paused_until.lock().as_ref().map(|(end, _)| *end);
         until.map_or(Duration::ZERO, |until| {
             until.saturating_sub(self.broker.env().clock.monotonic())
         })

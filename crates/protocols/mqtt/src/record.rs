@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use broker::config::Rule;
 use bytes::Bytes;
 use gateway::limits::HEADERS_MAX;
-use messages::{AMQP, CONTENT_TYPE, CORRELATION_ID, REPLY_TO, is_reserved};
+use messages::{CONTENT_TYPE, CORRELATION_ID, REPLY_TO, is_reserved, shared_headers};
 use records::{Batch, BatchBuilder, Record, Timestamp};
 
 use crate::machine::{Message, Properties};
@@ -129,7 +129,7 @@ pub(crate) fn message_of(name: &str, record: &Record<'_>, bytes: &Bytes) -> Mess
     let payload = record.value.map(|it| bytes.slice_ref(it)).unwrap_or_default();
     let mut message = Message { name: name.to_owned(), payload, qos: 1, ..Message::default() };
     let mut properties = Properties::default();
-    for (header, value) in record.headers.take(HEADERS_MAX) {
+    for (header, value) in shared_headers(record) {
         let (Ok(header), value) = (str::from_utf8(header), value.unwrap_or_default()) else {
             continue;
         };
@@ -147,7 +147,6 @@ pub(crate) fn message_of(name: &str, record: &Record<'_>, bytes: &Bytes) -> Mess
                 properties.reply_to =
                     text(value).filter(|it| names::is_name(it)).map(str::to_owned);
             }
-            _ if header.starts_with(AMQP) => {}
             _ => {
                 let header = text(header.strip_prefix(ESCAPE).unwrap_or(header).as_bytes());
                 properties

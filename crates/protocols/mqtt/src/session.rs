@@ -89,7 +89,7 @@ pub struct Session {
     /// `None` while the session only takes what the feeds bring.
     pub(crate) catch_up: Option<Box<CatchUp>>,
     /// Runs while the client's quota is used up.
-    pub(crate) pause: Option<Box<Timer>>,
+    pub(crate) pause: Option<broker::security::Pause>,
     /// Lets the sources of messages take turns.
     pub(crate) turn: usize,
     /// The progress that the release will store.

@@ -46,7 +46,7 @@ pub(crate) struct ClientConnection {
     /// Runs while the socket takes nothing.
     stall: Option<Timer>,
     /// Runs while the client is above its quota.
-    throttle: Option<Timer>,
+    throttle: Option<broker::security::Pause>,
 }
 
 /// What the task finds when it looks into its outbox.
@@ -234,8 +234,7 @@ impl ClientConnection {
 
         if outbox.taken_messages > 0 {
             DELIVERED.fetch_add(outbox.taken_messages, Relaxed);
-            let pause = self.session.client.charge_sent(outbox.taken_bytes);
-            self.throttle = (!pause.is_zero()).then(|| Timer::at(Deadline::after(pause)));
+            self.throttle = self.session.client.charge_sent(outbox.taken_bytes);
             self.poll_throttle(context);
         }
 

@@ -4,8 +4,8 @@
 
 use std::borrow::Cow;
 
-use gateway::limits::{FOREIGN_HEADERS_BYTES_MAX, HEADERS_MAX};
-use messages::{AMQP, CONTENT_TYPE, CORRELATION_ID, REPLY_TO, is_reserved};
+use gateway::limits::FOREIGN_HEADERS_BYTES_MAX;
+use messages::{CONTENT_TYPE, CORRELATION_ID, REPLY_TO, is_reserved, shared_headers};
 use records::{BatchBuilder, Record, Timestamp};
 use subjects::Message;
 use subjects::headers::{self, Block};
@@ -59,7 +59,7 @@ pub(crate) fn headers_of(record: &Record<'_>, id: &str, partition: i32, offset: 
         .with(headers::OFFSET, offset.to_string())
         .with(headers::ID, &id[..id.floor_char_boundary(ID_BYTES_MAX)]);
     let mut room = FOREIGN_HEADERS_BYTES_MAX;
-    let carried = record.headers.take(HEADERS_MAX).filter_map(|(name, value)| {
+    let carried = shared_headers(record).filter_map(|(name, value)| {
         let name = str::from_utf8(name).ok()?;
         let value = str::from_utf8(value.unwrap_or_default()).ok()?;
         let shown = if name == CONTENT_TYPE {
@@ -68,8 +68,7 @@ pub(crate) fn headers_of(record: &Record<'_>, id: &str, partition: i32, offset: 
             name.strip_prefix(ESCAPE).unwrap_or(name)
         };
         room = room.checked_sub(name.len() + value.len())?;
-        (!headers::is_reserved(shown.as_bytes()) && !name.starts_with(AMQP))
-            .then_some((shown, value))
+        (!headers::is_reserved(shown.as_bytes())).then_some((shown, value))
     });
     carried.fold(block, |block, (name, value)| block.with(name, value)).finish()
 }

@@ -135,6 +135,10 @@ impl Client {
             reply_status(&table, headers::NO_RESPONDERS, round);
             return Err(Refusal::Invalid);
         }
+        if headers::is_trace_only(message.headers) {
+            return Ok(None);
+        }
+
         if subject.starts_with(JETSTREAM) || subject.starts_with(NOTICES) {
             reply_status(&table, headers::NO_RESPONDERS, round);
             return Ok(None);
@@ -313,10 +317,8 @@ impl Client {
         self.router().reap();
 
         let lacks_memory = self.router().budget.is_crowded();
-        let mut delay = self.agent.charge(QuotaKind::Produce, published.bytes);
-        if is_crowded || lacks_memory {
-            delay = delay.max(CROWDED_PAUSE);
-        }
+        let pause = self.agent.pause_for(QuotaKind::Produce, published.bytes);
+        let delay = if is_crowded || lacks_memory { CROWDED_PAUSE } else { Duration::ZERO };
 
         // A backlog outlives its connection, so a full disk could gather any number of them.
         let backlog_max = if lacks_memory { 0 } else { BACKLOG_BYTES_MAX };
@@ -326,11 +328,12 @@ impl Client {
         let mut room = self.agent.gateway().budget().deliveries().urgent_room();
         let room = (!room.try_count(delivered)).then_some(room);
 
-        if backlog.is_none() && room.is_none() && delay.is_zero() {
+        if backlog.is_none() && room.is_none() && pause.is_none() && delay.is_zero() {
             return None;
         }
         let pausing = async move {
             sleep(delay).await;
+            OptionFuture::from(pause).await;
             if let Some(mut room) = room {
                 env::clock::timeout(ROOM_WAIT, room.turn()).await;
             }
@@ -339,10 +342,10 @@ impl Client {
         Some(pausing.boxed())
     }
 
-    /// Charges sent bytes to the caller's quota. Returns how long the connection has to wait before it sends more.
+    /// Charges sent bytes to the caller's quota. Returns the pause that the connection has to make before it sends more.
     #[must_use]
-    pub fn charge_sent(&self, bytes: usize) -> Duration {
-        self.agent.charge(QuotaKind::Fetch, bytes)
+    pub fn charge_sent(&self, bytes: usize) -> Option<broker::security::Pause> {
+        self.agent.pause_for(QuotaKind::Fetch, bytes)
     }
 
     pub(crate) fn router(&self) -> &Arc<SubjectRouter> {

@@ -60,6 +60,10 @@ impl From<tokio_postgres::Error> for OutboxError {
             let text = cause.map_or_else(|| error.to_string(), |it| format!("{error}: {it}"));
             let broken = cause.and_then(|it| it.downcast_ref::<io::Error>());
             return match broken.map(io::Error::kind) {
+                // That error has its own advice.
+                Some(io::ErrorKind::InvalidData) if text.contains("subjectAltName") => {
+                    OutboxError::Invalid(text)
+                }
                 Some(io::ErrorKind::InvalidData) => OutboxError::Invalid(format!(
                     "{text}; ?sslrootcert=FILE names the server's CA, or its self-signed certificate"
                 )),
@@ -85,9 +89,51 @@ impl From<tokio_postgres::Error> for OutboxError {
             ),
             Some("3D" | "3F") => OutboxError::NotFound(text),
             Some("28") => OutboxError::Denied(text),
+            // PgBouncer gives all its errors this code.
+            _ if *code == SqlState::PROTOCOL_VIOLATION => from_pooler(text),
             // The connection, the resources, or a start or stop of the server.
             Some("08" | "53" | "57") => OutboxError::Unreachable(text),
             _ => OutboxError::Refused(text),
+        }
+    }
+}
+
+/// Classifies an error of PgBouncer by its text.
+fn from_pooler(text: String) -> OutboxError {
+    let has_any = |phrases: &[&str]| phrases.iter().any(|phrase| text.contains(phrase));
+    if has_any(&[
+        "authentication failed",
+        "no such user",
+        "login rejected",
+        "no authentication method",
+    ]) {
+        OutboxError::Denied(text)
+    } else if has_any(&["no such database"]) {
+        OutboxError::NotFound(text)
+    } else {
+        OutboxError::Unreachable(text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_login_at_a_pooler_is_not_repeated() {
+        for text in [
+            "SASL authentication failed",
+            "password authentication failed",
+            "no such database: shop",
+        ] {
+            assert!(!from_pooler(text.to_owned()).is_retriable(), "{text}");
+        }
+        for text in [
+            "query_wait_timeout",
+            "server conn crashed?",
+            "no more connections allowed (max_client_conn)",
+        ] {
+            assert!(from_pooler(text.to_owned()).is_retriable(), "{text}");
         }
     }
 }

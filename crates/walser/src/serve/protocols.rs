@@ -35,6 +35,7 @@ const LIST: &[Row] = &[
     Row { entry: mqtt::ENTRY, attach_rank: 2 },
     Row { entry: amqp::ENTRY, attach_rank: LAST },
     Row { entry: amqp_management::ENTRY, attach_rank: LAST },
+    Row { entry: amqp_management::METRICS_ENTRY, attach_rank: LAST },
     Row { entry: stomp::ENTRY, attach_rank: LAST },
     Row { entry: nats::ENTRY, attach_rank: 3 },
     Row { entry: registry::ENTRY, attach_rank: 5 },

@@ -16,6 +16,7 @@ use super::topic::delete::print_deleted;
 use super::topics::offsets;
 use super::{connect, similar};
 use crate::cli::preview::{LossConsent, WithConsent};
+use crate::cli::remote::Remote;
 use crate::cli::{
     DeleteGroupsArgs, DescribeGroupsArgs, GroupVerb, ListGroupsArgs, OutputFormat, Position,
     SeekArgs, SeekTarget,
@@ -60,7 +61,7 @@ async fn describe(args: &DescribeGroupsArgs) -> Result<(), Failure> {
     let mut failures = Vec::new();
     let mut documents = Vec::new();
     for name in &args.names {
-        match describe_one(&cluster, name).await {
+        match describe_one(&args.remote, &cluster, name).await {
             Ok((group, members, offsets)) => match args.remote.output {
                 OutputFormat::Json => documents.push(json!({
                     "name": group.id,
@@ -105,13 +106,14 @@ fn group_text(group: &GroupDescription, members: &Rows, offsets: &Rows) -> Strin
 }
 
 async fn describe_one(
+    remote: &Remote,
     cluster: &Cluster,
     name: &str,
 ) -> Result<(GroupDescription, Rows, Rows), Failure> {
     let admin = Admin::new(cluster);
     let group = admin.describe_group(name).await.map_err(|error| unknown(name, error.into()))?;
     let members = member_rows(&group);
-    let offsets = offset_rows(&admin, &group).await?;
+    let offsets = offset_rows(remote, &admin, &group).await?;
     Ok((group, members, offsets))
 }
 
@@ -147,8 +149,13 @@ fn member_rows(group: &GroupDescription) -> Rows {
 }
 
 /// A table with the offset, the log end and the lag of `group` in each partition that it has an offset or a member for.
-async fn offset_rows(admin: &Admin, group: &GroupDescription) -> Result<Rows, Failure> {
-    let standing = standing(admin, &group.id, group.kind).await?;
+async fn offset_rows(
+    remote: &Remote,
+    admin: &Admin,
+    group: &GroupDescription,
+) -> Result<Rows, Failure> {
+    let mut standing = standing(admin, &group.id, group.kind).await?;
+    standing::count_in_messages(remote, [&mut standing].into_iter()).await;
     let mut members: BTreeMap<_, Vec<&str>> = standing.keys().map(|it| (it, Vec::new())).collect();
     for member in &group.members {
         member.partitions.iter().for_each(|it| members.entry(it).or_default().push(&member.id));

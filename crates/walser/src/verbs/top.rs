@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use super::group::lag::{self, Bounds, ByPartition, TopicProgress};
 use super::topics::topic_partitions;
 use super::{StopSignals, connect};
+use crate::cli::remote::Remote;
 use crate::cli::{OutputFormat, TopArgs};
 use crate::failure::Failure;
 use crate::output::{self, Rows, thousands};
@@ -33,10 +34,10 @@ pub(crate) async fn run(args: &TopArgs) -> Result<(), Failure> {
 /// Samples the cluster every `--interval` and prints the rates since the last sample, `--count` times or without end.
 async fn watch(args: &TopArgs, cluster: &Cluster) -> Result<(), Failure> {
     let prefix = args.prefix.as_deref().unwrap_or_default();
-    let mut before = Sample::take(cluster, prefix).await?;
+    let mut before = Sample::take(&args.remote, cluster, prefix).await?;
     for _ in 0..args.count.unwrap_or(u64::MAX) {
         env::clock::sleep(args.interval).await;
-        match Sample::take(cluster, prefix).await {
+        match Sample::take(&args.remote, cluster, prefix).await {
             Ok(now) => {
                 let is_table = args.remote.output == OutputFormat::Table;
                 if is_table && std::io::stdout().is_terminal() && args.count != Some(1) {
@@ -67,11 +68,11 @@ struct Sample {
 
 impl Sample {
     /// Samples the offsets and sizes of the topics that begin with `prefix`, and the offsets of their groups.
-    async fn take(cluster: &Cluster, prefix: &str) -> Result<Sample, Failure> {
+    async fn take(remote: &Remote, cluster: &Cluster, prefix: &str) -> Result<Sample, Failure> {
         let admin = Admin::new(cluster);
         let mut topics = admin.list_topics().await?;
         topics.retain(|topic| !topic.is_internal && topic.name.starts_with(prefix));
-        let mut readings = lag::readings(&admin, &admin.list_groups().await?).await?;
+        let mut readings = lag::readings(remote, &admin, &admin.list_groups().await?).await?;
         readings.retain(|reading| reading.topic.starts_with(prefix));
 
         let at = cluster.env().clock.monotonic();

@@ -49,6 +49,13 @@ impl Socket {
         }
     }
 
+    /// Limits the unsent bytes that the kernel buffers, so that [`Socket::traffic`] shows how fast the peer reads.
+    pub fn limit_unsent(&self, bytes: u32) {
+        if let Some(half) = &*self.half.lock() {
+            crate::os::limit_unsent(half.as_ref(), bytes);
+        }
+    }
+
     /// Shuts down both directions. The owner sees the same as when its peer has disconnected.
     pub fn shut_down(&self) {
         if let Some(half) = &*self.half.lock() {

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{self, IoSlice, IoSliceMut};
 use std::num::NonZeroU64;
-use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::sync::LazyLock;
 
@@ -11,7 +11,7 @@ use rustix::event::{EventfdFlags, eventfd};
 use rustix::fs::{Advice, AtFlags, FallocateFlags, OFlags, StatxFlags, fadvise};
 use rustix::io::{Errno, ReadWriteFlags};
 use rustix::net::{SendAncillaryBuffer, SendFlags};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 
 /// Syncs the whole file system of a directory.
 pub(crate) fn sync_file_system(dir: &File) -> io::Result<()> {
@@ -98,8 +98,8 @@ pub(crate) fn send_file(
     Ok(rustix::fs::sendfile(stream, file, Some(&mut position), len)?)
 }
 
-pub(crate) fn limit_unsent(listener: &TcpListener, bytes: u32) {
-    let _ = socket2::SockRef::from(listener).set_tcp_notsent_lowat(bytes);
+pub(crate) fn limit_unsent(socket: &impl AsFd, bytes: u32) {
+    let _ = socket2::SockRef::from(socket).set_tcp_notsent_lowat(bytes);
 }
 
 pub(crate) fn fill_random(mut bytes: &mut [u8]) -> io::Result<()> {

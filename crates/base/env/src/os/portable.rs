@@ -8,12 +8,12 @@
 
 use std::fs::File;
 use std::io::{self, ErrorKind, IoSlice, Read};
-use std::os::fd::{BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::OnceLock;
 use std::time::UNIX_EPOCH;
 
 use rustix::io::Errno;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 
 /// The bytes that are copied from a file to a socket at a time.
 const COPY_BYTES: usize = 64 * 1024;
@@ -73,7 +73,7 @@ pub(crate) fn send_file(
     stream.try_write(&bytes[..read])
 }
 
-pub(crate) fn limit_unsent(_: &TcpListener, _bytes: u32) {}
+pub(crate) fn limit_unsent(_: &impl AsFd, _bytes: u32) {}
 
 pub(crate) fn fill_random(bytes: &mut [u8]) -> io::Result<()> {
     // It stays open, so that random numbers still come when the process has no descriptor left.
@@ -110,7 +110,7 @@ mod tests {
         let root = folder("send");
         std::fs::write(root.join("file"), "0123456789").unwrap();
         let file = File::open(root.join("file")).unwrap();
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let mut text = String::new();
         near.writable().await.unwrap();

@@ -23,6 +23,8 @@ pub(crate) struct OngoingTransactions {
     open: BTreeSet<Offset>,
     /// Sorted by marker.
     ended: VecDeque<Span>,
+    /// Whether the broker has run a transaction here for a client of another protocol, as far as the log remembers.
+    pub has_brokers_own: bool,
 }
 
 /// One transaction or several that have ended: their lowest first offset and their last marker.
@@ -39,13 +41,18 @@ impl OngoingTransactions {
         let open = producers.open_transactions().collect();
         let has_ended = log_start < end && producers.has_ended_transactions();
         let ended = has_ended.then_some(Span { first: log_start, marker: end - 1 });
-        OngoingTransactions { open, ended: ended.into_iter().collect() }
+        OngoingTransactions {
+            open,
+            ended: ended.into_iter().collect(),
+            has_brokers_own: producers.has_brokers_transactions(),
+        }
     }
 
     /// Applies the beginning or the end of a transaction. Returns its entry for the list of aborted transactions if it was aborted.
     pub fn note(&mut self, change: Change) -> Option<Entry> {
         let Ended { producer_id, first, last, is_aborted } = match change {
-            Change::Began(first) => {
+            Change::Began(first, producer) => {
+                self.has_brokers_own |= producer.is_reserved();
                 self.open.insert(first);
                 return None;
             }

@@ -16,6 +16,10 @@ pub struct AmqpConfig {
     pub stomp_listeners: Vec<String>,
     /// `amqp.management.listeners`.
     pub management_listeners: Vec<String>,
+    /// `amqp.metrics.listeners`.
+    pub metrics_listeners: Vec<String>,
+    /// `amqp.announce.rabbitmq`.
+    pub announces_rabbitmq: bool,
     /// `amqp.consumer.timeout.ms`.
     pub consumer_timeout: Duration,
     /// `amqp.max.connections`.
@@ -32,6 +36,8 @@ impl AmqpConfig {
             listeners: list("amqp.listeners"),
             stomp_listeners: list("stomp.listeners"),
             management_listeners: list("amqp.management.listeners"),
+            metrics_listeners: list("amqp.metrics.listeners"),
+            announces_rabbitmq: read.parsed("amqp.announce.rabbitmq"),
             consumer_timeout: Duration::from_millis(read.parsed("amqp.consumer.timeout.ms")),
             connections_max: read.parsed("amqp.max.connections"),
             message_bytes_max: read.parsed("amqp.max.message.bytes"),

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::sync::Arc;
 
-use access::Regex;
+use access::{Regex, Secret};
 use serde::{Deserialize, Serialize};
 
 use super::model::Name;
@@ -20,6 +20,8 @@ pub enum Parameter {
     Limit(Limit, Option<u64>),
     /// The routing keys that a user may use at a topic exchange. `None` allows all again.
     TopicPermission(TopicUser, Option<KeyPatterns>),
+    /// A further secret that encrypts the `BCC` keys in records. The broker sets it, and it stays for ever.
+    BccSecret(Secret),
 }
 
 /// What people have noted about a virtual host.
@@ -77,6 +79,7 @@ pub struct Parameters {
     descriptions: SharedMap<Arc<str>, Arc<Description>>,
     limits: SharedMap<Limit, u64>,
     topic_permissions: SharedMap<TopicUser, Arc<TopicPermission>>,
+    bcc_secrets: Arc<[Secret]>,
 }
 
 impl Limit {
@@ -163,7 +166,7 @@ impl Parameter {
         match self {
             Parameter::Description(host, _) => Some(host),
             Parameter::Limit(limit, _) => limit.host(),
-            Parameter::TopicPermission(..) => None,
+            Parameter::TopicPermission(..) | Parameter::BccSecret(_) => None,
         }
     }
 
@@ -174,6 +177,7 @@ impl Parameter {
                 it.text.len() + it.tags.iter().map(|tag| tag.len() + 1).sum::<usize>()
             }
             Parameter::Limit(limit, _) => limit.user().map_or(0, |user| user.len()),
+            Parameter::BccSecret(secret) => secret.expose().len(),
             Parameter::TopicPermission(of, _) => {
                 of.user.len() + of.exchange.host.len() + of.exchange.local.len()
             }
@@ -213,6 +217,12 @@ impl Parameters {
         self.topic_permissions.iter().map(|(of, permission)| (of, &permission.patterns))
     }
 
+    /// The secrets for `BCC` keys, oldest first.
+    #[must_use]
+    pub fn bcc_secrets(&self) -> &[Secret] {
+        &self.bcc_secrets
+    }
+
     /// Checks a parameter, and returns whether it would change anything.
     pub(super) fn is_changed_by(&self, parameter: &Parameter) -> Result<bool, TopologyRefusal> {
         if parameter.bytes() > ARGUMENTS_BYTES_MAX {
@@ -225,6 +235,7 @@ impl Parameters {
             Parameter::Description(host, new) => {
                 return Ok(self.description(host).unwrap_or(&Description::default()) != new);
             }
+            Parameter::BccSecret(secret) => return Ok(!self.bcc_secrets.contains(secret)),
             Parameter::Limit(limit, new) => match self.limit(limit) {
                 known if known == *new => return Ok(false),
                 known => known.is_none(),
@@ -264,6 +275,9 @@ impl Parameters {
                 self.topic_permissions.insert(of, Arc::new(permission));
             }
             Parameter::TopicPermission(of, None) => _ = self.topic_permissions.remove(&of),
+            Parameter::BccSecret(secret) => {
+                self.bcc_secrets = self.bcc_secrets.iter().cloned().chain([secret]).collect();
+            }
         }
     }
 
@@ -284,7 +298,8 @@ impl Parameters {
             .topic_permissions()
             .map(|(of, it)| Parameter::TopicPermission(of.clone(), Some(it.clone())));
 
-        descriptions.chain(limits).chain(permissions)
+        let secrets = self.bcc_secrets.iter().cloned().map(Parameter::BccSecret);
+        descriptions.chain(limits).chain(permissions).chain(secrets)
     }
 }
 

@@ -13,9 +13,11 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore,
     SignatureScheme,
 };
+
+use x509_parser::prelude::X509Version;
 
 use crate::certificate::Certificate;
 
@@ -68,6 +70,30 @@ impl Verifier {
     }
 }
 
+/// A form of certificate that libpq and Java accept, and rustls does not.
+#[derive(Debug, thiserror::Error)]
+enum OutdatedCertificate {
+    #[error(
+        "the server's certificate has X.509 version 1; issue one of version 3, with the host in subjectAltName"
+    )]
+    Version1,
+    #[error("the server's certificate has no subjectAltName; issue one that lists the host there")]
+    NoHosts,
+}
+
+/// Replaces an error of rustls if the form of the certificate has caused it.
+fn explain(der: &CertificateDer<'_>, error: Error) -> Error {
+    let Ok((_, parsed)) = x509_parser::parse_x509_certificate(der) else { return error };
+    let cause = if parsed.version() == X509Version::V1 {
+        OutdatedCertificate::Version1
+    } else if matches!(parsed.subject_alternative_name(), Ok(None)) {
+        OutdatedCertificate::NoHosts
+    } else {
+        return error;
+    };
+    Error::Other(OtherError(Arc::new(cause)))
+}
+
 impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
@@ -91,10 +117,16 @@ impl ServerCertVerifier for Verifier {
                 &pinned
             }
         };
-        let own = ParsedCertificate::try_from(own)?;
-        verify_server_cert_signed_by_trust_anchor(&own, roots, issuers, now, self.algorithms.all)?;
+        let parsed = ParsedCertificate::try_from(own).map_err(|error| explain(own, error))?;
+        verify_server_cert_signed_by_trust_anchor(
+            &parsed,
+            roots,
+            issuers,
+            now,
+            self.algorithms.all,
+        )?;
         if !self.ignores_host {
-            verify_server_name(&own, host)?;
+            verify_server_name(&parsed, host).map_err(|error| explain(own, error))?;
         }
         Ok(ServerCertVerified::assertion())
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use broker::Security;
 use broker::access::Secret;
-use broker::config::{jaas_options, read_properties};
+use broker::config::{jaas_options, read_plain_properties, read_properties};
 use broker::security::limits::STORE_BYTES_MAX;
 use env::Env;
 
@@ -55,8 +55,13 @@ impl ClientFile {
         bytes: &[u8],
         variable: &dyn Fn(&str) -> Option<String>,
     ) -> Result<ClientFile, ClientSettingsError> {
-        let written = read_properties(&shown, bytes)
-            .map_err(|error| ClientSettingsError::File(error.to_string()))?;
+        let unreadable =
+            |error: broker::config::ConfigError| ClientSettingsError::File(error.to_string());
+        let plain = read_plain_properties(&shown, bytes)
+            .ok()
+            .filter(|it| keys::is_of_librdkafka(it.keys()));
+        let written =
+            plain.map_or_else(|| read_properties(&shown, bytes), Ok).map_err(unreadable)?;
         let mut file = ClientFile { shown, entries: BTreeMap::new() };
 
         for (key, value) in &written {
@@ -127,6 +132,24 @@ impl ClientFile {
                 "{key:.100} is {value}, but only the key security.protocol chooses the protocol"
             ))),
         }
+    }
+
+    /// Fails if the file is for Kerberos. That is the default of Kafka's clients, so such a file need not name its mechanism.
+    pub(super) fn refuse_kerberos(&self) -> Result<(), ClientSettingsError> {
+        let is_kerberos = match self.get("sasl.mechanism") {
+            Some(mechanism) => mechanism.eq_ignore_ascii_case("GSSAPI"),
+            None => {
+                let has_module =
+                    self.get("sasl.jaas.config").is_some_and(|it| it.contains("Krb5LoginModule"));
+                has_module
+                    || (self.user().is_none()
+                        && self.entries.keys().any(|key| key.starts_with("sasl.kerberos.")))
+            }
+        };
+        if is_kerberos {
+            return Err(self.fault("the file is for Kerberos (GSSAPI), which Walser does not support; use SCRAM, PLAIN, OAUTHBEARER or a certificate"));
+        }
+        Ok(())
     }
 
     /// Fails if the file names a Java login callback handler whose behaviour Walser does not implement.

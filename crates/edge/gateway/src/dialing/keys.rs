@@ -127,6 +127,18 @@ pub(super) fn java_name(key: &str) -> String {
     }
 }
 
+/// Whether a file with these keys is one of librdkafka: it has a key that Java's client lacks, and none of Java's for logins.
+pub(super) fn is_of_librdkafka<'a>(mut keys: impl Iterator<Item = &'a String> + Clone) -> bool {
+    const OWN: [&str; 4] =
+        ["sasl.username", "sasl.password", "ssl.certificate.location", "ssl.key.location"];
+    let is_own =
+        |key: &String| OWN.contains(&key.as_str()) || ALIASES.iter().any(|(alias, _)| alias == key);
+    // A line of librdkafka cannot hold PEM text, so a file with such a key relies on Java's `\n`.
+    let needs_escapes =
+        |key: &String| key == "sasl.jaas.config" || key.rsplit('.').next() == Some("pem");
+    keys.clone().any(is_own) && !keys.any(needs_escapes)
+}
+
 fn split(key: &str) -> (Server, &str) {
     match key.strip_prefix(REGISTRY) {
         Some(rest) => (Server::Registry, rest),

@@ -58,14 +58,19 @@ fn an_error_names_its_key_and_no_secret() {
     for (lines, part) in [
         ("sasl.mechansim=PLAIN", "the key sasl.mechansim"),
         ("ssl.crl.location=revoked.pem", "the key ssl.crl.location"),
-        ("sasl.mechanism=GSSAPI", "sasl.mechanism=GSSAPI is not"),
-        ("sasl.mechanism=PLAIN\\\nsasl.password=secret", "the value of sasl.mechanism"),
+        ("sasl.mechanism=GSSAPI", "is for Kerberos"),
+        ("sasl.kerberos.service.name=kafka\nsasl.kerberos.keytab=ada.keytab", "is for Kerberos"),
+        (
+            "sasl.jaas.config=com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true;",
+            "is for Kerberos",
+        ),
+        ("sasl.mechanism=PLAIN\\\nssl.key.password=secret", "the value of sasl.mechanism"),
         ("sasl.mechanism=PLAIN\nsasl.mechanisms=OAUTHBEARER", "sasl.mechanisms contradicts"),
         ("enable.ssl.certificate.verification=false", "verification=false is not"),
         ("sasl.login.callback.handler.class=com.example.Vault", "com.example.Vault"),
-        ("bootstrap.servers=a:1\\\nsasl.password=secret", "ends with a backslash"),
-        ("ssl.ca.location=ca.pem\\\nsasl.password: secret", "ends with a backslash"),
-        ("ssl.ca.location=ca.pem\\\nsasl.password\tsecret", "ends with a backslash"),
+        ("bootstrap.servers=a:1\\\nssl.key.password=secret", "ends with a backslash"),
+        ("ssl.truststore.location=ca.pem\\\nssl.key.password: secret", "ends with a backslash"),
+        ("ssl.truststore.location=ca.pem\\\nssl.key.password\tsecret", "ends with a backslash"),
         ("sasl.password=secret${env:UNSET}", "sasl.password needs the variable UNSET"),
         ("config.providers.vault.class=Vault\nsasl.password=${vault:a}", "provider 'vault'"),
         ("sasl.mechanism=OAUTHBEARER", "needs sasl.oauthbearer.token.endpoint.url"),
@@ -73,6 +78,18 @@ fn an_error_names_its_key_and_no_secret() {
         let found = outcome(lines);
         assert!(found.contains(part) && !found.contains("secret"), "{lines}: {found}");
     }
+}
+
+#[test]
+fn a_backslash_means_what_it_means_to_the_client_of_the_file() {
+    for password in [r"k7\Qx\n", r"\u", r"end\"] {
+        let file = parse(&format!("sasl.password={password}\nsasl.username=ada")).unwrap();
+        assert_eq!(
+            [file.get("sasl.password"), file.get("sasl.username")],
+            [Some(password), Some("ada")]
+        );
+    }
+    assert_eq!(parse(r"ssl.key.password=a\\b\:").unwrap().get("ssl.key.password"), Some(r"a\b:"));
 }
 
 #[test]

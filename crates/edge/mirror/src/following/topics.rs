@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use broker::CreateTopic;
+use broker::{CreateTopic, Image};
 use client::{Isolation, OffsetSpec, Topic, TopicPartition};
 use gateway::admin::{self, AdminRequest};
 use metadata::mirrors::{Adoption, MirrorChange};
@@ -39,6 +39,8 @@ pub(super) async fn follow(round: &Round<'_>) -> Vec<String> {
                 }
             }
             _ if !patterns::has_topic(&round.mirror.choice, &theirs.name) || of_queues.contains(&*theirs.name) => {}
+            // A standby may have declared the same stream queue. That is reported elsewhere, and no promotion waits for it.
+            _ if has_own_stream(&image, &theirs.name) => {}
             Some((_, other)) => problems.push(format!("the topic {} belongs to the mirror {}; exclude it", theirs.name, other.mirror)),
             _ if known.is_some() => problems.push(format!(
                 "the topic {} is not copied, because this cluster has one with that name; delete or exclude it",
@@ -53,6 +55,39 @@ pub(super) async fn follow(round: &Round<'_>) -> Vec<String> {
 
     problems.extend(all(adopting).await.into_iter().filter_map(Result::err));
     problems
+}
+
+fn has_own_stream(image: &Image, topic: &str) -> bool {
+    let queue = image.topic(topic).and_then(|it| image.topology().queue_of(it.id));
+    queue.is_some_and(|it| it.owns_topic && it.rules.is_stream())
+}
+
+/// Names the chosen topics that a mirror passes over: stream queues that exist here too, and what it never copies but was given by name.
+pub(super) async fn passed_over(round: &Round<'_>, names: &[&str]) -> Vec<String> {
+    let choice = &round.mirror.choice;
+    let image = round.image();
+    let of_queues = queue_topics(round).await.unwrap_or_default();
+    let reason = |name: &str| {
+        let is_named =
+            choice.topics.iter().any(|it| it == name) && !patterns::matches(&choice.excluded, name);
+        if is_named && name.starts_with("__") {
+            Some("it is internal")
+        } else if is_named && of_queues.contains(name) {
+            Some("it belongs to an AMQP queue, whose copy would not know the settled messages")
+        } else if patterns::has_topic(choice, name) && has_own_stream(&image, name) {
+            Some(
+                "this cluster has a stream queue with that name; delete it, and declare it again once the copy exists",
+            )
+        } else {
+            None
+        }
+    };
+    names
+        .iter()
+        .filter_map(|name| {
+            Some(format!("the topic {name} is not copied, because {}", reason(name)?))
+        })
+        .collect()
 }
 
 /// Copies the source's ACLs before a new topic that somebody here could read. `acls` keeps the outcome for the round.

@@ -47,9 +47,11 @@ export interface Properties {
 
 export const dataOfHeader = (header: Header): Data => ({ text: header.value, base64: header.value_base64 });
 
-/** Whether the broker repeats a plain AMQP header with this name as a record header. See `messages::is_reserved`. */
-export const isRepeated = (name: string) =>
-  !/^(mqtt\.|rocketmq\.|amqp\.|walser-|__|content-type|correlation-id|reply-to|message-id$)/.test(name);
+/** The record header in which the broker repeats a plain AMQP header. See `messages::is_reserved`. */
+export const repeatedAs = (name: string) =>
+  /^((mqtt|rocketmq|amqp|__dlq)\.|walser-|(content-type|correlation-id|reply-to|message-id)$)/.test(name)
+    ? `amqp.user.${name}`
+    : name;
 
 /** Undefined if the record has none, or malformed ones. The broker then derives them from the record's headers. */
 export function propertiesOf(headers: Header[]): Properties | undefined {
@@ -95,7 +97,7 @@ export function shownHeaders(headers: Header[], properties?: Properties): ShownH
   if (!properties) return all;
 
   const entries = properties.table.map((field) => ({ name: textOf(field.name), ...dataOfField(field), field }));
-  const hidden = new Set([PROPERTIES, SECTIONS, ...entries.map((it) => it.name).filter(isRepeated)]);
+  const hidden = new Set([PROPERTIES, SECTIONS, ...entries.map((it) => repeatedAs(it.name))]);
   return [...all.filter((it) => !hidden.has(it.name)), ...entries];
 }
 

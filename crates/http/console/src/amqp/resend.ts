@@ -6,10 +6,10 @@ import {
   dataOfHeader,
   encodeProperties,
   type Header,
-  isRepeated,
   PROPERTIES,
   type Properties,
   REPEATED,
+  repeatedAs,
   SECTIONS,
   type ShownHeader,
 } from "./properties";
@@ -62,7 +62,7 @@ export function resentHeaders(stored: Header[], old: Properties, shownCount: num
     const field = fieldOf(row);
     edited.table.push(field);
     const value = hasParts(field) ? null : valueOfRow(dataOfField(field));
-    if (value !== null && isRepeated(row.name)) copies.push(header(row.name, value));
+    if (value !== null) copies.push(header(repeatedAs(row.name), value));
   }
 
   // The broker reads its own `amqp.` headers only before the properties.

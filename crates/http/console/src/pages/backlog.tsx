@@ -1,24 +1,23 @@
 /** What every reader has not finished, in all protocols. */
 
-import { useState } from "preact/hooks";
 import { readable } from "../amqp/names";
+import type { BacklogRow } from "../api/types";
 import { age, NONE, number, time } from "../format";
 import { setParams, topicLink, useRoute } from "../route";
 import { Button, Heading, Tabs } from "../ui/basics";
 import { Select } from "../ui/form";
 import { type Column, List } from "../ui/table";
-import { type CountedRow, lettersText, withOwnLetters } from "./backlog-letters";
 import { Flow } from "./flow";
 import { KINDS, kindText, known, ReaderName, readerId, waitingText } from "./readers";
 
-function topicCell({ reader, kind, topic }: CountedRow) {
+function topicCell({ reader, kind, topic }: BacklogRow) {
   if (!topic) return NONE;
   // A second link with the name of the queue would seem to lead to the queue.
   const isOwn = kind === "queue" && topic !== reader;
   return <a href={topicLink(topic)}>{isOwn ? "its own" : readable(topic)}</a>;
 }
 
-export const BACKLOG_COLUMNS: Column<CountedRow>[] = [
+export const BACKLOG_COLUMNS: Column<BacklogRow>[] = [
   {
     name: "Name",
     class: "wrap",
@@ -53,7 +52,7 @@ export const BACKLOG_COLUMNS: Column<CountedRow>[] = [
     cell: ({ oldest }) => (oldest === null ? NONE : <span title={time(oldest)}>{age(oldest)}</span>),
   },
   { name: "Consumers", class: "num minor", cell: (it) => known(it.consumers) },
-  { name: "Dead letters", class: "num minor", cell: lettersText },
+  { name: "Dead letters", class: "num minor", cell: (it) => number(it.dead_letters) },
 ];
 
 export function Backlog({ tab }: { tab?: string }) {
@@ -67,13 +66,11 @@ export function Backlog({ tab }: { tab?: string }) {
 
 function Readers() {
   const { kind = "", topic } = useRoute().params;
-  const [read] = useState(withOwnLetters);
   return (
     <>
       <List
         label="Backlogs"
         route="backlogs"
-        read={read}
         query={{ kind, topic }}
         search="Find a backlog"
         columns={BACKLOG_COLUMNS}

@@ -7,7 +7,7 @@ import { useScan } from "../api/hooks";
 import type { Found, StoredRecord } from "../api/types";
 import { bytes, count, number, shellWord, sum, time } from "../format";
 import { type Params, setParams, useRoute } from "../route";
-import { Button, Empty, Problem, saveFile } from "../ui/basics";
+import { Button, Empty, Notice, Problem, saveFile } from "../ui/basics";
 import { Field, Form, Select, useFields } from "../ui/form";
 import { RecordList } from "./list";
 import { Live } from "./live";
@@ -118,6 +118,9 @@ function Results({
   const records = scan.steps.flatMap((step) => step.records);
   const scanned = (what: keyof Found["scanned"]) => sum(scan.steps, (step) => step.scanned[what]);
   const remaining = scan.steps.at(-1)?.remaining;
+  // A link to a record has only its partition and its offset.
+  const isLink = query.partition && Object.values(query).filter(Boolean).length === 2;
+  const isMissing = isLink && (records[0]?.offset ?? 0) > Number(query.from);
   if (scan.error && remaining === undefined) return <Problem error={scan.error} />;
   if (!scan.hasMore && records.length === 0 && !Object.values(query).some(Boolean)) {
     if (offsets > 0) {
@@ -149,6 +152,7 @@ function Results({
       {scan.running && (
         <progress aria-label="Scanned" value={scanned("records")} max={scanned("records") + (remaining ?? 1)} />
       )}
+      {isMissing && <Notice tone="warning">There is no record at offset {query.from}. Later ones follow.</Notice>}
       <RecordList topic={topic} records={records} mark={query.contains} onSent={onSent} />
       <Problem error={scan.error} />
       {!scan.hasMore && records.length === 0 && <Empty>No record matches.</Empty>}

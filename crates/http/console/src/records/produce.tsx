@@ -4,7 +4,8 @@ import { useState } from "preact/hooks";
 import { hasParts, isString, typeName } from "../amqp/fields";
 import { propertiesOf, type ShownHeader, shownHeaders } from "../amqp/properties";
 import { resentHeaders } from "../amqp/resend";
-import { path, send, withQuery } from "../api/client";
+import { wireOfText } from "../amqp/wire";
+import { get, path, send, withQuery } from "../api/client";
 import { useResource } from "../api/hooks";
 import type { Produced, StoredRecord } from "../api/types";
 import { Button } from "../ui/basics";
@@ -32,6 +33,8 @@ interface HeaderDraft {
 
 function draft(text?: string | null, base64?: string | null): Draft {
   if (base64) return { encoding: "base64", text: base64 };
+  // A text area would turn CR into LF, and other control characters mean binary data.
+  if (text && /[^\P{Cc}\t\n]/u.test(text)) return { encoding: "base64", text: btoa(wireOfText(text)) };
   return { encoding: typeof text === "string" ? "text" : "null", text: text ?? "" };
 }
 
@@ -105,11 +108,13 @@ function DraftFields({
   onChange(draft: Draft): void;
 }) {
   const isNull = of.encoding === "null";
+  // A field of one line would drop the line breaks.
+  const [isMultiline] = useState(of.text.includes("\n"));
   return (
     <>
       <Field
         label={label + note}
-        rows={rows}
+        rows={rows ?? (isMultiline ? 2 : undefined)}
         value={isNull ? "" : of.text}
         onValue={(text) => onChange({ ...of, text, encoding: isNull ? "text" : of.encoding })}
       />
@@ -140,9 +145,11 @@ export function Produce({ topic, like, onSent }: { topic: string; like?: StoredR
     shown.map((old) => ({ name: old.name, value: draft(old.text, old.base64), old })),
   );
   // With another topic or key, the old partition would separate the record from the others of its key.
-  const isSamePlace = form.topic.trim() === topic && key.text === (like?.key_base64 ?? like?.key ?? "");
+  const isSamePlace = form.topic.trim() === topic && key.text === oldKey.text;
   const usual = isSamePlace ? like?.partition : undefined;
   const run = async () => {
+    // The route would create a mistyped topic.
+    if (form.topic.trim() !== topic) await get(path`topics/${form.topic.trim()}`);
     const record = {
       ...encode("key", key),
       ...encode("value", value),

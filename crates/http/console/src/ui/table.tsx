@@ -161,8 +161,6 @@ interface ListProps<T> extends Omit<TableProps<T>, "rows">, Children {
   unmatched?: string;
   /** Turns what was typed into what the broker searches for. */
   spell?(text: string): string;
-  /** Loads a page, if one request is not enough. */
-  read?(route: string, signal?: AbortSignal): Promise<Page<T>>;
 }
 
 /** A table that the broker searches, sorts and pages. */
@@ -172,14 +170,11 @@ export function List<T>({
   search,
   unmatched = "No name contains",
   spell = String,
-  read,
   children,
   ...table
 }: ListProps<T>) {
   const { q = "", sort = table.sort, offset } = useRoute().params;
-  const page = useResource<Page<T>>(withQuery(route, { ...query, q: spell(q.trim()), sort, offset, limit: PAGE }), {
-    read,
-  });
+  const page = useResource<Page<T>>(withQuery(route, { ...query, q: spell(q.trim()), sort, offset, limit: PAGE }));
   return (
     <>
       {search && (

@@ -12,11 +12,6 @@ impl Cluster {
         let status = self.tiers.status();
         let mut problems = Vec::new();
         match self.replicas.downloads.bucket() {
-            Some(bucket) if status.failure.is_none() && bucket.traffic().is_overdue() => problems.push(warning(
-                "bucket",
-                format!("Node {node} has waited for more than 30 s for an answer of {}. Its uploads stand still.", bucket.url()),
-                "Check the bucket and the network. The node gives the request up and repeats it by itself.",
-            )),
             Some(bucket) => problems.extend(status.failure.map(|failure| {
                 let lasting = failure.disks_last.map_or_else(|| "Its disks are not filling at present.".to_owned(), |it| {
                     format!("At the present rate, its disks last {}.", roughly(it))

@@ -62,7 +62,7 @@ struct FetchPass<'a> {
 }
 
 pub(super) fn isolation(settings: &QueueSettings) -> Isolation {
-    if settings.read_committed { Isolation::Committed } else { Isolation::Uncommitted }
+    if settings.read_committed { Isolation::Committed } else { Isolation::ClientUncommitted }
 }
 
 impl Consumer {

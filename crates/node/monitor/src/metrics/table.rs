@@ -40,7 +40,7 @@ pub(super) static TRAFFIC: &[Metric] = &[
         .panel("Bytes in by protocol", "protocol"),
     counter("walser_client_sent_bytes", "Bytes that their sockets sent.", |it, out| clients(it, out, |totals| totals.traffic[1]))
         .panel("Bytes out by protocol", "protocol"),
-    gauge("walser_group_lag", "Offsets that a group has not finished.", |it, out| it.groups(out, |group| group.lag))
+    gauge("walser_group_lag", "Messages that a group has not finished.", |it, out| it.groups(out, |group| group.lag))
         .panel("Group lag", "group")
         .alert(["WalserGroupFallsBehind", "warning", "$ > 10000 and deriv($[15m]) > 0", "15m"],
             "A group's lag is growing. Check that its consumers are running, or add consumers."),

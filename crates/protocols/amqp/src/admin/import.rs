@@ -137,14 +137,9 @@ impl Entry {
             Step::Host => Entry::Host(name),
             Step::Policy => Entry::Policy(read(entry)?),
             Step::Exchange => Entry::Exchange(read(entry)?),
-            Step::Queue => {
-                let kind = Some(entry["type"].clone()).filter(Json::is_string);
-                let mut queue: QueueDefinition = read(entry)?;
-                if let Some(kind) = kind {
-                    queue.arguments.entry("x-queue-type").or_insert(kind);
-                }
-                Entry::Queue(queue)
-            }
+            Step::Queue => Entry::Queue(read(entry)?),
+            // Every queue has its binding from the default exchange already. `GET /api/bindings` lists those.
+            Step::Binding if entry["source"] == "" => return Ok(None),
             Step::Binding => Entry::Binding(read(entry)?),
             Step::Description => {
                 let mut all = limits_in(&entry["limits"], LimitScope::Host, &name)?;
@@ -247,6 +242,14 @@ impl AmqpAgent {
                     Ok(Some(is_new)) => report.count(is_new),
                     Err(error) => report.refuse(section, index, entry, &error.message),
                 }
+            }
+        }
+
+        for queue in entries(file, "queues") {
+            let kind = text(queue, "type");
+            if !matches!(kind, "" | "classic") && queue["arguments"]["x-queue-type"] != kind {
+                let name = text(queue, "name");
+                report.notes.push(format!("as in RabbitMQ, the field type of the queue {name} has no effect; only the argument x-queue-type counts"));
             }
         }
 

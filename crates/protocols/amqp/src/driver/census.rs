@@ -82,6 +82,13 @@ pub(super) async fn answer(routing: Arc<Routing>, request: CensusRequest) -> Res
     })
 }
 
+/// The connections to this node.
+#[cfg(all(feature = "amqp", feature = "http"))]
+pub(crate) fn local_clients(routing: &Routing) -> Vec<ClientView> {
+    let clients = Vec::from_iter(routing.connections.lock().values().cloned());
+    clients.iter().filter_map(|client| view(routing, client, None)).collect()
+}
+
 /// Describes a connection. `None` if it has not finished its handshake, or its id is not among `ids`.
 fn view(routing: &Routing, client: &Client, ids: Option<&BTreeSet<String>>) -> Option<ClientView> {
     let number = client.number?;
@@ -100,7 +107,7 @@ fn view(routing: &Routing, client: &Client, ids: Option<&BTreeSet<String>>) -> O
 }
 
 /// Reads the figures of this process. It blocks, so it must not run on an async thread.
-fn process(routing: &Routing) -> Process {
+pub(crate) fn process(routing: &Routing) -> Process {
     let env = &routing.node().env;
     let replicas = &routing.remote.replicas;
     Process {

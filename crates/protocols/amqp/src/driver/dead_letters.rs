@@ -292,7 +292,8 @@ fn add(
         Properties { headers: Some(headers.table()), expiration: None, ..old.parsed() };
     // The blind keys are those of the `BCC` header. A dead-letter key of the queue replaces them too.
     let blind_keys = if queue.rules.dead_letter_key.is_none() { old.blind_keys } else { None };
-    let blind = blind_keys.and_then(|it| Properties::parse(it).ok()).unwrap_or_default();
+    let unsealed = blind_keys.map(|it| super::blind_keys::unseal(image.topology(), it));
+    let blind = unsealed.as_ref().and_then(|it| Properties::parse(it).ok()).unwrap_or_default();
 
     // A Kafka producer can put any routing keys into a record. If they are invalid, only the main key is used.
     let keys = Some([&keys_of(key, &properties)[..], &keys_of(key, &blind)[1..]].concat())

@@ -106,6 +106,8 @@ struct Dispatcher {
     stall: Option<ReadRefusal>,
     /// A member of a stream queue can take the records of another read at once.
     has_more_to_stream: bool,
+    /// The offsets of a stream queue that were no messages at the last count.
+    stream_gaps: i64,
 }
 
 /// The state of one priority.
@@ -234,6 +236,7 @@ impl Dispatcher {
             earlier_ttls: Vec::new(),
             stall: None,
             has_more_to_stream: false,
+            stream_gaps: 0,
             earlier_letters_end: Offset::MAX,
             routing,
             queue,

@@ -275,11 +275,14 @@ impl Round {
     pub(crate) async fn store(self, routing: Arc<Routing>) -> Report {
         let Round { batch, parts, replies, delayed, exceeds_limits, flow, .. } = self;
         let mut report = Report::default();
-        let bytes = match { batch }.build() {
+        let registered = routing.register_bcc_secret().await;
+        let bytes = match registered
+            .and_then(|()| { batch }.build().map_err(|it| Kind::Failed.because(it)))
+        {
             Ok(bytes) => bytes,
             Err(error) => {
                 for (queue, numbers) in parts.values() {
-                    report.note(queue.id, numbers, Kind::Failed.because(&error));
+                    report.note(queue.id, numbers, error.clone());
                 }
                 return report;
             }

@@ -60,6 +60,8 @@ pub(crate) struct Routing {
     pub(crate) evictions: watch::Sender<Eviction>,
     /// Each socket that was given messages which need no acknowledgement keeps a clone. Its buffer may have their only copy.
     pub(crate) sockets: Arc<()>,
+    /// The secret for `BCC` keys that this node has made, because the cluster had none.
+    pub(super) own_bcc_secret: std::sync::OnceLock<broker::access::Secret>,
 }
 
 /// A listener of AMQP, STOMP or the management API.
@@ -95,6 +97,7 @@ impl Routing {
             repliers: Mutex::default(),
             evictions: watch::Sender::new(Eviction::Lost),
             sockets: Arc::default(),
+            own_bcc_secret: Default::default(),
         }
     }
 

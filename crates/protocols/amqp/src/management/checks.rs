@@ -7,8 +7,8 @@ use http::error::{Result, invalid};
 use insight::health;
 use serde_json::{Value as Json, json};
 
-use super::nodes::node_name;
 use super::request::{Request, ok, unknown};
+use crate::naming::node_name;
 
 const DAY_MS: i64 = 86_400_000;
 

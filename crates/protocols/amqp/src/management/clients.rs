@@ -101,12 +101,14 @@ impl Request {
     }
 
     pub(super) async fn open_connections(&self) -> Result<Vec<OpenConnection>> {
-        let wanted = ViewQuery {
-            protocol: Some("amqp".to_owned()),
-            limit: Some(CONNECTIONS_MAX),
-            ..ViewQuery::default()
-        };
-        Ok(connections::list(&self.agent, wanted).await?.items)
+        let listing = connections::list(&self.agent, of_amqp(CONNECTIONS_MAX)).await?;
+        if listing.total > listing.items.len() {
+            let count = listing.total;
+            return Err(http::error::invalid(format_args!(
+                "There are {count} connections, and this API lists at most {CONNECTIONS_MAX}."
+            )));
+        }
+        Ok(listing.items)
     }
 
     async fn described_connections(&self) -> Result<Vec<Json>> {
@@ -169,6 +171,11 @@ impl Request {
         let client = self.client_named(connection).await?;
         self.found(channels_of(&client).find(|it| it["name"] == name))
     }
+}
+
+/// Asks for so many AMQP connections.
+pub(super) fn of_amqp(limit: usize) -> ViewQuery {
+    ViewQuery { protocol: Some("amqp".to_owned()), limit: Some(limit), ..ViewQuery::default() }
 }
 
 fn channels_of(client: &ClientView) -> impl Iterator<Item = Json> {

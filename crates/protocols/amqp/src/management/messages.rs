@@ -17,7 +17,7 @@ use crate::message::Message;
 use crate::session::receiver::{Delivery, Receiver};
 
 /// The most messages in one answer.
-const TAKEN_MAX: u64 = 1_000;
+const TAKEN_MAX: usize = 1_000;
 
 #[derive(Deserialize)]
 struct Publish {
@@ -148,13 +148,19 @@ impl Request {
         connection.queue(queue, Action::Read)?;
 
         let mut receiver = Receiver::new(connection, Outlet::default());
-        for _ in 0..count.min(TAKEN_MAX) {
+        for _ in 0..count {
             let Some((delivery, left)) = receiver.get(queue, false).await? else { break };
+            if all.len() == TAKEN_MAX || bytes >= RECORDS_BYTES_MAX {
+                // A shorter answer would look like the end of the queue.
+                receiver.settle(0..=u64::MAX, Outcome::Release, None);
+                drop(receiver.close().await);
+                return Err(invalid(format_args!(
+                    "One answer holds at most {TAKEN_MAX} messages and about {RECORDS_BYTES_MAX} bytes. Nothing was taken; ask for a count of at most {}.",
+                    all.len()
+                )));
+            }
             all.push(shown(&delivery, left, self.body["encoding"] == "base64", bytes_max));
             bytes += delivery.bytes().len();
-            if bytes >= RECORDS_BYTES_MAX {
-                break;
-            }
         }
 
         receiver.settle(0..=u64::MAX, outcome, None);

@@ -11,10 +11,7 @@ use serde_json::{Value as Json, json};
 
 use super::request::{Request, missing, ok};
 use crate::driver::census::Process;
-
-pub(super) fn node_name(node: NodeId) -> String {
-    format!("walser@{node}")
-}
+use crate::naming::node_name;
 
 /// The listeners of all nodes.
 pub(super) fn listeners(processes: &BTreeMap<NodeId, Process>) -> Vec<Json> {

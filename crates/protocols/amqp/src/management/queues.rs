@@ -11,12 +11,12 @@ use http::error::{Code, Result};
 use serde_json::{Value as Json, json};
 
 use super::clients::add_channel;
-use super::nodes::node_name;
 use super::request::{Request, done};
 use crate::admin::LISTED_MAX;
 use crate::admin::activity::{ActiveConsumer, Activity};
 use crate::admin::definitions::arguments_of;
 use crate::driver::traffic::Subject;
+use crate::naming::node_name;
 
 /// A temporary JSON field with the id of a consumer's connection. It is removed when the connection is looked up.
 const CONNECTION: &str = "connection";

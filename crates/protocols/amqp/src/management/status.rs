@@ -8,13 +8,12 @@ use broker::topology::Kind;
 use http::error::Result;
 use serde_json::{Value as Json, json};
 
-use super::nodes::{listeners, node_name};
+use super::nodes::listeners;
 use super::request::{Request, ok};
 use super::statistics::{add_missing, of_hosts};
 use crate::driver::traffic::{Subject, Totals};
+use crate::naming::{RABBITMQ_VERSION, node_name};
 
-/// The release whose API this follows. NServiceBus refuses old ones.
-const RABBITMQ_VERSION: &str = "4.2.0";
 const EXCHANGE_TYPES: [Kind; 6] =
     [Kind::Direct, Kind::Fanout, Kind::Headers, Kind::Topic, Kind::Delayed, Kind::ConsistentHash];
 
@@ -43,7 +42,7 @@ impl Request {
         let gateway = self.agent.gateway();
         let (queues, connections, clients, totals, mut processes) = tokio::join!(
             self.count_remaining(self.shown_queues(None)?),
-            self.open_connections(),
+            insight::connections::list(&self.agent, super::clients::of_amqp(1)),
             self.clients(None),
             self.totals_of_hosts(),
             self.agent.routing.processes(),
@@ -71,7 +70,7 @@ impl Request {
             "listeners": listeners(&processes), "contexts": [],
             "exchange_types": EXCHANGE_TYPES.map(|it| json!({ "name": it.name(), "enabled": true, "description": "" })),
             "object_totals": {
-                "connections": connections?.len(),
+                "connections": connections?.total,
                 "exchanges": self.agent.exchanges(None)?.len(), "queues": queues.len(),
             },
             "queue_totals": queue_totals(&queues),

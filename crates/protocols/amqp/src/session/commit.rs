@@ -173,6 +173,8 @@ impl Commit {
             connection.agent().pay(QuotaKind::Produce, rounds.iter().map(Round::bytes).sum()).await;
         }
 
+        routing.register_bcc_secret().await.map_err(|it| rolled_back(&it))?;
+
         // Each list has one entry for each round.
         let mut batches = Vec::new();
         let mut delayed = Vec::new();

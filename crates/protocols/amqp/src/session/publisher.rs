@@ -302,11 +302,14 @@ pub(crate) fn route_into<'a>(
                 all.filter(|(name, _)| (*name == b"BCC") == is_blind).collect()
             };
             shown = headers(false);
-            blind = Properties { headers: Some(headers(true).table()), ..Properties::default() }
-                .encode();
-
-            let blind_keys =
-                queues.iter().any(|it| keeps_routing_keys(&it.rules)).then_some(&*blind);
+            let seal = || {
+                let plain =
+                    Properties { headers: Some(headers(true).table()), ..Properties::default() }
+                        .encode();
+                connection.routing().seal_blind_keys(image.topology(), &plain)
+            };
+            blind = queues.iter().any(|it| keeps_routing_keys(&it.rules)).then(seal).transpose()?;
+            let blind_keys = blind.as_deref();
             let properties = Properties { headers: Some(shown.table()), ..properties };
             without_blind =
                 Message { properties: properties.encode().into(), blind_keys, ..message.clone() };

@@ -373,6 +373,13 @@ impl Receiver {
         self.shared.lock().has_unflushed
     }
 
+    /// Uses up a tag, for a delivery that comes from no queue.
+    pub fn take_tag(&mut self) -> u64 {
+        let mut shared = self.shared.lock();
+        shared.last_tag += 1;
+        shared.last_tag
+    }
+
     /// The tag of the last delivery.
     #[must_use]
     pub fn last_tag(&self) -> u64 {

@@ -24,7 +24,7 @@ const IN_NAMES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
 const IN_ADDRESSES: &AsciiSet = &IN_NAMES.remove(b'.').remove(b'~');
 
 /// Percent-decodes a part of an address. `None` if it is malformed, or not UTF-8.
-fn decoded(text: &str) -> Option<String> {
+pub(super) fn decoded(text: &str) -> Option<String> {
     // The library keeps a stray `%`, and each real escape shortens the text by two bytes.
     let decoded = percent_decode_str(text).decode_utf8().ok()?;
     (decoded.len() + 2 * text.matches('%').count() == text.len()).then(|| decoded.into_owned())
@@ -70,5 +70,10 @@ pub(super) fn queue_of(address: &str) -> String {
 
 /// The inverse of [`queue_of`].
 pub(super) fn of_queue(name: &str) -> String {
-    format!("{QUEUES}{}", utf8_percent_encode(name, IN_ADDRESSES))
+    format!("{QUEUES}{}", in_address(name))
+}
+
+/// Percent-encodes a name that becomes a part of an address.
+pub(super) fn in_address(name: &str) -> impl std::fmt::Display {
+    utf8_percent_encode(name, IN_ADDRESSES)
 }

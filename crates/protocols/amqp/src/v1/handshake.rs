@@ -103,11 +103,17 @@ pub(crate) async fn open(mut guest: UnauthenticatedClient, header: [u8; 8]) -> i
     let body = next(&mut guest).await?;
     let client_open = read(&body, OPEN)?;
     let connection = connect(&guest, caller, &client_open).await;
+    // With a later version, RabbitMQ's clients would use filters that Walser does not apply.
+    let (product, version) = if guest.gateway.config().amqp.announces_rabbitmq {
+        ("RabbitMQ", "4.0.0")
+    } else {
+        ("Walser", env!("CARGO_PKG_VERSION"))
+    };
     let mut properties = vec![
         Value::Symbol("product"),
-        Value::Text("Walser"),
+        Value::Text(product),
         Value::Symbol("version"),
-        Value::Text(env!("CARGO_PKG_VERSION")),
+        Value::Text(version),
     ];
 
     if connection.is_err() {

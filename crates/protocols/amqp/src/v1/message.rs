@@ -97,6 +97,31 @@ impl<'a> Received<'a> {
         ))
     }
 
+    /// The method and the target of a request to `/management`.
+    pub(super) fn request(&self) -> Option<(&'a str, &'a str)> {
+        self.properties.at(3).text().zip(self.properties.at(2).text())
+    }
+
+    /// The sections of the answer to this request. `body` is an encoded value.
+    pub(super) fn response(&self, status: &str, body: &[u8]) -> Vec<u8> {
+        let mut out = Vec::new();
+        let correlation_id = self.properties.at(0).clone();
+        let properties = [
+            Value::Null,
+            Value::Null,
+            Value::Null,
+            Value::Text(status),
+            Value::Null,
+            correlation_id,
+        ];
+        Value::composite(PROPERTIES, properties).write(&mut out);
+        let application = Value::Map(vec![Value::Text("http:response"), Value::Text("1.1")]);
+        Value::Described(APPLICATION, Box::new(application)).write(&mut out);
+        out.extend([0, 0x53, 0x77]);
+        out.extend_from_slice(body);
+        out
+    }
+
     /// The value in its body.
     pub(super) fn value(&self) -> Result<Value<'a>, Malformed> {
         let small = self.body.get(..SECTIONS_BYTES_MAX).unwrap_or(self.body);
@@ -178,6 +203,7 @@ impl<'a> Received<'a> {
             deaths: 0,
             blind_keys: None,
             has_derived_id: false,
+            is_edited: false,
         }
     }
 }
@@ -207,7 +233,7 @@ fn id_of<'a>(id: &Value<'a>) -> Option<Cow<'a, str>> {
 }
 
 /// Converts a value of AMQP 1.0 to a field of AMQP 0-9-1. `None` if there is no equivalent.
-fn field_of<'a>(value: &Value<'a>) -> Option<fields::Value<'a>> {
+pub(super) fn field_of<'a>(value: &Value<'a>) -> Option<fields::Value<'a>> {
     Some(match *value {
         Value::Null => fields::Value::Void,
         Value::Bool(it) => fields::Value::Bool(it),
@@ -228,7 +254,7 @@ fn field_of<'a>(value: &Value<'a>) -> Option<fields::Value<'a>> {
 }
 
 /// Converts a field of AMQP 0-9-1 to a value of AMQP 1.0. `None` if there is no equivalent.
-fn value_of(field: fields::Value<'_>) -> Option<Value<'_>> {
+pub(super) fn value_of(field: fields::Value<'_>) -> Option<Value<'_>> {
     Some(match field {
         fields::Value::Void => Value::Null,
         fields::Value::Bool(it) => Value::Bool(it),
@@ -270,6 +296,7 @@ pub fn head_of(message: &Message<'_>, failures: u32, is_first: bool) -> Vec<u8> 
             claims_only(properties.user_id, head, encoded_body) == Ok(true)
         })
         .unzip();
+    let sections = sections.filter(|_| !message.is_edited);
     match put_annotations(message, &properties, sections, &mut out) {
         Some(rest) => out.extend_from_slice(rest),
         None => derived_sections(&properties, &mut out),

@@ -4,6 +4,7 @@
 
 mod attaching;
 mod delivering;
+mod managing;
 mod subscriptions;
 mod taking;
 mod transactions;
@@ -19,7 +20,7 @@ use bytes::Bytes;
 use fields::Reader;
 use listeners::{Load, Mailbox};
 
-use self::transfers::{OutgoingTransfer, PartialMessage, PendingOutcome, Transaction};
+use self::transfers::{OutgoingTransfer, PartialMessage, PendingOutcome, Service, Transaction};
 use super::address::Address;
 use super::failure::{Failure, INVALID_FIELD, NOT_ALLOWED, failure};
 use super::frames::{ATTACH, BEGIN, CLOSE, DETACH, DISPOSITION, END, FLOW, TRANSFER, put_frame};
@@ -49,6 +50,8 @@ pub(super) struct Session {
     receiver: Receiver,
     handles: BTreeMap<Subscription, u32>,
     sending: Option<OutgoingTransfer>,
+    /// The answers of `/management` that are not sent yet.
+    answers: VecDeque<Bytes>,
     /// Set while messages wait for the client's flow control.
     withheld: Option<std::sync::Arc<()>>,
     transactions: HashMap<u64, Transaction>,
@@ -75,11 +78,13 @@ enum Role {
     /// The client sends. Without an address, each message has its own.
     Incoming {
         address: Option<Arc<Address>>,
-        is_coordinator: bool,
+        service: Option<Service>,
         arrival: Option<Box<PartialMessage>>,
     },
     /// The client receives. A link without a subscription only ends a durable one.
     Outgoing { subscription: Option<Subscription>, is_settled: bool },
+    /// The client receives the answers of `/management`.
+    Answers,
 }
 
 /// Reads a mandatory numeric field of a frame.
@@ -108,6 +113,7 @@ impl Session {
             receiver,
             handles: BTreeMap::new(),
             sending: None,
+            answers: VecDeque::new(),
             withheld: None,
             transactions: HashMap::new(),
             last_transaction: 0,

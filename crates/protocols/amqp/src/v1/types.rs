@@ -44,7 +44,7 @@ pub enum Value<'a> {
     List(Vec<Value<'a>>),
     /// Keys and values in turn.
     Map(Vec<Value<'a>>),
-    /// Values of one type. Only symbols are written.
+    /// Values of one type. Only symbols and strings are written.
     Array(Vec<Value<'a>>),
     /// A value with the number of its descriptor. An unknown name has the highest number.
     Described(u64, Box<Value<'a>>),
@@ -213,7 +213,7 @@ impl<'a> Value<'a> {
                 compound(out, 0xd1, items.len(), |out| items.iter().for_each(|it| it.write(out)));
             }
             Value::Array(items) => compound(out, 0xf0, items.len(), |out| {
-                out.push(0xb3);
+                out.push(if matches!(items.first(), Some(Value::Text(_))) { 0xb1 } else { 0xb3 });
                 items
                     .iter()
                     .for_each(|it| fields::put_long(out, it.text().unwrap_or_default().as_bytes()));

@@ -61,7 +61,7 @@ const READ_COMMITTED: i8 = 1;
 
 /// What a consumer with this isolation level sees.
 pub(super) fn isolation(level: i8) -> Isolation {
-    if level == READ_COMMITTED { Isolation::Committed } else { Isolation::Uncommitted }
+    if level == READ_COMMITTED { Isolation::Committed } else { Isolation::ClientUncommitted }
 }
 
 /// Notes the first topics of a request in the activity of its connection, which operators see.
@@ -154,7 +154,9 @@ fn authorize(rights: &Rights, plan: &mut Plan, isolation: Isolation) {
         let allowed = match isolation {
             // A mirror needs every record.
             Isolation::Stored => rights.topic_or_id(Action::Read, name, *id).map(|()| None),
-            Isolation::Uncommitted | Isolation::Committed => rights.read_filtered(name, *id),
+            Isolation::Uncommitted | Isolation::ClientUncommitted | Isolation::Committed => {
+                rights.read_filtered(name, *id)
+            }
         };
 
         let denied = allowed.as_ref().err().copied();

@@ -4,6 +4,7 @@
 //! the id is stored before the PUBLISH leaves, and the PUBREC before the PUBREL. Otherwise the client could get the
 //! message twice after this node has died.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 
@@ -12,11 +13,22 @@ use futures_util::FutureExt;
 use super::window::{InFlight, Reread};
 use super::{Client, End};
 use crate::codec::encode::{self, Outgoing};
-use crate::codec::packets::{Ack, Reason};
+use crate::codec::packets::{Ack, Reason, Version};
+use crate::driver::lease::Lease;
 use crate::limits::DELIVERY_BYTES_MAX;
 use crate::machine::{Message, SentMessage, Source};
 use crate::metrics::{DELIVERED, Dropped};
-use crate::session::delivering::{Delivery, Origin};
+use crate::session::delivering::{CopyOptions, Delivery, Origin};
+
+/// The most packets for one message. The last of them serves all further subscriptions.
+const COPIES_MAX: usize = 64;
+
+/// Decides about the DUP flag.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    First,
+    Repeated,
+}
 
 impl Client {
     /// Whether the window and the output have room for the next packet.
@@ -82,31 +94,27 @@ impl Client {
     }
 
     /// Sends a new message. Returns false if it has expired or is too large for the client; it then counts as delivered.
+    ///
+    /// As with Mosquitto, a client of MQTT 5 gets a copy for each matching subscription. Node-RED depends on that.
     fn deliver(&mut self, delivery: Delivery, now_ms: i64) -> bool {
-        let Delivery { message, qos, is_retained, subscription_ids, origin } = delivery;
+        let Delivery { message, copies, origin } = delivery;
         let (source, mut lease) = match origin {
             Origin::Own(source) => (source, None),
             Origin::Shared(lease) => (Source::Arrived, Some(lease)),
         };
-        let id = if qos > 0 { self.window.next_id() } else { 0 };
-        let sent = SentMessage { id, qos, is_retained, subscription_ids, source };
 
-        let has_expired = message.expires_ms.is_some_and(|it| it <= now_ms);
-        if has_expired {
+        let mut is_sent = false;
+        if message.expires_ms.is_some_and(|it| it <= now_ms) {
             Dropped::Expired.count_named(&message.name);
-        } else if qos == 2 && self.saving.is_persistent {
-            self.hold_output();
-        }
-
-        let is_repeated = false;
-        let is_sent = !has_expired && self.write_publish(&message, &sent, is_repeated, now_ms);
-        if is_sent && qos > 0 {
-            self.window.in_flight.push_back(InFlight {
-                sent,
-                number: self.window.issued,
-                lease: lease.take(),
-            });
-            self.save_soon();
+        } else {
+            let separate_max =
+                if self.negotiated.version == Version::V5 { COPIES_MAX - 1 } else { 0 };
+            let (separate, merged) =
+                copies.split_at(separate_max.min(copies.len().saturating_sub(1)));
+            for copy in separate {
+                is_sent |= self.send_copy(&message, &[*copy], source.clone(), &mut lease, now_ms);
+            }
+            is_sent |= self.send_copy(&message, merged, source, &mut lease, now_ms);
         }
 
         // No acknowledgement will come for a lease that is still here.
@@ -116,14 +124,59 @@ impl Client {
         is_sent
     }
 
+    /// Sends one packet for these subscriptions, with their highest QoS and all their identifiers. Takes the lease if the client has to
+    /// acknowledge it. Returns false if it is too large for the client.
+    ///
+    /// A packet without room in the window waits there as unsent. So the session saves all copies of a message together.
+    fn send_copy(
+        &mut self,
+        message: &Arc<Message>,
+        subscriptions: &[CopyOptions],
+        source: Source,
+        lease: &mut Option<Lease>,
+        now_ms: i64,
+    ) -> bool {
+        let qos = subscriptions.iter().map(|it| it.qos).max().unwrap_or(0);
+        let sent = SentMessage {
+            id: if qos > 0 { self.window.next_id() } else { 0 },
+            qos,
+            is_retained: subscriptions.iter().any(|it| it.is_retained),
+            subscription_ids: subscriptions.iter().filter_map(|it| it.subscription_id).collect(),
+            source,
+        };
+        if qos == 2 && self.saving.is_persistent {
+            self.hold_output();
+        }
+
+        let must_wait = qos > 0 && (self.window.unsent > 0 || !self.may_deliver());
+        if must_wait {
+            self.window.unsent += 1;
+        } else if !self.write_publish(message, &sent, Attempt::First, now_ms) {
+            return false;
+        }
+
+        if qos > 0 {
+            let waiting = must_wait.then(|| message.clone());
+            self.window.in_flight.push_back(InFlight {
+                sent,
+                number: self.window.issued,
+                lease: lease.take(),
+                waiting,
+            });
+            self.save_soon();
+        }
+        true
+    }
+
     /// Adds a PUBLISH to the output. Returns false if it is too large for the client.
     fn write_publish(
         &mut self,
         message: &Message,
         sent: &SentMessage,
-        is_repeated: bool,
+        attempt: Attempt,
         now_ms: i64,
     ) -> bool {
+        let is_repeated = attempt == Attempt::Repeated;
         let SentMessage { id, qos, is_retained, ref subscription_ids, .. } = *sent;
         let outgoing =
             Outgoing { message, qos, id, is_retained, is_repeated, subscription_ids, now_ms };
@@ -136,10 +189,19 @@ impl Client {
         fits
     }
 
-    /// Retransmits the next packet that an earlier connection has left unacknowledged.
+    /// Sends the next unsent packet: a copy that has waited for room, or one that an earlier connection has left unacknowledged.
     fn poll_retransmit(&mut self, context: &mut Context<'_>) -> Poll<Result<(), End>> {
         let at = self.window.sent_count();
         let sent = self.window.in_flight[at].sent.clone();
+        if let Some(message) = self.window.in_flight[at].waiting.take() {
+            if self.write_publish(&message, &sent, Attempt::First, self.now_ms()) {
+                self.window.unsent -= 1;
+            } else {
+                self.window.remove(at);
+            }
+            return Poll::Ready(Ok(()));
+        }
+
         let has_arrived = sent.source == Source::Arrived;
         self.window.rereading.take_if(|reread| reread.packet_id != sent.id || has_arrived);
 
@@ -151,9 +213,8 @@ impl Client {
             let found = ready!(reread.message.poll_unpin(context));
             self.window.rereading = None;
 
-            let is_repeated = true;
             if let Some(message) = found?
-                && self.write_publish(&message, &sent, is_repeated, self.now_ms())
+                && self.write_publish(&message, &sent, Attempt::Repeated, self.now_ms())
             {
                 self.window.unsent -= 1;
                 return Poll::Ready(Ok(()));

@@ -1,6 +1,7 @@
 //! The messages that a client has not acknowledged yet, by their packet identifiers.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
@@ -34,14 +35,18 @@ pub(super) struct InFlight {
     pub(super) number: u64,
     /// Set for a message of a shared subscription. Such a message ends with the connection.
     pub(super) lease: Option<Lease>,
+    /// The message, while this is a further copy that waits for room and was never sent.
+    pub(super) waiting: Option<Arc<Message>>,
 }
 
 impl Window {
     pub(super) fn new(sent: Vec<SentMessage>, last_id: u16, is_stale: bool) -> Window {
         // The client may still hold ids that were used after the last save.
         let issued = IDS + u64::from(last_id) + if is_stale { IDS / 2 } else { 0 };
-        let in_flight: VecDeque<_> =
-            sent.into_iter().map(|sent| InFlight { sent, number: 0, lease: None }).collect();
+        let in_flight: VecDeque<_> = sent
+            .into_iter()
+            .map(|sent| InFlight { sent, number: 0, lease: None, waiting: None })
+            .collect();
         Window { unsent: in_flight.len(), in_flight, issued, rereading: None }
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use broker::access::{Action, QuotaKind};
-use env::clock::{Deadline, Timer};
+use smallvec::SmallVec;
 
 use super::{CurrentChunk, Hit, Session};
 use crate::driver::inbox::Portion;
@@ -20,14 +20,21 @@ const STEPS_MAX: usize = 256;
 pub struct Delivery {
     /// The message. It may have expired.
     pub message: Arc<Message>,
-    /// The quality of service for this client.
-    pub qos: u8,
-    /// The RETAIN flag for this client.
-    pub is_retained: bool,
-    /// The identifiers of the subscriptions that match the message.
-    pub subscription_ids: Vec<u32>,
+    /// One for each subscription that matches the message.
+    pub copies: SmallVec<[CopyOptions; 1]>,
     /// Where it comes from.
     pub origin: Origin,
+}
+
+/// What a subscription makes of a message.
+#[derive(Clone, Copy, Debug)]
+pub struct CopyOptions {
+    /// The quality of service.
+    pub qos: u8,
+    /// The RETAIN flag.
+    pub is_retained: bool,
+    /// The identifier of the subscription.
+    pub subscription_id: Option<u32>,
 }
 
 /// What is needed if a client does not acknowledge a message.
@@ -41,15 +48,16 @@ pub enum Origin {
 
 impl Delivery {
     fn new(message: Arc<Message>, origin: Origin) -> Delivery {
-        Delivery { message, qos: 0, is_retained: false, subscription_ids: Vec::new(), origin }
+        Delivery { message, copies: SmallVec::new(), origin }
     }
 
-    /// Applies the options of one more matching subscription. Overlapping subscriptions give one message, with the highest QoS and all
-    /// their identifiers.
-    fn add(&mut self, subscription: &Subscription) {
-        self.qos = self.qos.max(subscription.qos.min(self.message.qos));
-        self.is_retained |= subscription.keeps_retain && self.message.is_retained;
-        self.subscription_ids.extend(subscription.id);
+    /// Adds the copy for a matching subscription. One that `is_owed` as a retained message has the RETAIN flag in any case.
+    fn add(&mut self, subscription: &Subscription, is_owed: bool) {
+        self.copies.push(CopyOptions {
+            qos: subscription.qos.min(self.message.qos),
+            is_retained: self.message.is_retained && subscription.keeps_retain || is_owed,
+            subscription_id: subscription.id,
+        });
     }
 }
 
@@ -89,9 +97,8 @@ impl Session {
             if let Some(delivery) = ready!(self.poll_step(context)) {
                 if self.agent.gateway().guard().has_quotas() {
                     let bytes = delivery.message.name.len() + delivery.message.payload.len();
-                    let pause = self.agent.charge(QuotaKind::Fetch, bytes);
                     self.pause =
-                        (!pause.is_zero()).then(|| Box::new(Timer::at(Deadline::after(pause))));
+                        self.agent.pause_for(QuotaKind::Fetch, bytes * delivery.copies.len());
                 }
                 return Poll::Ready(delivery);
             }
@@ -137,7 +144,7 @@ impl Session {
         if self.figures.is_some()
             && let Poll::Ready((slot, message)) = self.poll_figure(context)
         {
-            return Poll::Ready(Some(self.figure_delivery(slot, message)));
+            return Poll::Ready(self.figure_delivery(slot, message));
         }
         if let Some((slot, kept)) = ready!(self.poll_owed(context)) {
             return Poll::Ready(self.retained_delivery(slot, kept));
@@ -175,13 +182,11 @@ impl Session {
         if has_work { Poll::Ready(None) } else { Poll::Pending }
     }
 
-    fn figure_delivery(&self, slot: u64, message: Message) -> Delivery {
-        let is_retained = message.is_retained;
+    fn figure_delivery(&self, slot: u64, message: Message) -> Option<Delivery> {
+        let is_owed = message.is_retained;
         let mut delivery = Delivery::new(Arc::new(message), Origin::Own(Source::Arrived));
-        if let Some(subscription) = self.subscription(slot) {
-            delivery.add(subscription);
-        }
-        Delivery { is_retained, ..delivery }
+        delivery.add(self.subscription(slot)?, is_owed);
+        Some(delivery)
     }
 
     /// The delivery of a retained message to the subscription in `slot`. `None` if that is gone or skips the message, or if the client
@@ -195,8 +200,8 @@ impl Session {
         let source =
             Source::Retained(kept.message.name.as_str().into(), kept.partition, kept.offset);
         let mut delivery = Delivery::new(Arc::new(kept.message), Origin::Own(source));
-        delivery.add(subscription);
-        Some(Delivery { is_retained: true, ..delivery })
+        delivery.add(subscription, true);
+        Some(delivery)
     }
 
     /// The delivery of a leased message to the shared subscription in `slot`. `None` if that is gone; the message then goes to another
@@ -204,7 +209,7 @@ impl Session {
     fn shared_delivery(&self, slot: u64, lease: Lease, message: Arc<Message>) -> Option<Delivery> {
         let subscription = self.subscription(slot)?;
         let mut delivery = Delivery::new(message, Origin::Shared(lease));
-        delivery.add(subscription);
+        delivery.add(subscription, false);
         Some(delivery)
     }
 
@@ -221,7 +226,6 @@ impl Session {
         let partition = current.chunk.partition;
 
         self.held_back.retain(|held| held.partition != partition || offset < held.end);
-        let mut is_wanted = false;
         let mut delivery = Delivery::new(message, Origin::Own(Source::Record(partition, offset)));
         while let Some(Hit { slot, .. }) = current.hits.pop_if(|it| it.place == place) {
             if let Some(subscription) = self.subscription(slot)
@@ -230,24 +234,24 @@ impl Session {
             {
                 let mut all_held = self.held_back.iter();
                 match all_held.find(|held| (held.slot, held.partition) == (slot, partition)) {
-                    None => {}
+                    None => delivery.add(subscription, false),
                     Some(held) if held.sends_retained && delivery.message.is_retained => {
-                        delivery.is_retained = true;
+                        delivery.add(subscription, true);
                     }
-                    Some(_) => continue,
+                    Some(_) => {}
                 }
-                delivery.add(subscription);
-                is_wanted = true;
             }
         }
 
-        if is_wanted && delivery.qos == 0 && offset < current.online_from {
-            Dropped::Offline.count_named(&delivery.message.name);
-            is_wanted = false;
+        if offset < current.online_from && !delivery.copies.is_empty() {
+            delivery.copies.retain(|copy| copy.qos > 0);
+            if delivery.copies.is_empty() {
+                Dropped::Offline.count_named(&delivery.message.name);
+            }
         }
 
-        is_wanted &=
-            self.agent.may_name(Action::Read, &delivery.message.name, &current.chunk.rule.topic);
+        let is_wanted = !delivery.copies.is_empty()
+            && self.agent.may_name(Action::Read, &delivery.message.name, &current.chunk.rule.topic);
         if !current.hits.is_empty() {
             self.current = Some(current);
         }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use broker::budget::DeliveryReservation;
 use broker::security::{Logout, random_text};
 use bytes::Bytes;
-use env::clock::{Deadline, Timer, timeout};
+use env::clock::timeout;
 use futures_util::future::{BoxFuture, OptionFuture};
 use gateway::limits::CALL_TIME_MAX;
 use gateway::{Error, Kind, Result};
@@ -46,7 +46,7 @@ pub struct Watch {
     buffer: Arc<WatchBuffer>,
     logout: Logout,
     /// Runs while the caller is above its quota.
-    throttle: Option<Timer>,
+    throttle: Option<broker::security::Pause>,
 }
 
 /// Collects the messages of a [`Watch`] until its reader takes them.
@@ -114,8 +114,7 @@ impl Watch {
     async fn take(&mut self, bytes_max: usize) -> Result<Vec<Owned>> {
         let (messages, bytes) = poll_fn(|context| self.poll_take(context, bytes_max)).await?;
         DELIVERED.fetch_add(messages.len() as u64, Relaxed);
-        let pause = self.client.charge_sent(bytes);
-        self.throttle = (!pause.is_zero()).then(|| Timer::at(Deadline::after(pause)));
+        self.throttle = self.client.charge_sent(bytes);
         Ok(messages)
     }
 

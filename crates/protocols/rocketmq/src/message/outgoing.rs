@@ -11,7 +11,6 @@ use messages::{
 };
 
 use super::encoding::{GZIP, IDENTITY, is_reserved};
-use crate::limits::HEADERS_MAX;
 use crate::names::spelled;
 use crate::proto::{DeadLetterOrigin, Digest, Message, Name, SystemProperties, Time, message_type};
 
@@ -39,7 +38,7 @@ pub(crate) fn to_message(stored: &Stored, topic: &str, asked: &Name, all_keys: b
 
     let mut properties = BTreeMap::new();
     let mut is_transactional = false;
-    for (name, value) in record.headers.take(HEADERS_MAX) {
+    for (name, value) in messages::shared_headers(&record) {
         let value = lossy(value.unwrap_or_default());
         match &*String::from_utf8_lossy(name) {
             ID_HEADER => system.message_id = value,

@@ -19,7 +19,7 @@ use super::kept;
 use super::wire::{self, Delivery, Position, Properties};
 use crate::driver::trace::Event;
 use crate::handles::HiddenHandle;
-use crate::limits::{BODY_BYTES_MAX, HEADERS_MAX};
+use crate::limits::BODY_BYTES_MAX;
 use crate::message::encoding::is_reserved;
 use crate::names::{BROKER, spelled};
 use crate::pulling::retries::{RETRY_PREFIX, Retry};
@@ -93,7 +93,7 @@ impl Source<'_> {
         let mut user_properties = Vec::new();
         let mut is_transactional = false;
 
-        for (name, value) in record.headers.take(HEADERS_MAX) {
+        for (name, value) in messages::shared_headers(&record) {
             let name = lossy(name);
             let value = lossy(value.unwrap_or_default());
             match &*name {
@@ -191,9 +191,10 @@ impl Source<'_> {
             .filter_map(|(name, value)| Some((name, value?)))
             .for_each(|(name, value)| properties.add(name, value));
 
-        // Java's client fails on a message without a body.
+        // Java's client fails on a message without a body, but unpacks a compressed one to an empty array.
         if message.body.is_empty() {
-            message.body = &[0];
+            message.body = wire::EMPTY_COMPRESSED;
+            message.system_flag |= wire::COMPRESSED;
             properties.add("WALSER_EMPTY", "true");
         }
 

@@ -15,8 +15,10 @@ const AFTER_NAME: char = '\u{1}';
 const AFTER_VALUE: char = '\u{2}';
 
 /// The bits of `sysFlag` for a compressed body, and for the message of a committed transaction.
-const COMPRESSED: i32 = 1;
+pub(crate) const COMPRESSED: i32 = 1;
 pub(crate) const COMMITTED: i32 = 8;
+/// No bytes, in zlib's format.
+pub(crate) const EMPTY_COMPRESSED: &[u8] = &[0x78, 0x9c, 0x03, 0, 0, 0, 0, 1];
 
 const OFFSET_BITS: u32 = 46;
 const IN_RETRY_TOPIC: i64 = 1 << 62;

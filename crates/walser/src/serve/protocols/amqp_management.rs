@@ -1,4 +1,4 @@
-//! Starts and stops RabbitMQ's management API, which has an HTTP server of its own.
+//! Starts and stops RabbitMQ's management API and its metrics. Each has an HTTP server of its own.
 
 use broker::config::Protocol;
 
@@ -12,6 +12,22 @@ pub(super) const ENTRY: Entry = Entry {
         all(feature = "amqp", feature = "http") => Some(crate::serve::adapter::boxed::<built::Management>),
         _ => None,
     },
+};
+
+pub(super) const METRICS_ENTRY: Entry = Entry {
+    listeners: &[METRICS_LISTENERS],
+    driver: None,
+    adapter: cfg_select! {
+        all(feature = "amqp", feature = "http") => Some(crate::serve::adapter::boxed::<built::Metrics>),
+        _ => None,
+    },
+};
+
+const METRICS_LISTENERS: ListenerSetting = ListenerSetting {
+    protocol: Protocol::AMQP_METRICS,
+    label: "metrics",
+    addresses: |config| config.amqp.metrics_listeners.clone(),
+    ..LISTENERS
 };
 
 const LISTENERS: ListenerSetting = ListenerSetting {
@@ -28,32 +44,37 @@ mod built {
 
     use crate::serve::adapter::{Adapter, Node, StopPhase};
     use crate::serve::failure::StartError;
-    use crate::serve::protocols::amqp_management::LISTENERS;
+    use crate::serve::protocols::amqp_management::{LISTENERS, METRICS_LISTENERS};
     use crate::serve::sockets::{Binder, Sockets, start_server};
 
+    pub(super) type Management = Api<false>;
+    pub(super) type Metrics = Api<true>;
+
     #[derive(Default)]
-    pub(super) struct Management {
+    pub(super) struct Api<const IS_METRICS: bool> {
         sockets: Sockets,
         server: Option<Server>,
     }
 
-    impl Adapter for Management {
+    impl<const IS_METRICS: bool> Adapter for Api<IS_METRICS> {
         #[env::boxed]
         async fn bind(&mut self, binder: &mut Binder<'_>) -> Result<(), StartError> {
-            self.sockets = binder.bind(&LISTENERS).await?;
+            self.sockets =
+                binder.bind(if IS_METRICS { &METRICS_LISTENERS } else { &LISTENERS }).await?;
             Ok(())
         }
 
         fn serve(&mut self, node: &Node<'_>) {
-            let new = || {
-                Server::new(
-                    node.gateway.clone(),
-                    node.open_files_max,
-                    amqp::management::additions(),
-                )
-            };
+            let additions =
+                if IS_METRICS { amqp::prometheus::additions } else { amqp::management::additions };
+            let new = || Server::new(node.gateway.clone(), node.open_files_max, additions());
             self.server = start_server(&mut self.sockets, new, |server, socket, tls| {
-                amqp::note_listener(node.gateway, "http", &socket, tls);
+                amqp::note_listener(
+                    node.gateway,
+                    if IS_METRICS { "http/prometheus" } else { "http" },
+                    &socket,
+                    tls,
+                );
                 server.listen(socket, tls);
             });
         }

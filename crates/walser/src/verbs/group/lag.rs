@@ -11,7 +11,8 @@ use client::{Admin, GroupKind, GroupListing, Isolation, OffsetSpec, TopicPartiti
 use env::JoinSet;
 use serde_json::json;
 
-use super::standing::{OffsetsAndLags, standing, unknown};
+use super::standing::{OffsetsAndLags, count_in_messages, standing, unknown};
+use crate::cli::remote::Remote;
 use crate::cli::{LagArgs, OutputFormat};
 use crate::failure::{ExitMeaning, Failure};
 use crate::output::Rows;
@@ -68,7 +69,7 @@ pub(super) async fn run(args: &LagArgs) -> Result<(), Failure> {
     }
 
     groups.retain(|group| args.names.is_empty() || args.names.contains(&group.id));
-    let mut readings = readings(&admin, &groups).await?;
+    let mut readings = readings(&args.remote, &admin, &groups).await?;
     if let Some(name) = &args.topic {
         let topic = topics::existing(&cluster, name).await?;
         readings.retain(|reading| reading.topic == topic.name);
@@ -100,6 +101,7 @@ pub(super) async fn run(args: &LagArgs) -> Result<(), Failure> {
 
 /// The offsets of the groups, sorted by group and topic.
 pub(in crate::verbs) async fn readings(
+    remote: &Remote,
     admin: &Admin,
     groups: &[GroupListing],
 ) -> Result<Vec<TopicProgress>, Failure> {
@@ -116,6 +118,7 @@ pub(in crate::verbs) async fn readings(
         }
     }
 
+    count_in_messages(remote, all.iter_mut().map(|it: &mut TopicProgress| &mut it.offsets)).await;
     all.sort_by(|a, b| a.group.id.cmp(&b.group.id));
     Ok(all)
 }

@@ -4,7 +4,7 @@ use super::*;
 use records::ProducerId;
 
 fn began(first: i64) -> Change {
-    Change::Began(Offset(first))
+    Change::Began(Offset(first), ProducerId(1))
 }
 
 fn ended(first: i64, last: i64) -> Change {

@@ -74,9 +74,8 @@ impl Dispatcher {
     /// How many messages wait for a consumer.
     pub(super) fn ready(&self) -> i64 {
         if self.queue.rules.is_stream() {
-            let id = self.partition.id();
-            let first = self.routing.node().image().topology().queue_start(id.topic_id, id.index);
-            return (self.partition.last_stable() - self.partition.log_start().max(first)).max(0);
+            let offsets = self.stream_offsets();
+            return (offsets.end - offsets.start - self.stream_gaps).max(0);
         }
 
         let put_back: i64 =
@@ -93,6 +92,7 @@ impl Dispatcher {
     /// Dispatches all records that can go now. Returns false if the pass is incomplete, and has to be repeated.
     pub(super) async fn dispatch(&mut self) -> Result<bool> {
         if self.queue.rules.is_stream() {
+            self.count_stream_gaps().await;
             return self.dispatch_stream().await.map(|()| true);
         }
 

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use broker::NodeId;
 use broker::budget::{Deliveries, DeliveryReservation, FREE_BYTES};
 use broker::entries::{Entry, Window};
 use broker::queues::Holder;
+use broker::{NodeId, Partition};
 use gateway::filter::Selector;
 use gateway::limits::WAITING_DELIVERY_BYTES_MAX;
 use records::{LeaderEpoch, Offset};
@@ -31,7 +31,8 @@ pub(super) struct Member {
     pub options: SubscriptionOptions,
     pub who: ConsumerView,
     pub origin: Origin,
-    pub filter: Option<Selector>,
+    /// Its selector, with the partition from which the ids of messages are derived.
+    pub filter: Option<(Selector, Arc<Partition>)>,
     /// For each priority, a member with a filter or a browser has looked at all ready records below this offset.
     pub cursors: Vec<Offset>,
     /// In a stream queue, the member's position. `read` is the cached read that contains its next record.
@@ -142,9 +143,12 @@ impl Member {
 
     /// Whether a record passes the member's selector, if it has one.
     pub(super) fn wants(&self, entry: &Entry) -> bool {
-        self.filter.as_ref().is_none_or(|it| {
-            let message = Message::of(&entry.record(), entry.timestamp, "");
-            it.matches(&SelectorInput(&message.parsed(), message.jms))
+        self.filter.as_ref().is_none_or(|(selector, partition)| {
+            let record = entry.record();
+            let place = (&*partition.id().topic, partition.id().index);
+            let id = || messages::full_id_of(&record, place, entry.offset.0, entry.timestamp.0);
+            let message = Message::of(&record, entry.timestamp, "").named(id);
+            selector.matches(&SelectorInput(&message.parsed(), message.jms))
         })
     }
 

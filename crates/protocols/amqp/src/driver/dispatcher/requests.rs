@@ -269,7 +269,7 @@ impl Dispatcher {
             stream: self.rewind_after_truncation(stream),
             read: None,
             awaits_read: false,
-            filter,
+            filter: filter.map(|selector| (selector, self.partition.clone())),
             options: *options,
             room: (outboxes.room_for(&who.user, &self.partition.id().topic), outboxes.clone()),
             is_draining: false,

@@ -1,5 +1,6 @@
 //! Sends the records of a stream queue. Each member reads the log from its own position, and nothing is stored.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use broker::budget::FREE_BYTES;
@@ -40,6 +41,31 @@ impl Dispatcher {
         let earlier = if self.queue.rules.is_stream() { &self.earlier_epochs[..] } else { &[] };
         let current = self.epoch;
         self.members.flush(|offset| epoch_of(earlier, current, offset));
+    }
+
+    /// The offsets that a consumer of a stream queue can read.
+    pub(super) fn stream_offsets(&self) -> Range<Offset> {
+        let id = self.partition.id();
+        let first = self.routing.node().image().topology().queue_start(id.topic_id, id.index);
+        let end = self.partition.last_stable();
+        self.partition.log_start().max(first).min(end)..end
+    }
+
+    /// Counts the offsets of a stream queue that are no messages, if a request may ask for its length.
+    pub(super) async fn count_stream_gaps(&mut self) {
+        if self.postponed.is_empty() && !self.members.is_empty() {
+            return;
+        }
+
+        let offsets = self.stream_offsets();
+        let mut bytes_left = broker::counting::COUNTING_BYTES_MAX;
+        let count = self
+            .routing
+            .remote
+            .replicas
+            .count_messages(&self.partition, offsets.clone(), &mut bytes_left)
+            .await;
+        self.stream_gaps = offsets.end - offsets.start - count.messages;
     }
 
     /// Sends each member of a stream queue its next records. It reads at most once for each member, so that one that replays the log

@@ -8,7 +8,7 @@ use std::time::Duration;
 use broker::access::{Action, QuotaKind};
 use broker::budget::FREE_BYTES;
 use broker::topology::Queue;
-use env::clock::{Deadline, Timer, sleep, timeout};
+use env::clock::{sleep, timeout};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use gateway::limits::WAITING_DELIVERY_BYTES_MAX;
@@ -244,7 +244,7 @@ impl Follower<'_> {
         let agent = self.connection.agent();
         let mut received = 0;
         let mut room = agent.room(&self.queue.declared.name.local);
-        let mut pause = None::<Timer>;
+        let mut pause = None::<broker::security::Pause>;
         let mut wait_max = TAKE_WAIT;
         loop {
             let has_room = |subscription: &mut SubscriptionState, _| {
@@ -294,9 +294,8 @@ impl Follower<'_> {
 
             // The dispatcher sends the messages again until they are confirmed.
             if wants && room.keep(&mut messages, |it| &mut it.record) && !messages.is_empty() {
-                let time =
-                    agent.charge(QuotaKind::Fetch, messages.iter().map(|it| it.record.len()).sum());
-                pause = (!time.is_zero()).then(|| Timer::at(Deadline::after(time)));
+                pause = agent
+                    .pause_for(QuotaKind::Fetch, messages.iter().map(|it| it.record.len()).sum());
                 wait_max = CONFIRM_WAIT;
                 received += messages.len() as u64;
                 *was_active = true;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use broker::access::Action;
 use broker::security::random_text;
 
+use super::transfers::Service;
 use super::{Link, Role, Session, required};
 use crate::driver::rpc::{StreamStart, SubscriptionOptions};
 use crate::limits::{LINK_CREDIT, LINKS_MAX};
@@ -13,6 +14,7 @@ use crate::session::receiver::Allowance;
 use crate::v1::address::Address;
 use crate::v1::failure::{Failure, INVALID_FIELD, NOT_FOUND, failure, require};
 use crate::v1::frames::{ATTACH, COORDINATOR, DETACH, SOURCE, TARGET};
+use crate::v1::management;
 use crate::v1::types::{NO_LOCAL, SELECTOR, Value};
 
 /// The indexes of fields in a source or a target.
@@ -173,6 +175,7 @@ impl Session {
             (Role::Outgoing { subscription, .. }, None) => {
                 self.handles.extend(subscription.zip(Some(handle)));
             }
+            (Role::Answers, None) => {}
             _ => {
                 link.count = frame.at(9).number().unwrap_or(0);
                 link.credit = LINK_CREDIT;
@@ -228,6 +231,12 @@ impl Session {
         let target = frame.at(6);
         let connection = &self.setup.connection;
         let is_coordinator = target.code() == Some(COORDINATOR);
+        if target.at(0).text() == Some(management::ADDRESS) {
+            link.role =
+                Role::Incoming { address: None, service: Some(Service::Management), arrival: None };
+            return Ok(Some(management::ADDRESS.to_owned()));
+        }
+
         let is_topic = is_topic(target.at(TARGET_CAPABILITIES));
         let text =
             if is_coordinator { None } else { self.address_of(target, is_topic, link).await? };
@@ -249,8 +258,8 @@ impl Session {
             Some((exchange, _)) => drop(connection.exchange(exchange, Action::Write)?),
         }
 
-        link.role =
-            Role::Incoming { address: address.map(Arc::new), is_coordinator, arrival: None };
+        let service = is_coordinator.then_some(Service::Coordinator);
+        link.role = Role::Incoming { address: address.map(Arc::new), service, arrival: None };
         Ok(text)
     }
 
@@ -266,6 +275,11 @@ impl Session {
             let topic = self.find_durable(frame, link)?;
             link.role = Role::Outgoing { subscription: None, is_settled };
             return Ok(Some(topic));
+        }
+
+        if source.at(0).text() == Some(management::ADDRESS) {
+            link.role = Role::Answers;
+            return Ok(Some(management::ADDRESS.to_owned()));
         }
 
         let is_topic = is_topic(source.at(SOURCE_CAPABILITIES));
@@ -340,7 +354,7 @@ impl Session {
             self.receiver.cancel(subscription).await?;
         }
 
-        if matches!(link.role, Role::Incoming { is_coordinator: true, .. }) {
+        if matches!(link.role, Role::Incoming { service: Some(Service::Coordinator), .. }) {
             for transaction in std::mem::take(&mut self.transactions).into_values() {
                 self.roll_back(transaction);
             }

@@ -39,13 +39,13 @@ impl Session {
         let handle = frame.at(4).number();
         let drains = frame.at(8).is_true();
         if let Some(link) = handle.map(|it| self.link(it)).transpose()?
-            && let Role::Outgoing { subscription, .. } = link.role
+            && matches!(link.role, Role::Outgoing { .. } | Role::Answers)
         {
             let delivery_count = frame.at(5).number().unwrap_or(0);
             let link_credit = frame.at(6).number().unwrap_or(0);
             link.credit = left(delivery_count, link_credit, link.count);
             let allowance = Allowance::Credit(link.credit);
-            if let Some(subscription) = subscription {
+            if let Role::Outgoing { subscription: Some(subscription), .. } = link.role {
                 self.receiver.allow(subscription, allowance, drains);
             } else if drains && let Some(handle) = handle {
                 self.end_drain(handle);
@@ -122,7 +122,7 @@ impl Session {
     /// Writes transfer frames while the client's window and the output have room.
     pub(super) fn deliver(&mut self, context: &mut Context<'_>) -> Result<(), Failure> {
         while self.window > 0 && self.setup.outlet.has_room(context) {
-            if self.sending.is_some() {
+            if self.sending.is_some() || self.begin_answer() {
                 self.send_frame();
                 continue;
             }

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 
-use super::transfers::{IncomingTransfer, PartialMessage, PendingOutcome};
+use super::transfers::{IncomingTransfer, PartialMessage, PendingOutcome, Service};
 use super::{Role, Session, required};
 use crate::limits::{INCOMPLETE_BYTES_MAX, LINK_CREDIT, SECTIONS_BYTES_MAX};
 use crate::message::Message;
@@ -75,15 +75,13 @@ impl Session {
         let setup = self.setup.clone();
         let gateway = setup.connection.agent().gateway();
         let link = self.link(handle)?;
-        let (address, is_for_coordinator, partial) = match &mut link.role {
-            Role::Incoming { address, is_coordinator, arrival } => {
-                (address, *is_coordinator, arrival)
-            }
+        let (address, service, partial) = match &mut link.role {
+            Role::Incoming { address, service, arrival } => (address, *service, arrival),
             Role::Detached => {
                 self.doom(transaction, "a message was sent on a link that had ended");
                 return Ok(None);
             }
-            Role::Outgoing { .. } => {
+            Role::Outgoing { .. } | Role::Answers => {
                 return Err(failure(NOT_ALLOWED, "a receiver has sent a transfer"));
             }
         };
@@ -98,7 +96,7 @@ impl Session {
                 is_settled: frame.at(4).is_true(),
                 transaction,
                 address: address.clone(),
-                is_for_coordinator,
+                service,
             })
         };
 
@@ -166,7 +164,7 @@ impl Session {
         Ok(whole)
     }
 
-    /// Handles a complete message if that needs no waiting. Returns false for a message to the transaction coordinator, or to a queue that
+    /// Handles a complete message if that needs no waiting. Returns false for a message to a [`Service`], or to a queue that
     /// has to be declared first.
     pub(super) fn try_take(
         &mut self,
@@ -177,7 +175,7 @@ impl Session {
             .map_err(Failure::from)
             .and_then(|it| Ok((address_of(arrival, &it)?, it)));
         match read {
-            _ if arrival.is_for_coordinator => return Ok(false),
+            _ if arrival.service.is_some() => return Ok(false),
             Ok((address, _)) if matches!(&*address, Address::Bare(name) if !self.setup.connection.has_queue(name)) =>
             {
                 return Ok(false);
@@ -187,16 +185,25 @@ impl Session {
         Ok(true)
     }
 
-    /// Handles a message that has to wait, after all earlier ones are stored: one for the transaction coordinator, or one whose queue has
+    /// Handles a message that has to wait, after all earlier ones are stored: one for a [`Service`], or one whose queue has
     /// to be declared.
     pub(super) async fn take_after_waiting(
         &mut self,
         arrival: &IncomingTransfer,
         payload: &[u8],
     ) -> Result<(), Failure> {
+        // RabbitMQ's client for Python puts the null body of a request before its properties.
+        let payload = match (arrival.service, payload.strip_prefix(b"\0\x53\x77\x40")) {
+            (Some(Service::Management), Some(rest)) => rest,
+            _ => payload,
+        };
+
         self.store_all().await?;
         let read = match Received::parse(payload) {
-            Ok(message) if arrival.is_for_coordinator => {
+            Ok(message) if arrival.service == Some(Service::Management) => {
+                return self.manage(arrival, &message).await;
+            }
+            Ok(message) if arrival.service == Some(Service::Coordinator) => {
                 return self.control(arrival, &message).await;
             }
             read => read.map_err(Failure::from).and_then(|it| Ok((address_of(arrival, &it)?, it))),

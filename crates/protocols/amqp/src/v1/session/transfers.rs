@@ -25,7 +25,14 @@ pub(super) struct IncomingTransfer {
     pub transaction: Option<u64>,
     /// The address of the message's link.
     pub address: Option<Arc<Address>>,
-    pub(super) is_for_coordinator: bool,
+    pub(super) service: Option<Service>,
+}
+
+/// A part of the broker that takes the messages of a link itself.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Service {
+    Coordinator,
+    Management,
 }
 
 /// A message whose last frame has not come yet.

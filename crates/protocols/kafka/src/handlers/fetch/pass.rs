@@ -315,14 +315,9 @@ fn read_partition(
     }
 
     if let Ok(fetched) = &mut fetched
-        && fetched.is_stand_in
-        && !(limits.skips_markers || fetched.is_cut)
+        && !limits.skips_markers
     {
-        // This client would mistake the stand-in marker for a record. So it stays before the delayed records until a visible one
-        // follows them.
-        fetched.slice.regions.clear();
-        fetched.bytes_available = 0;
-        fetched.in_older_segment = false;
+        fetched.suit_old_client();
     }
 
     PartitionFetch { log: Some(log), fetched, parts: SmallVec::new(), preferred_replica, download }

@@ -1,0 +1,139 @@
+//! The credentials that a container gets from the URL in `AWS_CONTAINER_CREDENTIALS_FULL_URI`.
+//!
+//! `object_store` uses that URL only with a token in a file. Without one, it would take the role of the machine.
+
+use std::sync::Arc;
+
+use env::Env;
+use futures_util::future::BoxFuture;
+use hyper::Request;
+use hyper::header::AUTHORIZATION;
+use jiff::Timestamp;
+use object_store::CredentialProvider;
+use object_store::aws::AwsCredential;
+use object_store::client::{HttpRequestBody, HttpService};
+use serde::Deserialize;
+use tokio::sync::Mutex;
+
+use crate::connections::Connections;
+use crate::refusal::Refusal;
+use crate::store::{BucketError, Fault};
+
+/// Credentials are renewed so long before they expire, as in `object_store`.
+const RENEWAL_MARGIN_MS: i64 = 5 * 60 * 1_000;
+
+pub(crate) struct ContainerCredentials {
+    env: Env,
+    connections: Connections,
+    url: String,
+    /// The value of `AWS_CONTAINER_AUTHORIZATION_TOKEN`.
+    token: Option<String>,
+    cached: Mutex<Option<Cached>>,
+}
+
+struct Cached {
+    credential: Arc<AwsCredential>,
+    renew_at_ms: i64,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Answer {
+    access_key_id: String,
+    secret_access_key: String,
+    token: Option<String>,
+    expiration: Option<String>,
+}
+
+impl ContainerCredentials {
+    pub(crate) fn new(
+        env: &Env,
+        connections: &Connections,
+        url: String,
+        token: Option<String>,
+    ) -> ContainerCredentials {
+        ContainerCredentials {
+            env: env.clone(),
+            connections: connections.clone(),
+            url,
+            token,
+            cached: Mutex::default(),
+        }
+    }
+
+    async fn current(&self) -> Result<Arc<AwsCredential>, Fault> {
+        let mut cached = self.cached.lock().await;
+        let now_ms = self.env.clock.wall_ms();
+        if let Some(fresh) = cached.as_ref().filter(|it| now_ms < it.renew_at_ms) {
+            return Ok(fresh.credential.clone());
+        }
+        Ok(cached.insert(self.fetch().await?).credential.clone())
+    }
+
+    async fn fetch(&self) -> Result<Cached, Fault> {
+        let unusable = |what: &str| {
+            Fault::from(BucketError::Failed(format!("AWS_CONTAINER_CREDENTIALS_FULL_URI {what}")))
+        };
+        let mut request = Request::get(&self.url);
+        if let Some(token) = &self.token {
+            request = request.header(AUTHORIZATION, token);
+        }
+        let request = request.body(HttpRequestBody::empty()).map_err(|_| unusable("is no URL"))?;
+
+        let unanswered =
+            |error: object_store::client::HttpError| Fault::Transient(error.to_string());
+        let response = self.connections.call(request).await.map_err(unanswered)?;
+        if !response.status().is_success() {
+            let code = "from AWS_CONTAINER_CREDENTIALS_FULL_URI".to_owned();
+            return Err(Refusal { status: Some(response.status()), code }.into());
+        }
+
+        let body = response.into_body().bytes().await.map_err(unanswered)?;
+        let answer: Answer =
+            serde_json::from_slice(&body).map_err(|_| unusable("returns no credentials"))?;
+        let expires_ms = match answer.expiration.as_deref().map(str::parse::<Timestamp>) {
+            Some(time) => {
+                time.map_err(|_| unusable("returns no valid expiration"))?.as_millisecond()
+            }
+            None => i64::MAX,
+        };
+
+        let credential = AwsCredential {
+            key_id: answer.access_key_id,
+            secret_key: answer.secret_access_key,
+            token: answer.token,
+        };
+        // The library panics on a value that no header can hold.
+        if credential
+            .token
+            .iter()
+            .chain([&credential.key_id])
+            .any(|it| it.contains(char::is_control))
+        {
+            return Err(unusable("returns a control character"));
+        }
+        Ok(Cached { credential: Arc::new(credential), renew_at_ms: expires_ms - RENEWAL_MARGIN_MS })
+    }
+}
+
+impl std::fmt::Debug for ContainerCredentials {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ContainerCredentials")
+    }
+}
+
+impl CredentialProvider for ContainerCredentials {
+    type Credential = AwsCredential;
+
+    fn get_credential<'a, 'b>(&'a self) -> BoxFuture<'b, object_store::Result<Arc<AwsCredential>>>
+    where
+        'a: 'b,
+        Self: 'b,
+    {
+        Box::pin(async move {
+            let wrap =
+                |fault| object_store::Error::Generic { store: "S3", source: Box::new(fault) };
+            self.current().await.map_err(wrap)
+        })
+    }
+}
