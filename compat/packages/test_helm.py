@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.ci, pytest.mark.micromamba]
 ALERTS = install.ROOT / "packaging" / "alerts.json"
 OUTSIDE = {"enabled": True, "host": "walser.example", "nodeHost": "walser-{node}.example"}
 EVERYTHING = {
-    "protocols": {"amqpManagement": True, "rocketmq": False},
+    "protocols": {"amqpManagement": True, "amqpMetrics": True, "rocketmq": False},
     "settings": {"log.retention.ms": 86_400_000_000, "auto.create.topics.enable": False},
     "tls": {"certManager": {"issuerRef": {"name": "company"}}, "extraHosts": ["10.0.0.1"]},
     "external": OUTSIDE,
@@ -42,6 +42,7 @@ REFUSALS = {
     "phase-without-lookup": ({"tls": {"replaceAuthority": "trust"}}, "renders with lookup"),
     "phase-of-own-secret": ({"tls": {"replaceAuthority": "trust", "authoritySecret": "own"}}, "only the chart's own authority"),
     "two-sources": ({"tls": {"authoritySecret": "one", "certificateSecret": "two"}}, "choose one of"),
+    "trust-without-certificate": ({"tls": {"trustSecret": "both"}}, "tls.trustSecret needs"),
     "decided-setting": ({"settings": {"listeners": "PLAINTEXT://:9092"}}, "which the chart decides"),
     "admin-without-rights": ({"settings": {"super.users": "User:me"}}, "begin super.users with User:admin"),
     "no-outside-host": ({"external": {"enabled": True}}, "needs external.nodeHost"),
@@ -124,6 +125,24 @@ def test_a_host_may_end_with_a_colon():
 def test_prometheus_gets_the_authority_without_its_key():
     [endpoint] = render({"monitoring": {"enabled": True}})["PodMonitor/walser"]["spec"]["podMetricsEndpoints"]
     assert endpoint["tlsConfig"]["ca"] == {"configMap": {"name": "walser-ca", "key": "ca.crt"}}
+
+
+def secret_of(pod, path):
+    [mount] = [it["name"] for it in pod["containers"][0]["volumeMounts"] if path.startswith(it["mountPath"] + "/")]
+    return next(it["secret"]["secretName"] for it in pod["volumes"] if it["name"] == mount)
+
+
+def test_nodes_and_jobs_trust_the_given_authorities():
+    objects = render(EVERYTHING | {"tls": EVERYTHING["tls"] | {"trustSecret": "both"},
+                                   "s3": {"caSecret": "store", "addressing": "path"},
+                                   "backup": EVERYTHING["backup"] | {"extraEnv": [{"name": "HTTPS_PROXY", "value": "proxy"}]}})
+    job = objects["CronJob/walser-backup"]["spec"]["jobTemplate"]["spec"]["template"]["spec"]
+    for pod in (template_of(objects)["spec"], job):
+        variables = {it["name"]: it.get("value") for it in pod["containers"][0]["env"]}
+        assert secret_of(pod, variables["WALSER_CA"]) == "both"
+        assert secret_of(pod, variables["WALSER_REMOTE_STORAGE_CA_FILE"]) == "store"
+        assert variables["WALSER_REMOTE_STORAGE_ADDRESSING"] == "path"
+        assert ("HTTPS_PROXY" in variables) == (pod is job)
 
 
 def test_scaling_restarts_no_pod():

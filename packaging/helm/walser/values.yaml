@@ -22,6 +22,7 @@ clusterDomain: cluster.local
 protocols:
   amqp: true              # 5671, for 0-9-1 and 1.0
   amqpManagement: false   # 15671
+  amqpMetrics: false      # 15691
   mqtt: true              # 8883
   nats: true              # 4222
   rocketmq: true          # 8081
@@ -45,6 +46,8 @@ tls:
   certManager:
     # Such as {name: company, kind: ClusterIssuer}. The issuer must fill ca.crt.
     issuerRef: {}
+  # A Secret whose ca.crt the nodes trust, instead of the ca.crt beside their certificate. It can hold two CAs while the issuer changes.
+  trustSecret: ""
   # Additional host names and IP addresses for the nodes' certificates.
   extraHosts: []
   # Replaces the chart's own CA in three upgrades: set trust, then sign, then finish. Empty leaves the CA unchanged.
@@ -70,7 +73,8 @@ rollout:
   waitSeconds: 3600
   # An upgrade fails unless the cluster can spare a node within this time. 0 turns this check off.
   checkSeconds: 60
-  # How long a restarted node must be in sync before the next node stops.
+  # How long a restarted node must be in sync before the next node stops. Older releases of Kubernetes ignore this (their issue 119234).
+  # The stop hook protects the partitions in any case.
   minReadySeconds: 10
 
 service:
@@ -104,6 +108,10 @@ s3:
   region: ""
   # Empty means Amazon S3.
   endpoint: ""
+  # `path` or `virtual`: whether a request has the bucket's name in its path or in its host name. Empty chooses by the endpoint.
+  addressing: ""
+  # A Secret whose ca.crt verifies the endpoint. If empty, the public CAs do.
+  caSecret: ""
   # `environment` uses the keys in existingSecret, or a web identity. `instance` asks the machine's metadata service.
   credentials: environment
   # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
@@ -121,6 +129,8 @@ backup:
   schedule: "17 2 * * *"
   timeZone: Etc/UTC
   keep: {daily: 7, weekly: 4, monthly: 0}
+  # Further variables for the job, such as HTTPS_PROXY.
+  extraEnv: []
   # A Secret with the key `password`, which encrypts the backups' metadata. If empty, the chart creates the Secret NAME-backup once.
   existingSecret: ""
 

@@ -9,6 +9,10 @@
   {{- fail "tls.replaceAuthority replaces only the chart's own authority; change your secret instead" -}}
 {{- end -}}
 
+{{- if and $tls.trustSecret (not (include "walser.certificateSecret" .)) -}}
+  {{- fail "tls.trustSecret needs tls.certificateSecret or tls.certManager.issuerRef" -}}
+{{- end -}}
+
 {{- $superUsers := get (.Values.settings | default dict) "super.users" | toString -}}
 {{- if and $superUsers (not (regexMatch "^User:admin(;|$)" $superUsers)) -}}
   {{- fail "the chart's jobs log in as admin; begin super.users with User:admin" -}}

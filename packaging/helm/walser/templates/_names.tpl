@@ -70,6 +70,7 @@ labels:
 {{- define "walser.protocols" -}}
 amqp: {name: amqp, port: 5671, setting: amqp.listeners}
 amqpManagement: {name: amqp-management, port: 15671, setting: amqp.management.listeners}
+amqpMetrics: {name: amqp-metrics, port: 15691, setting: amqp.metrics.listeners}
 mqtt: {name: mqtt, port: 8883, setting: mqtt.listeners}
 nats: {name: nats, port: 4222, setting: nats.listeners}
 rocketmq: {name: rocketmq, port: 8081, setting: rocketmq.listeners}
@@ -101,7 +102,12 @@ https: 9644
 {{ include "walser.certificateSecret" . | default .Values.tls.authoritySecret | default (printf "%s-authority" (include "walser.name" .)) }}
 {{- end }}
 
-{{/* The key in that secret with the certificates that clients trust. */}}
+{{/* The secret with the certificates that nodes and clients trust. */}}
+{{- define "walser.trustSecret" -}}
+{{ .Values.tls.trustSecret | default (include "walser.tlsSecret" .) }}
+{{- end }}
+
+{{/* The key of the certificates in that secret. */}}
 {{- define "walser.trustKey" -}}
 {{ include "walser.certificateSecret" . | empty | ternary "tls.crt" "ca.crt" }}
 {{- end }}

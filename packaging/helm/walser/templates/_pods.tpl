@@ -34,7 +34,7 @@ securityContext:
 {{- define "walser.trustVolume" -}}
 - name: trust
   secret:
-    secretName: {{ include "walser.tlsSecret" . | quote }}
+    secretName: {{ include "walser.trustSecret" . | quote }}
     items:
       - {key: {{ include "walser.trustKey" . }}, path: ca.crt}
 {{- end }}
@@ -59,6 +59,14 @@ securityContext:
 - name: WALSER_REMOTE_STORAGE_ENDPOINT
   value: {{ quote . }}
 {{- end }}
+{{- with .Values.s3.addressing }}
+- name: WALSER_REMOTE_STORAGE_ADDRESSING
+  value: {{ . }}
+{{- end }}
+{{- if .Values.s3.caSecret }}
+- name: WALSER_REMOTE_STORAGE_CA_FILE
+  value: /etc/walser/s3/ca.crt
+{{- end }}
 {{- if .Values.s3.existingSecret }}
 {{- range list "AWS_ACCESS_KEY_ID" "AWS_SECRET_ACCESS_KEY" }}
 - name: {{ . }}
@@ -66,6 +74,18 @@ securityContext:
     secretKeyRef: {name: {{ quote $.Values.s3.existingSecret }}, key: {{ . }}}
 {{- end }}
 {{- end }}
+{{- end }}
+
+{{- define "walser.s3Volume" -}}
+- name: s3
+  secret:
+    secretName: {{ quote .Values.s3.caSecret }}
+    items:
+      - {key: ca.crt, path: ca.crt}
+{{- end }}
+
+{{- define "walser.s3Mount" -}}
+- {name: s3, mountPath: /etc/walser/s3, readOnly: true}
 {{- end }}
 
 {{/* The pod of a job, without its containers and volumes. */}}

@@ -4,8 +4,14 @@
     valueFrom:
       secretKeyRef: {name: {{ include "walser.backupSecret" . | quote }}, key: password}
   {{- include "walser.s3Env" . | nindent 2 }}
+  {{- with .Values.backup.extraEnv }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
 volumeMounts:
   {{- include "walser.trustMount" . | nindent 2 }}
+  {{- if .Values.s3.caSecret }}
+  {{- include "walser.s3Mount" . | nindent 2 }}
+  {{- end }}
 {{- end }}
 
 {{- if .Values.backup.url }}
@@ -42,4 +48,7 @@ spec:
               {{- include "walser.backupContainer" . | nindent 14 }}
           volumes:
             {{- include "walser.trustVolume" . | nindent 12 }}
+            {{- if .Values.s3.caSecret }}
+            {{- include "walser.s3Volume" . | nindent 12 }}
+            {{- end }}
 {{- end }}

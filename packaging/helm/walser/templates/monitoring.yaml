@@ -62,7 +62,7 @@ spec:
           {{- if include "walser.ownsAuthority" . }}
           configMap: {name: {{ include "walser.name" . }}-ca, key: ca.crt}
           {{- else }}
-          secret: {name: {{ include "walser.tlsSecret" . | quote }}, key: {{ include "walser.trustKey" . }}}
+          secret: {name: {{ include "walser.trustSecret" . | quote }}, key: {{ include "walser.trustKey" . }}}
           {{- end }}
       relabelings:
         - {action: replace, targetLabel: job, replacement: {{ quote $job }}}

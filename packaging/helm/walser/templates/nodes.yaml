@@ -158,6 +158,9 @@ spec:
             - {name: run, mountPath: /run/walser}
             - {name: tls, mountPath: /etc/walser/tls, readOnly: true}
             {{- include "walser.trustMount" . | nindent 12 }}
+            {{- if and .Values.tieredStorage.url .Values.s3.caSecret }}
+            {{- include "walser.s3Mount" . | nindent 12 }}
+            {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -172,6 +175,9 @@ spec:
               - {key: tls.key, path: tls.key}
               - {key: tls.crt, path: tls.crt}
         {{- include "walser.trustVolume" . | nindent 8 }}
+        {{- if and .Values.tieredStorage.url .Values.s3.caSecret }}
+        {{- include "walser.s3Volume" . | nindent 8 }}
+        {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
