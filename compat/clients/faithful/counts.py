@@ -120,3 +120,34 @@ def default_factor(lab: Lab, _: ExitStack) -> None:
     node = next(iter(admin.list_topics(timeout=WAIT_SECONDS).brokers))
     [answer] = admin.describe_configs([ConfigResource("broker", str(node))]).values()
     expect("the factor", answer.result(WAIT_SECONDS)["default.replication.factor"].value, str(len(lab.nodes)))
+
+
+def http_lag(lab: Lab, _: ExitStack) -> None:
+    """The page of a group and the preview of a reset count messages too, also in a compacted topic."""
+    lab.walser("topic", "create", "http-lag", "--partitions=1")
+    transact(lab, "http-lag", commits=3, aborts=2)
+    expect_lag(lab, "http-lag", 3)
+    expect("the lag on the group's page", [it["lag"] for it in api(lab, "groups/http-lag")["offsets"]], [3])
+    [change] = api(lab, "groups/http-lag/reset", {"to": "start", "dry_run": True})["changes"]
+    expect("the lags in the preview", (change["lag_before"], change["lag_after"]), (3, 3))
+
+    lab.walser("topic", "create", "compacted-lag", "--partitions=1", "--config=cleanup.policy=compact")
+    transact(lab, "compacted-lag", commits=3, aborts=2)
+    expect_lag(lab, "compacted-lag", 3)
+
+
+def rejected_among_delayed(lab: Lab, cleanup: ExitStack) -> None:
+    """A rejected message is a dead letter, also if its queue has a TTL, or its dead-letter queue has one."""
+    def open_letters(queue: str) -> list[int]:
+        return [it["letters"] for it in lab.walser("dlq", "list") if it["topic"] == queue]
+
+    channel = channel_of(lab, cleanup)
+    channel.queue_declare("mixed-archive", durable=True)
+    channel.queue_bind("mixed-archive", "amq.direct", "mixed-archive")
+    week = {"x-message-ttl": 7 * 86_400_000}
+    channel.queue_declare("mixed-parked", durable=True, arguments=to_queue("mixed-archive") | week)
+    channel.queue_declare("mixed-work", durable=True, arguments=to_queue("mixed-parked"))
+    for source, target in (("mixed-work", "mixed-parked"), ("mixed-parked", "mixed-archive")):
+        channel.basic_publish("", source, b"x")
+        channel.basic_reject(get(channel, source)[0].delivery_tag, requeue=False)
+        until(f"a dead letter in {target}", lambda queue=target: open_letters(queue) == [1], WAIT_SECONDS)  # type: ignore[misc]

@@ -5,6 +5,7 @@ import time
 from contextlib import ExitStack, closing, suppress
 from urllib.request import Request, urlopen
 
+import confluent_kafka as kafka
 import nats
 import pika
 from paho.mqtt import client as paho
@@ -12,7 +13,7 @@ from pika.exceptions import ChannelClosedByBroker
 from proton.reactor import Selector
 from proton.utils import BlockingConnection
 
-from clients.faithful.shared import HOST, WAIT_SECONDS, channel_of, get, produce, records_until
+from clients.faithful.shared import HOST, WAIT_SECONDS, api, channel_of, get, produce, records_until
 from clients.pairs.protocols import HEADERS
 from harness.lab import Lab, expect, until
 
@@ -33,6 +34,27 @@ def rollback(lab: Lab, cleanup: ExitStack) -> None:
     records = records_until(lab, "rollback", b"end")
     expect("the values", [it.value() for it in records], [b"end"])
     expect("whether the commit had written its record", records[0].offset() > 0, True)
+    found = api(lab, "topics/rollback/records?uncommitted=true&key=rollback")["records"]
+    expect("the records that a search finds", found, [])
+
+    producer = kafka.Producer({"bootstrap.servers": lab.brokers.bootstrap, "transactional.id": "rollback", "log_level": 0})
+    producer.init_transactions(WAIT_SECONDS)
+    producer.begin_transaction()
+    producer.produce("rollback", b"open")
+    producer.flush(WAIT_SECONDS)
+    expect("the values with a Kafka transaction open", [it.value() for it in records_until(lab, "rollback", b"open")], [b"end", b"open"])
+
+
+def old_fetch(lab: Lab, _: ExitStack) -> None:
+    """A client with an old version of Fetch gets past hidden records that are more than one read unpacks."""
+    lab.walser("topic", "create", "old-fetch", "--partitions=1", "--config=delivery.delay=true")
+    producer = kafka.Producer({"bootstrap.servers": lab.brokers.bootstrap, "compression.type": "gzip", "message.max.bytes": 20_000_000})
+    for _attempt in range(3):
+        producer.produce("old-fetch", bytes(9_000_000), headers={"walser-deliver-after": "3600000"})
+        producer.flush(WAIT_SECONDS)
+    produce(lab, "old-fetch", [b"end"])
+    old_client = {"api.version.request": False, "broker.version.fallback": "1.0.0", "log_level": 0}
+    expect("the offsets", [it.offset() for it in records_until(lab, "old-fetch", b"end", old_client)], [3])
 
 
 def blind_copy(lab: Lab, cleanup: ExitStack) -> None:

@@ -3,7 +3,7 @@
 import json
 from contextlib import ExitStack, closing
 from typing import Any
-from urllib.request import urlopen
+from urllib.request import Request, urlopen
 
 import confluent_kafka as kafka
 import pika
@@ -38,17 +38,17 @@ def transact(lab: Lab, topic: str, commits: int, aborts: int) -> None:
     """Runs transactions with one record each. The last one commits."""
     producer = kafka.Producer({"bootstrap.servers": lab.brokers.bootstrap, "transactional.id": topic, "log_level": 0})
     producer.init_transactions(WAIT_SECONDS)
-    for end in [producer.abort_transaction] * aborts + [producer.commit_transaction] * commits:
+    for number, end in enumerate([producer.abort_transaction] * aborts + [producer.commit_transaction] * commits):
         producer.begin_transaction()
-        producer.produce(topic, b"x")
+        producer.produce(topic, b"x", key=str(number))
         producer.flush(WAIT_SECONDS)
         end(WAIT_SECONDS)
 
 
-def records_until(lab: Lab, topic: str, last: bytes) -> list[Any]:
+def records_until(lab: Lab, topic: str, last: bytes, more: Any = None) -> list[Any]:
     """Reads a topic up to a value, as a consumer with Java's default isolation does."""
     settings = {"bootstrap.servers": lab.brokers.bootstrap, "group.id": f"{topic}-reader", "isolation.level": "read_uncommitted",
-                "enable.auto.commit": False}
+                "enable.auto.commit": False} | (more or {})
     records: list[Any] = []
 
     def has_last() -> bool:
@@ -61,6 +61,7 @@ def records_until(lab: Lab, topic: str, last: bytes) -> list[Any]:
     return records
 
 
-def api(lab: Lab, path: str) -> Any:
-    """The answer of the HTTP API."""
-    return json.load(urlopen(f"http://{lab.http[-1]}/api/v1/{path}", timeout=WAIT_SECONDS))
+def api(lab: Lab, path: str, body: Any = None) -> Any:
+    """The answer of the HTTP API. A body makes the request a POST."""
+    data = None if body is None else json.dumps(body).encode()
+    return json.load(urlopen(Request(f"http://{lab.http[-1]}/api/v1/{path}", data, {"Content-Type": "application/json"}), timeout=WAIT_SECONDS))

@@ -303,10 +303,11 @@ impl Log {
         self.writer.lock().producers.entries()
     }
 
-    /// Whether a producer that the log still knows has ended a transaction. If so, some offsets are markers.
+    /// Whether a producer has ended a transaction, as far as the log remembers. If so, some offsets are markers.
     #[must_use]
     pub fn has_ended_transactions(&self) -> bool {
-        self.writer.lock().producers.has_ended_transactions()
+        self.transactions.has_expired_markers.load(Ordering::Acquire)
+            || self.writer.lock().producers.has_ended_transactions()
     }
 
     /// Whether the log has the state of this producer.
@@ -319,7 +320,11 @@ impl Log {
     pub fn expire_producers(&self) {
         let after = self.config.load().producer_id_expiration_ms;
         let now = self.env.clock.wall_ms();
-        self.writer.lock().producers.expire(now, after);
+        let mut writer = self.writer.lock();
+        if writer.producers.has_ended_transactions() {
+            self.transactions.has_expired_markers.store(true, Ordering::Release);
+        }
+        writer.producers.expire(now, after);
     }
 
     /// The oldest leader epoch that the log knows.

@@ -320,7 +320,7 @@ impl Producers {
     /// First offset of the earliest open transaction.
     #[must_use]
     pub fn first_open_transaction(&self) -> Option<Offset> {
-        self.open_transactions().min()
+        self.open_transactions().map(|(first, _)| first).min()
     }
 
     /// Whether any producer has ended a transaction.
@@ -336,9 +336,9 @@ impl Producers {
         })
     }
 
-    /// First offset of each open transaction.
-    pub(crate) fn open_transactions(&self) -> impl Iterator<Item = Offset> + '_ {
-        self.table.values().filter_map(|producer| producer.txn_start)
+    /// The first offset and the producer of each open transaction.
+    pub(crate) fn open_transactions(&self) -> impl Iterator<Item = (Offset, ProducerId)> + '_ {
+        self.table.iter().filter_map(|(id, producer)| Some((producer.txn_start?, *id)))
     }
 
     /// The content of the snapshot file.

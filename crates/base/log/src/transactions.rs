@@ -121,13 +121,21 @@ impl Log {
         first.map_or(high_watermark, |first| first.max(self.log_start()).min(high_watermark))
     }
 
-    /// Like [`Log::last_stable`], but only a log with transactions of the broker's own holds readers back.
+    /// Like [`Log::last_stable`], but only the transactions that the broker runs for clients of other protocols hold readers back.
     #[must_use]
     pub fn last_stable_of_broker(&self, high_watermark: Offset) -> Offset {
-        let stable = self.last_stable(high_watermark);
-        let is_held_back =
-            stable < high_watermark && self.transactions.ongoing.lock().has_brokers_own;
-        if is_held_back { stable } else { high_watermark }
+        // This call also forgets the transactions whose markers are below the high watermark.
+        if self.last_stable(high_watermark) == high_watermark {
+            return high_watermark;
+        }
+        let first = self.transactions.ongoing.lock().first_internal();
+        first.map_or(high_watermark, |first| first.max(self.log_start()).min(high_watermark))
+    }
+
+    /// Whether the broker has run a transaction here for a client of another protocol, as far as the producer state remembers.
+    #[must_use]
+    pub fn has_internal_transactions(&self) -> bool {
+        self.writer.lock().producers.has_brokers_transactions()
     }
 
     /// Tells a reopened log the last stable offset that it had when it was closed.
@@ -136,8 +144,8 @@ impl Log {
     }
 
     /// The aborted transactions with records in `from..to`, sorted by their markers. For a fetch
-    /// response, call this after the records were read. `to` must not be above the last stable
-    /// offset.
+    /// response, call this after the records were read. The result lacks the transactions that are
+    /// still open, so it is complete only up to the last stable offset.
     pub fn aborted(&self, from: Offset, to: Offset) -> Result<Vec<AbortedTransaction>, LogError> {
         self.aborted_within(from, to, Wait::ForDisk)
     }

@@ -34,7 +34,7 @@ const ANSWER_BYTES_MAX: usize = 1 << 30;
 const PROCESSORS_PER_THREAD: usize = 2;
 
 /// With a larger buffer, the kernel would take a whole object at once, and its slow upload would look like silence.
-const UNSENT_BYTES_MAX: u32 = 256 << 10;
+const UNSENT_BYTES_MAX: u32 = 16 << 10;
 
 pub(crate) const CANCELLED: &str = "the request was cancelled";
 

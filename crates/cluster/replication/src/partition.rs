@@ -135,7 +135,7 @@ pub struct Partition {
     source_start: AtomicI64,
     /// [`Log::is_start_decided`], while the log is closed.
     is_start_decided: AtomicBool,
-    /// [`Log::has_ended_transactions`], when the log was last closed.
+    /// [`Log::has_ended_transactions`], when the log was last closed. True until then.
     had_ended_transactions: AtomicBool,
     /// [`Log::last_stable`], when the log was last closed.
     was_stable_to: AtomicI64,
@@ -310,7 +310,7 @@ impl Partition {
             owed_comparison: Mutex::new(None),
             source_start: AtomicI64::new(0),
             is_start_decided: false.into(),
-            had_ended_transactions: false.into(),
+            had_ended_transactions: true.into(),
             was_stable_to: AtomicI64::new(0),
             last_epoch: AtomicI32::new(UNKNOWN_EPOCH),
             high_watermark: AtomicI64::new(high_watermark.0),

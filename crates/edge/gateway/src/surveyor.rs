@@ -195,8 +195,11 @@ async fn renew(
     consumed.keys().for_each(|id| survey.mark_letters(*id));
     survey.count_open_letters(|topic, partition, held| {
         let open = |it: Range<i64>| tally.open(&topic.0.to_string(), partition, it);
-        let in_partition =
-            consumed.get(&topic).into_iter().flatten().filter(|it| it.0 == partition);
+        let in_partition = consumed
+            .get(&topic)
+            .into_iter()
+            .flat_map(|queue| &queue.offsets)
+            .filter(|it| it.0 == partition);
         let done = in_partition.map(|(_, it)| it.start.max(held.start)..it.end.min(held.end));
         open(held.clone()) - done.filter(|it| !it.is_empty()).map(open).sum::<i64>()
     });

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use broker::access::{Action, Resource};
+use gateway::CommittedOffsets;
 use monitor::Series;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -118,6 +119,22 @@ pub(crate) async fn list(call: Call, Query(listing): Query<Listing>) -> Result<J
     page.map(Json)
 }
 
+/// Adds the lag, in messages, to each offset that has none. It stays unknown if the partition's leader does not respond.
+pub(super) async fn count_lags(call: &Call, offsets: &mut CommittedOffsets) {
+    let mut cursors = Vec::new();
+    let mut lags = Vec::new();
+    for (topic_partition, (offset, lag)) in offsets {
+        if let (Some(offset), None) = (*offset, *lag) {
+            cursors.push((topic_partition.topic.to_string(), topic_partition.partition, offset));
+            lags.push(lag);
+        }
+    }
+
+    for (lag, count) in lags.into_iter().zip(insight::lags::count(&call.agent, cursors).await) {
+        *lag = count;
+    }
+}
+
 /// Describes one group: its members, and its offset and lag in each partition.
 pub(crate) async fn show(call: Call, (): ()) -> Result<Json<GroupDetails>> {
     let (group, mut committed, sees_all) = call.agent.describe_group(call.name("group")).await?;
@@ -132,6 +149,7 @@ pub(crate) async fn show(call: Call, (): ()) -> Result<Json<GroupDetails>> {
         committed.entry(place.clone()).or_default();
     }
 
+    count_lags(&call, &mut committed).await;
     let offsets = committed.iter().map(|(place, &(committed, lag))| {
         let extent =
             image.topic(&place.topic).and_then(|it| survey.topic(it.id).extent(place.partition));

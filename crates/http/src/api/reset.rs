@@ -62,7 +62,7 @@ struct OffsetChange {
 /// Works out a group's new offsets, and commits them unless the request is a dry run. The group must have no members for that.
 pub(crate) async fn reset(call: Call, Json(reset): Json<Reset>) -> Result<Json<OffsetChanges>> {
     let name = call.name("group");
-    let (kind, members, committed) = match call.agent.describe_group(name).await {
+    let (kind, members, mut committed) = match call.agent.describe_group(name).await {
         Ok((group, committed, _)) => (group.kind, group.members_with_positions(), committed),
         Err(error) if error.is(Kind::NotFound) && reset.topic.is_some() => {
             (GroupKind::Classic, 0, CommittedOffsets::new())
@@ -70,9 +70,17 @@ pub(crate) async fn reset(call: Call, Json(reset): Json<Reset>) -> Result<Json<O
         Err(error) => return Err(error.into()),
     };
 
+    super::groups::count_lags(&call, &mut committed).await;
     let mut changes = Vec::new();
     for (topic, partitions) in reset.select(&call, &committed)? {
         changes.extend(reset.plan(&call, topic, &partitions, &committed).await?);
+    }
+
+    let cursors =
+        changes.iter().map(|change| (change.topic.to_string(), change.partition, change.after));
+    let lags = insight::lags::count(&call.agent, cursors.collect()).await;
+    for (change, lag) in changes.iter_mut().zip(lags) {
+        change.lag_after = lag.unwrap_or(change.lag_after);
     }
 
     if !reset.dry_run {

@@ -110,7 +110,7 @@ impl Replicas {
     }
 
     /// Counts the messages from `offsets.start` to the end of a partition that this node leads. Reads at most `bytes_left`, and nothing from
-    /// the bucket. The gaps of compaction count as messages, as in Kafka.
+    /// the bucket. The count of a compacted partition can include records that compaction has removed.
     #[env::boxed]
     pub async fn count_messages(
         &self,
@@ -120,7 +120,7 @@ impl Replicas {
     ) -> MessageCount {
         let start = offsets.start.max(partition.log_start()).min(offsets.end);
         let is_compacted = partition.config().cleanup.compact;
-        if start == offsets.end || is_compacted || !has_bookkeeping(partition) {
+        if start == offsets.end || !has_bookkeeping(partition) {
             return MessageCount {
                 messages: offsets.end - start,
                 is_exact: !is_compacted || start == offsets.end,
@@ -138,7 +138,8 @@ impl Replicas {
         }
 
         let unread = (offsets.end - at).max(0);
-        MessageCount { messages: messages + unread, is_exact: unread == 0 && local_start == start }
+        let is_exact = unread == 0 && local_start == start && !is_compacted;
+        MessageCount { messages: messages + unread, is_exact }
     }
 
     /// The remembered span at the start of `offsets`, or else a new one. `None` behind an open transaction, after a failure, and without

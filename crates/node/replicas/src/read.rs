@@ -48,6 +48,26 @@ impl Isolation {
             Isolation::Committed => partition.last_stable(),
         }
     }
+
+    /// Whether the reader must not get the records of this aborted transaction.
+    pub(crate) fn excludes(self, transaction: &AbortedTransaction) -> bool {
+        match self {
+            Isolation::Uncommitted | Isolation::Stored => false,
+            Isolation::ClientUncommitted => transaction.producer_id.is_reserved(),
+            Isolation::Committed => true,
+        }
+    }
+
+    /// Whether damage in the log may have destroyed a marker that decides what the reader gets.
+    pub(crate) fn is_in_doubt(self, log: &Log) -> bool {
+        match self {
+            Isolation::Uncommitted | Isolation::Stored => false,
+            Isolation::ClientUncommitted => {
+                log.doubts_transactions() && log.has_internal_transactions()
+            }
+            Isolation::Committed => log.doubts_transactions(),
+        }
+    }
 }
 
 /// Batches of one partition, and the partition's current offsets.
@@ -155,7 +175,7 @@ pub fn read(
         });
     }
 
-    if isolation == Isolation::Committed && log.doubts_transactions() && partition.report_damage() {
+    if isolation.is_in_doubt(&log) && partition.report_damage() {
         return Err(ReadRefusal::Repairing);
     }
 
@@ -273,11 +293,11 @@ impl Reading<'_> {
         let epoch = self.partition.leader_epoch();
         let is_consumer =
             matches!(self.isolation, Isolation::ClientUncommitted | Isolation::Committed);
-        let hidden = self.partition.with_spans(epoch, |it| it.hidden.clone()).unwrap_or_default();
-        let start = if is_consumer && hidden.contains(&from) && hidden.end < self.end {
-            hidden.end
-        } else {
-            from
+        let hidden_run_end = self.partition.with_spans(epoch, |spans| spans.hidden_run_end(from));
+        let start = match hidden_run_end.flatten().filter(|_| is_consumer) {
+            // If nothing follows the run, its last batch is read again, which gives the stand-in.
+            Some(run_end) => run_end.min(self.end - 1),
+            None => from,
         };
 
         let bytes_max = self.bytes_max.min(visible::READ_BYTES_MAX);
@@ -291,7 +311,8 @@ impl Reading<'_> {
         };
         let found = visible::only(slice, start, rolled_back, read_on)?;
         if found.is_stand_in && is_consumer {
-            self.partition.with_spans(epoch, |it| it.hidden = from..found.slice.start);
+            self.partition
+                .with_spans(epoch, |spans| spans.insert_hidden_run(from..found.slice.next));
         }
         Ok((found, remote))
     }
@@ -306,9 +327,8 @@ impl Reading<'_> {
             return Ok(Vec::new());
         }
 
-        let stable_end = slice.next.min(self.log.last_stable(self.high_watermark));
-        let mut aborted = aborted_within(self.log, remote, slice.start..stable_end, self.wait)?;
-        aborted.retain(|it| it.producer_id.is_reserved());
+        let mut aborted = aborted_within(self.log, remote, slice.start..slice.next, self.wait)?;
+        aborted.retain(|transaction| self.isolation.excludes(transaction));
         aborted.sort_unstable_by_key(|it| (it.producer_id, it.last));
         Ok(aborted)
     }

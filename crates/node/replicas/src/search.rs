@@ -1,7 +1,7 @@
 //! Searches one partition for the records that have a key or an id, a step at a time.
 //!
 //! The log's index says where such records may be. Each is read and compared, so the index never decides. Markers,
-//! hidden records and, for a committed reader, aborted ones are no results.
+//! hidden records and the aborted ones that the reader's isolation excludes are no results.
 //!
 //! Invariant: a step returns every match between where it began and where it stopped, and it always makes progress.
 
@@ -115,8 +115,7 @@ impl Search<'_> {
             return Err(ReadRefusal::Partition(PartitionError::EndUnknown));
         }
 
-        let is_committed = self.isolation == Isolation::Committed;
-        if is_committed && log.doubts_transactions() && partition.report_damage() {
+        if self.isolation.is_in_doubt(&log) && partition.report_damage() {
             return Err(ReadRefusal::Repairing);
         }
 
@@ -267,15 +266,11 @@ impl Search<'_> {
                 Err(error) => return Err(refusal(&error)),
             };
 
-            let mut aborted = match (self.isolation, remote) {
-                (Isolation::Committed, Some(object)) => object.aborted(from, slice.next),
-                (Isolation::Committed, None) => {
-                    log.aborted(from, slice.next).map_err(|it| storage(&it))?
-                }
-                (Isolation::Uncommitted | Isolation::ClientUncommitted | Isolation::Stored, _) => {
-                    Vec::new()
-                }
+            let mut aborted = match remote {
+                Some(object) => object.aborted(from, slice.next),
+                None => log.aborted(from, slice.next).map_err(|error| storage(&error))?,
             };
+            aborted.retain(|transaction| self.isolation.excludes(transaction));
 
             aborted.sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.last));
             let stored = slice.load().map_err(|error| storage(&error))?;

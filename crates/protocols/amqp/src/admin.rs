@@ -250,18 +250,21 @@ impl AmqpAgent {
     /// Returns the offsets that the queue on `topic` has finished with. They are empty if the topic has no queue. The gateway has already
     /// checked the caller's permission.
     pub(crate) async fn finished_offsets(self, topic: Arc<TopicImage>) -> Result<Consumed> {
-        let mut consumed = Consumed::new();
-        if self.dead_letter_targets(|it| it == Content::Passing).contains(&*topic.name) {
-            return Ok((0..)
-                .take(topic.partitions.len())
-                .map(|partition| (partition, 0..i64::MAX))
-                .collect());
+        let holds =
+            |content| self.dead_letter_targets(|other| other == content).contains(&*topic.name);
+        let mut consumed =
+            Consumed { offsets: Vec::new(), includes_expired: holds(Content::Delayed) };
+        if holds(Content::Retried) {
+            let partitions = (0..).take(topic.partitions.len());
+            consumed.offsets.extend(partitions.map(|partition| (partition, 0..i64::MAX)));
+            return Ok(consumed);
         }
 
         let queue = self.gateway().image().topology().queue_of(topic.id).cloned();
         // A queue on the dead-letter topic of a consumer group only reads that topic, so its progress does not count.
-        let queue = queue
-            .filter(|it| it.owns_topic || self.topics_of_dead_letters().contains(&*topic.name));
+        let queue = queue.filter(|it| {
+            it.owns_topic || self.topics_with_any_dead_letters().contains(&*topic.name)
+        });
 
         // Without the internal topic for the state of queues, no queue has stored any progress.
         let Some(queue) = queue else { return Ok(consumed) };
@@ -272,7 +275,7 @@ impl AmqpAgent {
         self.routing.open(&queue).await?;
         for partition in (0..).take(topic.partitions.len()) {
             let done = self.routing.remote.drivers.queues.done_offsets(&queue, partition).await?;
-            consumed.extend(done.into_iter().map(|it| (partition, it.start.0..it.end.0)));
+            consumed.offsets.extend(done.into_iter().map(|it| (partition, it.start.0..it.end.0)));
         }
         Ok(consumed)
     }
@@ -280,7 +283,12 @@ impl AmqpAgent {
     /// The topics of the queues whose dead letters an operator can redrive.
     #[must_use]
     pub fn topics_of_dead_letters(&self) -> BTreeSet<String> {
-        self.dead_letter_targets(|content| content != Content::Passing)
+        self.dead_letter_targets(|content| matches!(content, Content::Expired | Content::Failed))
+    }
+
+    /// Like [`AmqpAgent::topics_of_dead_letters`], with the queues where dead letters can lie among delayed messages.
+    pub(crate) fn topics_with_any_dead_letters(&self) -> BTreeSet<String> {
+        self.dead_letter_targets(|content| content != Content::Retried)
     }
 
     /// The topics of the queues whose dead letters count as open.

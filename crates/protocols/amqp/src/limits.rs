@@ -14,6 +14,8 @@ pub(crate) const HANDSHAKE_FRAME_BYTES_MAX: usize = 32 << 10;
 /// Channels of a connection, or sessions in AMQP 1.0.
 /// RabbitMQ: 2,047 channels, or 64 sessions.
 pub(crate) const CHANNELS_MAX: u16 = 2_047;
+/// Responses of `/management` that wait for credit on one AMQP 1.0 connection.
+pub(crate) const MANAGEMENT_BYTES_MAX: usize = 512 << 10; // internal
 /// Size of a frame.
 /// RabbitMQ: 128 KiB.
 pub(crate) const FRAME_BYTES_MAX: u32 = 128 << 10;

@@ -64,7 +64,7 @@ pub struct Message<'a> {
     pub blind_keys: Option<&'a [u8]>,
     /// The broker has derived the `message-id`, so `sections` lack it.
     pub has_derived_id: bool,
-    /// A program has changed the headers of the record, so `sections` only tell the kind of the body.
+    /// A program has changed the headers of the record, so `sections` are outdated where they differ from `properties`.
     pub is_edited: bool,
 }
 

@@ -11,8 +11,14 @@ use crate::reader::{Extent, Reader, extents};
 /// The prefix of the headers that the broker adds to a dead letter.
 pub const PREFIX: &str = "__dlq.errors.";
 
-/// The partitions and offset ranges of a topic that its AMQP queue has consumed.
-pub type Consumed = Vec<(i32, std::ops::Range<i64>)>;
+/// The dead letters of a topic that need no operator, because its AMQP queue takes care of them.
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
+pub struct Consumed {
+    /// The partitions and offset ranges that the queue has finished with.
+    pub offsets: Vec<(i32, std::ops::Range<i64>)>,
+    /// The queue gets delayed messages by their expiry, so an expired message has not failed.
+    pub includes_expired: bool,
+}
 
 /// The topic, partition and offset of a record that has failed.
 pub type SourceRecord = (std::sync::Arc<str>, i32, i64);
@@ -97,6 +103,8 @@ impl DeadLetter {
 pub struct Letters {
     reader: Reader,
     pub(crate) ledger: Ledger,
+    /// [`Consumed::includes_expired`]
+    pub settles_expired: bool,
 }
 
 impl Letters {
@@ -115,19 +123,25 @@ impl Letters {
         let held = extents(cluster, &places).await?;
         let ledger = Ledger::read(cluster, &topic, &held).await?;
         let reader = Reader::new(cluster, held.into_iter().filter_map(narrow).collect());
-        Ok(Letters { reader, ledger })
+        Ok(Letters { reader, ledger, settles_expired: false })
     }
 
     /// Counts the dead letters in `consumed` as settled, because they have left their AMQP queue.
     pub fn pass_over(&mut self, consumed: Consumed) {
-        for (partition, offsets) in consumed.into_iter().filter(|it| !it.1.is_empty()) {
+        self.settles_expired = consumed.includes_expired;
+        for (partition, offsets) in consumed.offsets.into_iter().filter(|it| !it.1.is_empty()) {
             self.ledger.settled.add(partition, offsets.start, offsets.end);
         }
     }
 
     /// Reads the next record. Returns `None` at the end, and `Some(None)` for a record that is not a dead letter.
     pub async fn read(&mut self) -> Result<Option<Option<DeadLetter>>, Error> {
-        Ok(self.reader.next().await?.map(|record| DeadLetter::parse(record, &self.ledger)))
+        let Some(record) = self.reader.next().await? else { return Ok(None) };
+        let Some(mut letter) = DeadLetter::parse(record, &self.ledger) else {
+            return Ok(Some(None));
+        };
+        letter.is_settled |= self.settles_expired && letter.reason.as_deref() == Some("expired");
+        Ok(Some(Some(letter)))
     }
 
     /// What has not been read yet.

@@ -64,7 +64,9 @@ async fn list(args: &ListLettersArgs) -> Result<(), Failure> {
         }
 
         let topic = || json!(target.topic);
-        if counts.is_empty() {
+        // A queue that only delays messages is no dead-letter topic.
+        let is_listed = !args.topics.is_empty() || !letters.all.settles_expired;
+        if counts.is_empty() && is_listed {
             rows.push([topic(), Value::Null, Value::Null, json!(0), Value::Null, Value::Null]);
         }
 

@@ -6,9 +6,9 @@
 //! ended is limited: when there are too many, neighbours are treated as one. Readers then have to
 //! wait for the marker of both, which only matters while the high watermark is far behind.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
-use records::Offset;
+use records::{Offset, ProducerId};
 
 use super::aborted::{AbortedTransaction, Entry};
 use crate::producers::{Change, Ended, Producers};
@@ -19,12 +19,10 @@ const ENDED_MAX: usize = if cfg!(test) { 8 } else { 256 };
 /// The transactions that hold the last stable offset back: open ones, and ended ones whose marker may not be below the high watermark.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct OngoingTransactions {
-    /// First offsets of the open transactions.
-    open: BTreeSet<Offset>,
+    /// The producers of the open transactions, by their first offsets.
+    open: BTreeMap<Offset, ProducerId>,
     /// Sorted by marker.
     ended: VecDeque<Span>,
-    /// Whether the broker has run a transaction here for a client of another protocol, as far as the log remembers.
-    pub has_brokers_own: bool,
 }
 
 /// One transaction or several that have ended: their lowest first offset and their last marker.
@@ -32,6 +30,8 @@ pub(crate) struct OngoingTransactions {
 struct Span {
     first: Offset,
     marker: Offset,
+    /// Whether the broker has run one of them, for a client of another protocol.
+    has_internal: bool,
 }
 
 impl OngoingTransactions {
@@ -40,20 +40,16 @@ impl OngoingTransactions {
     pub fn at(end: Offset, producers: &Producers, log_start: Offset) -> OngoingTransactions {
         let open = producers.open_transactions().collect();
         let has_ended = log_start < end && producers.has_ended_transactions();
-        let ended = has_ended.then_some(Span { first: log_start, marker: end - 1 });
-        OngoingTransactions {
-            open,
-            ended: ended.into_iter().collect(),
-            has_brokers_own: producers.has_brokers_transactions(),
-        }
+        let has_internal = producers.has_brokers_transactions();
+        let ended = has_ended.then_some(Span { first: log_start, marker: end - 1, has_internal });
+        OngoingTransactions { open, ended: ended.into_iter().collect() }
     }
 
     /// Applies the beginning or the end of a transaction. Returns its entry for the list of aborted transactions if it was aborted.
     pub fn note(&mut self, change: Change) -> Option<Entry> {
         let Ended { producer_id, first, last, is_aborted } = match change {
             Change::Began(first, producer) => {
-                self.has_brokers_own |= producer.is_reserved();
-                self.open.insert(first);
+                self.open.insert(first, producer);
                 return None;
             }
             Change::Ended(ended) => ended,
@@ -64,7 +60,7 @@ impl OngoingTransactions {
             self.merge_ended();
         }
 
-        self.ended.push_back(Span { first, marker: last });
+        self.ended.push_back(Span { first, marker: last, has_internal: producer_id.is_reserved() });
         let stable = self.first_open().unwrap_or(last.next());
         let transaction = AbortedTransaction { producer_id, first, last };
         is_aborted.then_some(Entry { transaction, stable })
@@ -76,7 +72,8 @@ impl OngoingTransactions {
         while let Some(one) = before.next() {
             let other = before.next().unwrap_or(one);
             let first = one.first.min(other.first);
-            self.ended.push_back(Span { first, marker: other.marker });
+            let has_internal = one.has_internal || other.has_internal;
+            self.ended.push_back(Span { first, marker: other.marker, has_internal });
         }
     }
 
@@ -91,7 +88,7 @@ impl OngoingTransactions {
 
     /// First offset of the earliest open transaction.
     pub fn first_open(&self) -> Option<Offset> {
-        self.open.first().copied()
+        self.open.keys().next().copied()
     }
 
     /// First offset of the earliest transaction that is open, or whose marker is not below the high
@@ -99,6 +96,13 @@ impl OngoingTransactions {
     pub fn first(&self) -> Option<Offset> {
         let ended = self.ended.iter().map(|ended| ended.first).min();
         self.first_open().into_iter().chain(ended).min()
+    }
+
+    /// Like [`OngoingTransactions::first`], but only of the transactions that the broker runs.
+    pub fn first_internal(&self) -> Option<Offset> {
+        let open = self.open.iter().find(|(_, producer)| producer.is_reserved());
+        let ended = self.ended.iter().filter(|span| span.has_internal).map(|span| span.first);
+        ended.chain(open.map(|(first, _)| *first)).min()
     }
 
     /// Forgets the transactions whose markers are below the high watermark.

@@ -18,13 +18,20 @@ pub(crate) struct Transactions {
     pub(super) ongoing: Mutex<OngoingTransactions>,
     /// Whether a segment may have aborted transactions.
     pub(super) has_aborted: AtomicBool,
+    /// Whether a producer that had ended a transaction may have expired. Its markers stay in the log.
+    pub has_expired_markers: AtomicBool,
 }
 
 impl Transactions {
     pub fn new(ongoing: OngoingTransactions, has_aborted: bool) -> Transactions {
         let first_unstable = AtomicI64::new(ongoing.first().unwrap_or(Offset::MAX).0);
         let has_aborted = AtomicBool::new(has_aborted);
-        Transactions { first_unstable, ongoing: Mutex::new(ongoing), has_aborted }
+        Transactions {
+            first_unstable,
+            ongoing: Mutex::new(ongoing),
+            has_expired_markers: AtomicBool::new(has_aborted.load(Ordering::Relaxed)),
+            has_aborted,
+        }
     }
 
     /// Applies the beginning or the end of a transaction by a batch in the active segment. The caller holds the append lock and has not
@@ -49,5 +56,6 @@ impl Transactions {
     pub fn clear(&self) {
         self.change(|ongoing| *ongoing = OngoingTransactions::default());
         self.has_aborted.store(false, Ordering::Release);
+        self.has_expired_markers.store(false, Ordering::Release);
     }
 }

@@ -199,7 +199,7 @@ impl Partition {
         (!is_behind).then(|| (self.log_start(), high_watermark))
     }
 
-    /// Whether some offsets are markers of transactions. It opens no log, so it knows nothing of one that was never open.
+    /// Whether some offsets may be markers of transactions. It opens no log, so it assumes markers in one that was never open.
     #[must_use]
     pub fn has_ended_transactions(&self) -> bool {
         match &*self.log.load() {

@@ -12,6 +12,9 @@ use super::Partition;
 /// Beyond so many spans, neighbours are joined.
 const SPANS_MAX: usize = 512;
 
+/// Beyond so many runs of hidden records, the oldest is forgotten.
+const HIDDEN_RUNS_MAX: usize = 64;
+
 /// A range of offsets from a known start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
@@ -27,8 +30,8 @@ pub struct Spans {
     epoch: LeaderEpoch,
     /// By their start. They can overlap.
     counted: BTreeMap<Offset, Span>,
-    /// The last run of offsets in which a consumer has found only hidden records.
-    pub hidden: Range<Offset>,
+    /// The runs of offsets in which consumers have found only hidden records, oldest first. No two touch.
+    hidden: Vec<Range<Offset>>,
 }
 
 impl Spans {
@@ -50,6 +53,28 @@ impl Spans {
             self.halve();
         }
         self.counted.insert(start, span);
+    }
+
+    /// The end of the run of hidden records that contains `offset`.
+    #[must_use]
+    pub fn hidden_run_end(&self, offset: Offset) -> Option<Offset> {
+        self.hidden.iter().find(|run| run.contains(&offset)).map(|run| run.end)
+    }
+
+    /// Remembers that `run` has only hidden records, and merges it with the runs that it touches.
+    pub fn insert_hidden_run(&mut self, mut run: Range<Offset>) {
+        for other in std::mem::take(&mut self.hidden) {
+            if other.start <= run.end && run.start <= other.end {
+                run = run.start.min(other.start)..run.end.max(other.end);
+            } else {
+                self.hidden.push(other);
+            }
+        }
+
+        if self.hidden.len() >= HIDDEN_RUNS_MAX {
+            self.hidden.remove(0);
+        }
+        self.hidden.push(run);
     }
 
     /// Joins the spans in pairs. Of two that are no neighbours, the earlier one goes, because its readers have probably moved on.
@@ -89,6 +114,17 @@ impl Partition {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn consumers_in_different_hidden_runs_do_not_undo_each_other() {
+        let mut spans = Spans::default();
+        for (start, end) in [(0, 10), (50, 60), (10, 20), (55, 70)] {
+            spans.insert_hidden_run(Offset(start)..Offset(end));
+        }
+
+        let ends = [0, 20, 50].map(|offset| spans.hidden_run_end(Offset(offset)));
+        assert_eq!(ends, [Some(Offset(20)), None, Some(Offset(70))]);
+    }
 
     #[test]
     fn a_long_log_keeps_its_count_in_few_spans() {

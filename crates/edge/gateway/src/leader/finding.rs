@@ -20,8 +20,11 @@ impl Leader {
         let offsets = stretch.offsets;
         let partition = self.replicas.topic(TopicRef::Id(id))?.partition(number)?;
         let direction = if stretch.is_backward { Direction::Backward } else { Direction::Forward };
-        let isolation =
-            if stretch.is_uncommitted { Isolation::Uncommitted } else { Isolation::Committed };
+        let isolation = if stretch.is_uncommitted {
+            Isolation::ClientUncommitted
+        } else {
+            Isolation::Committed
+        };
 
         let downloads = self.replicas.downloads.clone();
         let searching = downloaded(&self.replicas.cold_reads, BUCKET_WAIT, move || {

@@ -87,7 +87,7 @@ impl Agent {
         let topic = self.gateway.topic(topic)?;
         match self.gateway.find_part::<LetterQueues>() {
             Some(queues) => (queues.consumed)(self.clone(), topic).await,
-            None => Ok(Consumed::new()),
+            None => Ok(Consumed::default()),
         }
     }
 
@@ -118,7 +118,7 @@ impl Gateway {
                     names.iter().filter_map(|it| survey.image.topic(it)).map(|topic| async move {
                         let left = until.saturating_sub(agent.gateway.router.now());
                         let consumed = match survey.topic(topic.id).records {
-                            0 => Some(Consumed::new()),
+                            0 => Some(Consumed::default()),
                             _ => timeout(left, agent.consumed_letters(&topic.name))
                                 .await
                                 .and_then(Result::ok),

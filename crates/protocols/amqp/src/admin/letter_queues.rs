@@ -13,8 +13,10 @@ pub(crate) type Key<'a> = (&'a str, &'a str);
 /// What a queue behind a dead-letter exchange holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Content {
-    /// Messages on their way to a consumer.
-    Passing,
+    /// Rejected messages that wait for their return to a work queue.
+    Retried,
+    /// Messages from stages alone, on their way to a consumer. Only those that a consumer of a stage has rejected are dead letters.
+    Delayed,
     /// Messages from stages alone, which may be expired ones or delayed ones. Operators can redrive them, but no alert counts them.
     Expired,
     /// Dead letters.
@@ -42,6 +44,8 @@ pub(crate) fn classify(topology: &Topology) -> BTreeMap<Key<'_>, Content> {
     let mut work_queues = BTreeSet::from_iter(
         topology.queues().filter(|it| has_own_letters(it)).map(|it| key_of(it)),
     );
+    // A retry leads back to a queue that has a dead-letter exchange itself.
+    let before_retry = leading_to(topology, &work_queues);
     for (exchange, target) in bindings(topology) {
         let Node::Queue(queue) = target else { continue };
         match fed_by.get(&exchange).copied() {
@@ -54,13 +58,14 @@ pub(crate) fn classify(topology: &Topology) -> BTreeMap<Key<'_>, Content> {
     let classified = fed_by.into_iter().filter_map(|(node, content)| {
         let Node::Queue(key @ (host, name)) = node else { return None };
         let queue = topology.queue(host, name)?;
+        let expires_into = |nodes: &BTreeSet<Node<'_>>| {
+            is_stage(queue) && after_death(queue).is_some_and(|next| nodes.contains(&next))
+        };
         let content = match content {
-            _ if is_stage(queue)
-                && after_death(queue).is_some_and(|it| before_work.contains(&it)) =>
-            {
-                Content::Passing
+            Content::Failed if expires_into(&before_retry) => Content::Retried,
+            Content::Expired if expires_into(&before_work) || work_queues.contains(&key) => {
+                Content::Delayed
             }
-            Content::Expired if work_queues.contains(&key) => Content::Passing,
             _ if is_stage(queue) => Content::Expired,
             content => content,
         };

@@ -40,7 +40,7 @@ pub enum AmqpRequest {
     DeleteExchange(String, String),
     /// [`AmqpAgent::import_definitions`]
     Import(serde_json::Value, String),
-    /// [`AmqpAgent::topics_of_dead_letters`]
+    /// The topics of all queues that can hold dead letters.
     TopicsOfDeadLetters,
     /// [`AmqpAgent::publish`]
     Publish(super::publishing::AmqpMessage),
@@ -107,7 +107,7 @@ impl AdminRequest for AmqpRequest {
             AmqpRequest::Consume(host, exchange, name) => {
                 json(&agent.consume(&host, exchange.as_deref(), &name).await)
             }
-            AmqpRequest::TopicsOfDeadLetters => json(&Ok(agent.topics_of_dead_letters())),
+            AmqpRequest::TopicsOfDeadLetters => json(&Ok(agent.topics_with_any_dead_letters())),
         }
     }
 }

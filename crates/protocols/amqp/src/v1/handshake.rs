@@ -22,7 +22,10 @@ use super::types::Value;
 use crate::agent::AmqpAgent;
 use crate::driver::clients::Greeting;
 use crate::guest::{UnauthenticatedClient, plain};
-use crate::limits::{CHANNELS_MAX, FRAME_BYTES_MAX, HANDSHAKE_FRAME_BYTES_MAX, HEARTBEAT_SECONDS};
+use crate::limits::{
+    CHANNELS_MAX, FRAME_BYTES_MAX, HANDSHAKE_FRAME_BYTES_MAX, HEARTBEAT_SECONDS,
+    MANAGEMENT_BYTES_MAX,
+};
 use crate::session::connection::{HostConnection, NewQueue};
 
 /// Only one connection has a container id.
@@ -109,7 +112,11 @@ pub(crate) async fn open(mut guest: UnauthenticatedClient, header: [u8; 8]) -> i
     } else {
         ("Walser", env!("CARGO_PKG_VERSION"))
     };
+    // RabbitMQ's Java client fails without the name of the node.
+    let node = crate::naming::node_name(guest.gateway.node());
     let mut properties = vec![
+        Value::Symbol("node"),
+        Value::Text(&node),
         Value::Symbol("product"),
         Value::Text(product),
         Value::Symbol("version"),
@@ -155,6 +162,9 @@ pub(crate) async fn open(mut guest: UnauthenticatedClient, header: [u8; 8]) -> i
                 outlet: guest.duplex.outlet().clone(),
                 frame_bytes_max,
                 is_jms: client_open.at(9).get("product").has("QpidJMS"),
+                management_memory: std::sync::Arc::new(tokio::sync::Semaphore::new(
+                    MANAGEMENT_BYTES_MAX,
+                )),
             };
             let caller = setup.connection.agent().caller().clone();
             Ok((Box::pin(ClientConnection::new(setup).run(guest.duplex)), Some(caller)))

@@ -71,6 +71,10 @@ async fn route(
     target: &str,
     body: &Value<'_>,
 ) -> Result<Response> {
+    if matches!(method, "PUT" | "POST") && !matches!(body, Value::Map(_)) {
+        return Err(Kind::Invalid.because("the body of the request is no map of at most 64 KiB"));
+    }
+
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     match (method, &*Vec::from_iter(path.split('/').skip(1))) {
         ("GET", ["queues", name]) => {
@@ -90,7 +94,10 @@ async fn route(
             connection.delete_exchange(&name_of(name)?, false).await.map(|()| Response::empty())
         }
         ("POST", ["bindings"]) => bind(connection, body).await,
-        ("GET", ["bindings"]) => list_bindings(connection, &BindingName::parse(query, '&')?),
+        ("GET", ["bindings"]) => {
+            // In a query, unlike in a path, `+` stands for a space.
+            list_bindings(connection, &BindingName::parse(&query.replace('+', "%20"), '&')?)
+        }
         ("DELETE", ["bindings", name]) => unbind(connection, &BindingName::parse(name, ';')?).await,
         _ => {
             Err(Kind::Invalid
@@ -108,21 +115,53 @@ fn name_of(segment: &str) -> Result<String> {
 }
 
 fn arguments_in(body: &Value<'_>) -> Result<TableBuilder> {
+    table_of(body.get("arguments"))
+        .ok_or_else(|| Kind::Invalid.because("an argument has an unsupported type"))
+}
+
+/// Converts a map to a table of AMQP 0-9-1. `None` if a name or a value has no equivalent.
+fn table_of(map: &Value<'_>) -> Option<TableBuilder> {
     let mut table = TableBuilder::default();
-    for [name, value] in body.get("arguments").entries() {
-        let name = name.text().filter(|it| it.len() <= u8::MAX.into());
-        let (name, value) = name
-            .zip(field_of(value))
-            .ok_or_else(|| Kind::Invalid.because("an argument has an unsupported type"))?;
-        table.put(name, value);
+    for [name, value] in map.entries() {
+        let name = name.text().filter(|name| name.len() <= u8::MAX.into())?;
+        with_field(value, &mut |field| _ = table.put(name, field))?;
     }
-    Ok(table)
+    Some(table)
+}
+
+/// Converts an argument to a field, and passes that to `put`, because a nested field borrows its encoding. `None` if there is no equivalent.
+fn with_field(argument: &Value<'_>, put: &mut dyn FnMut(fields::Value<'_>)) -> Option<()> {
+    match argument {
+        Value::List(items) | Value::Array(items) => {
+            let mut array = TableBuilder::default();
+            for item in items {
+                with_field(item, &mut |field| _ = array.push(field))?;
+            }
+            put(array.array());
+        }
+        Value::Map(_) => put(fields::Value::Table(table_of(argument)?.table())),
+        scalar => put(field_of(scalar)?),
+    }
+    Some(())
 }
 
 fn arguments_of(table: &[u8]) -> Value<'_> {
-    let shown = topology::table(table)
+    let visible = topology::table(table)
         .filter(|(name, _)| topology::MARKS.iter().all(|mark| *name != mark.as_bytes()));
-    map(shown.filter_map(|(name, value)| str::from_utf8(name).ok().zip(value_of(value))))
+    map_of(visible)
+}
+
+/// Converts the entries of a table to a map, without those that have no equivalent.
+fn map_of<'a>(entries: impl Iterator<Item = (&'a [u8], fields::Value<'a>)>) -> Value<'a> {
+    map(entries.filter_map(|(name, field)| str::from_utf8(name).ok().zip(argument_of(field))))
+}
+
+fn argument_of(field: fields::Value<'_>) -> Option<Value<'_>> {
+    match field {
+        fields::Value::Array(items) => Some(Value::List(items.filter_map(argument_of).collect())),
+        fields::Value::Table(table) => Some(map_of(table)),
+        scalar => value_of(scalar),
+    }
 }
 
 fn is_durable(body: &Value<'_>) -> bool {
@@ -305,4 +344,17 @@ async fn unbind(connection: &HostConnection, name: &BindingName) -> Result<Respo
         )
         .await
         .map(|_| Response::empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nested_arguments_come_back_as_they_were_declared() {
+        let keys = Value::List(vec![Value::Text("a"), Value::Signed(7, 8)]);
+        let arguments = map([("keys", keys), ("nested", map([("on", Value::Bool(true))]))]);
+        let table = arguments_in(&map([("arguments", arguments.clone())])).unwrap();
+        assert_eq!(arguments_of(table.table().encoded()), arguments);
+    }
 }

@@ -4,7 +4,7 @@
 //! one byte that says what the body is. So AMQP 1.0 loses nothing.
 
 use std::borrow::Cow;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use fields::{Malformed, Properties, Reader, TableBuilder};
 
@@ -21,6 +21,9 @@ const APPLICATION: u64 = 0x74;
 const DATA: u64 = 0x75;
 const VALUE: u64 = 0x77;
 const FOOTER: u64 = 0x78;
+
+/// The number of fields in the properties section.
+const PROPERTY_FIELDS: usize = 13;
 
 /// The body is the content of one data section, or of one string. Otherwise it is all sections from the body on.
 const IS_DATA: u8 = b'd';
@@ -296,8 +299,8 @@ pub fn head_of(message: &Message<'_>, failures: u32, is_first: bool) -> Vec<u8> 
             claims_only(properties.user_id, head, encoded_body) == Ok(true)
         })
         .unzip();
-    let sections = sections.filter(|_| !message.is_edited);
     match put_annotations(message, &properties, sections, &mut out) {
+        Some(rest) if message.is_edited => put_edited_sections(message, rest, &mut out),
         Some(rest) => out.extend_from_slice(rest),
         None => derived_sections(&properties, &mut out),
     }
@@ -375,7 +378,7 @@ fn put_annotations<'a>(
     ours.extend(derived.map(|it| ("x-message-id", Value::Text(it))));
 
     // Qpid JMS casts those with `x-opt-` to types of its own.
-    let is_shown = |name: &str| match sections {
+    let is_shown = |name: &str| match sections.filter(|_| !message.is_edited) {
         Some(_) => name.starts_with("x-first-death-") || name.starts_with("x-last-death-"),
         None => {
             is_annotation(name)
@@ -419,30 +422,77 @@ fn put_annotations<'a>(
 
 /// Writes the properties and the application properties for a message that did not come through AMQP 1.0.
 fn derived_sections(properties: &Properties<'_>, out: &mut Vec<u8>) {
-    fn text<'a>(bytes: Option<&'a [u8]>, kind: fn(&'a str) -> Value<'a>) -> Value<'a> {
-        bytes.and_then(|it| str::from_utf8(it).ok()).map_or(Value::Null, kind)
-    }
     let application = Vec::from_iter(
         headers_of(properties)
-            .filter(|it| !is_annotation(it.0))
+            .filter(|(name, _)| !is_annotation(name))
             .flat_map(|(name, value)| [Value::Text(name), value]),
     );
-    let reply_to =
-        properties.reply_to.and_then(|it| str::from_utf8(it).ok()).map(address::of_queue);
-    let standard = [
+    let reply_to = reply_address(properties);
+
+    Value::composite(PROPERTIES, standard_fields(properties, reply_to.as_deref())).write(out);
+    if !application.is_empty() {
+        Value::Described(APPLICATION, Box::new(Value::Map(application))).write(out);
+    }
+}
+
+fn reply_address(properties: &Properties<'_>) -> Option<String> {
+    str::from_utf8(properties.reply_to?).ok().map(address::of_queue)
+}
+
+/// The first fields of AMQP 1.0's properties, as far as AMQP 0-9-1 has them.
+fn standard_fields<'a>(properties: &Properties<'a>, reply_to: Option<&'a str>) -> [Value<'a>; 10] {
+    fn text<'a>(bytes: Option<&'a [u8]>, kind: fn(&'a str) -> Value<'a>) -> Value<'a> {
+        bytes.and_then(|bytes| str::from_utf8(bytes).ok()).map_or(Value::Null, kind)
+    }
+    [
         text(properties.message_id, Value::Text),
         properties.user_id.map_or(Value::Null, Value::Binary),
         Value::Null,
         text(properties.kind, Value::Text),
-        reply_to.as_deref().map_or(Value::Null, Value::Text),
+        reply_to.map_or(Value::Null, Value::Text),
         text(properties.correlation_id, Value::Text),
-        text(properties.content_type.filter(|it| it.is_ascii()), Value::Symbol),
-        text(properties.content_encoding.filter(|it| it.is_ascii()), Value::Symbol),
+        text(properties.content_type.filter(|text| text.is_ascii()), Value::Symbol),
+        text(properties.content_encoding.filter(|text| text.is_ascii()), Value::Symbol),
         Value::Null,
         properties.timestamp.map(fields::Value::Time).and_then(value_of).unwrap_or_default(),
-    ];
+    ]
+}
 
+/// Writes the publisher's properties and application properties from `stored`, with the changes that a program has made to the record's headers.
+///
+/// An unchanged value keeps its type of AMQP 1.0, such as a UUID, which a header cannot hold.
+fn put_edited_sections(message: &Message<'_>, stored: &[u8], out: &mut Vec<u8>) {
+    let mut edited = message.parsed();
+    let Ok(mut published) = Received::parse(stored) else { return derived_sections(&edited, out) };
+    // The derived content encoding depends on the kind of the body.
+    published.sections = message.sections.unwrap_or_default().to_vec();
+    published.body = message.body;
+    let unedited_message = published.routed("", "", None, 0);
+    let unedited = unedited_message.parsed();
+    if message.has_derived_id {
+        edited.message_id = unedited.message_id;
+    }
+
+    let old_reply_to = reply_address(&unedited);
+    let new_reply_to = reply_address(&edited);
+    let old_fields = standard_fields(&unedited, old_reply_to.as_deref());
+    let new_fields = standard_fields(&edited, new_reply_to.as_deref());
+    let standard: [_; PROPERTY_FIELDS] = std::array::from_fn(|index| match new_fields.get(index) {
+        Some(new) if old_fields.get(index) != Some(new) => new.clone(),
+        _ => published.properties.at(index).clone(),
+    });
     Value::composite(PROPERTIES, standard).write(out);
+
+    let old_headers = HashMap::<_, _>::from_iter(headers_of(&unedited));
+    let new_headers = HashMap::<_, _>::from_iter(headers_of(&edited));
+    let is_unchanged = |name: &str| old_headers.get(name) == new_headers.get(name);
+    let unchanged = published.application.entries();
+    let unchanged = unchanged.filter(|[name, _]| name.text().is_none_or(is_unchanged));
+    let changed = headers_of(&edited).filter(|(name, _)| {
+        !is_unchanged(name) && (old_headers.contains_key(name) || !is_annotation(name))
+    });
+    let changed = changed.flat_map(|(name, value)| [Value::Text(name), value]);
+    let application = Vec::from_iter(unchanged.flatten().cloned().chain(changed));
     if !application.is_empty() {
         Value::Described(APPLICATION, Box::new(Value::Map(application))).write(out);
     }
@@ -469,6 +519,36 @@ mod tests {
         let mut section = Vec::new();
         Value::composite(PROPERTIES, [Value::Null, user_id]).write(&mut section);
         section
+    }
+
+    #[test]
+    fn an_edited_header_leaves_the_other_fields_as_they_were_published() {
+        let application = |stage| {
+            let entries = [Value::Text("order"), Value::Uuid(9), Value::Text("stage"), stage];
+            Value::Described(APPLICATION, Box::new(Value::Map(entries.into())))
+        };
+        let payload = |stage| {
+            let mut payload = Vec::new();
+            let standard = [Value::Uuid(7), Value::Null, Value::Text("/queues/orders")];
+            Value::composite(PROPERTIES, standard).write(&mut payload);
+            application(Value::Text(stage)).write(&mut payload);
+            payload
+        };
+        let published = payload("new");
+        let published = Received::parse(&published).unwrap();
+        let checked = payload("checked");
+        let checked = Received::parse(&checked).unwrap();
+        let message = Message {
+            properties: checked.routed("", "", None, 0).properties,
+            is_edited: true,
+            ..published.routed("", "", None, 0)
+        };
+
+        let delivered = head_of(&message, 0, true);
+        let delivered = Received::parse(&delivered).unwrap();
+        assert_eq!(*delivered.properties.at(0), Value::Uuid(7));
+        assert_eq!(delivered.properties.at(2).text(), Some("/queues/orders"));
+        assert_eq!(delivered.application, application(Value::Text("checked")));
     }
 
     #[test]

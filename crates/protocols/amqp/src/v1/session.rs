@@ -51,7 +51,7 @@ pub(super) struct Session {
     handles: BTreeMap<Subscription, u32>,
     sending: Option<OutgoingTransfer>,
     /// The answers of `/management` that are not sent yet.
-    answers: VecDeque<Bytes>,
+    answers: VecDeque<(Bytes, tokio::sync::OwnedSemaphorePermit)>,
     /// Set while messages wait for the client's flow control.
     withheld: Option<std::sync::Arc<()>>,
     transactions: HashMap<u64, Transaction>,

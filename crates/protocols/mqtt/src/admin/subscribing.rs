@@ -67,7 +67,7 @@ impl Subscriber for Listener {
             let mut bytes = 0;
             let now_ms = session.agent().gateway().env().clock.wall_ms();
             while bytes < RECEIVED_BYTES_MAX
-                && let Poll::Ready(delivery) = session.poll_next(context)
+                && let Poll::Ready(delivery) = session.poll_next(context, 1)
             {
                 let message = &delivery.message;
                 if message.expires_ms.is_none_or(|it| it > now_ms) {

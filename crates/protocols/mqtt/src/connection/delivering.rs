@@ -63,7 +63,10 @@ impl Client {
                 }
             }
 
-            let Poll::Ready(delivery) = self.session.poll_next(context) else { break false };
+            let copies_max = self.copies_max();
+            let Poll::Ready(delivery) = self.session.poll_next(context, copies_max) else {
+                break false;
+            };
             self.session.mark_lost(self.window.in_flight.iter_mut().map(|it| &mut it.sent));
             let now_ms = *now_ms.get_or_insert_with(|| self.now_ms());
             if self.deliver(delivery, now_ms) {
@@ -107,10 +110,8 @@ impl Client {
         if message.expires_ms.is_some_and(|it| it <= now_ms) {
             Dropped::Expired.count_named(&message.name);
         } else {
-            let separate_max =
-                if self.negotiated.version == Version::V5 { COPIES_MAX - 1 } else { 0 };
-            let (separate, merged) =
-                copies.split_at(separate_max.min(copies.len().saturating_sub(1)));
+            let packets = copies.len().min(self.copies_max());
+            let (separate, merged) = copies.split_at(packets.saturating_sub(1));
             for copy in separate {
                 is_sent |= self.send_copy(&message, &[*copy], source.clone(), &mut lease, now_ms);
             }
@@ -122,6 +123,11 @@ impl Client {
             lease.accept();
         }
         is_sent
+    }
+
+    /// The most packets that the client gets for one message that matches several of its subscriptions.
+    fn copies_max(&self) -> usize {
+        if self.negotiated.version == Version::V5 { COPIES_MAX } else { 1 }
     }
 
     /// Sends one packet for these subscriptions, with their highest QoS and all their identifiers. Takes the lease if the client has to

@@ -87,7 +87,9 @@ impl CurrentChunk {
 
 impl Session {
     /// The next message. The cursors move past it. [`Session::poll_eviction`] has to be polled by the same task.
-    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Delivery> {
+    ///
+    /// The fetch quota pays for each copy that the client gets, which are at most `copies_max`.
+    pub fn poll_next(&mut self, context: &mut Context<'_>, copies_max: usize) -> Poll<Delivery> {
         if let Some(pause) = &mut self.pause {
             ready!(pause.poll(context));
             self.pause = None;
@@ -97,8 +99,8 @@ impl Session {
             if let Some(delivery) = ready!(self.poll_step(context)) {
                 if self.agent.gateway().guard().has_quotas() {
                     let bytes = delivery.message.name.len() + delivery.message.payload.len();
-                    self.pause =
-                        self.agent.pause_for(QuotaKind::Fetch, bytes * delivery.copies.len());
+                    let copies = delivery.copies.len().min(copies_max);
+                    self.pause = self.agent.pause_for(QuotaKind::Fetch, bytes * copies);
                 }
                 return Poll::Ready(delivery);
             }

@@ -55,3 +55,19 @@ fn memory_is_limited_and_readers_still_get_on() {
         }
     }
 }
+
+#[test]
+fn an_open_transaction_of_a_kafka_client_is_not_the_brokers() {
+    let internal = ProducerId(i64::MAX);
+    let mut ongoing = OngoingTransactions::default();
+    ongoing.note(began(3));
+    ongoing.note(Change::Began(Offset(5), internal));
+    assert_eq!(ongoing.first_internal(), Some(Offset(5)));
+
+    let end = Ended { producer_id: internal, first: Offset(5), last: Offset(6), is_aborted: true };
+    ongoing.note(Change::Ended(end));
+    assert_eq!(ongoing.first_internal(), Some(Offset(5)), "the marker is not committed");
+
+    ongoing.settle(Offset(7));
+    assert_eq!((ongoing.first_internal(), ongoing.first()), (None, Some(Offset(3))));
+}

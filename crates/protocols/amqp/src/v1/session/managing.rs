@@ -4,14 +4,14 @@ use bytes::Bytes;
 
 use super::transfers::{IncomingTransfer, OutgoingTransfer};
 use super::{Role, Session};
+use crate::limits::SECTIONS_BYTES_MAX;
 use crate::v1::failure::{Failure, INVALID_FIELD, LIMIT_EXCEEDED, NOT_ALLOWED, failure, require};
 use crate::v1::frames::ACCEPTED;
 use crate::v1::management;
 use crate::v1::message::Received;
 use crate::v1::types::Value;
 
-/// The most answers that wait for credit.
-const WAITING_ANSWERS_MAX: usize = 1_000;
+const TOO_MANY_WAITING: &str = "too many answers of /management wait for credit";
 
 impl Session {
     /// Carries out a request, and queues its answer.
@@ -33,11 +33,9 @@ impl Session {
             NOT_ALLOWED,
             "the session has no link that receives from /management",
         )?;
-        require(
-            self.answers.len() < WAITING_ANSWERS_MAX,
-            LIMIT_EXCEEDED,
-            "too many answers of /management wait for credit",
-        )?;
+        // Checked before the request has an effect. Only a longer response can still be refused after it.
+        let has_memory = self.setup.management_memory.available_permits() >= SECTIONS_BYTES_MAX;
+        require(has_memory, LIMIT_EXCEEDED, TOO_MANY_WAITING)?;
         let (method, target) = message.request().ok_or_else(|| {
             failure(INVALID_FIELD, "a request needs the properties subject and to")
         })?;
@@ -46,7 +44,11 @@ impl Session {
         self.receiver.flush().await?;
         let body = message.value().unwrap_or_default();
         let response = management::serve(&self.setup.connection, method, target, &body).await?;
-        self.answers.push_back(message.response(response.status, &response.body).into());
+        let encoded = message.response(response.status, &response.body).into_boxed_slice();
+        let bytes = u32::try_from(encoded.len()).unwrap_or(u32::MAX);
+        let memory = self.setup.management_memory.clone().try_acquire_many_owned(bytes);
+        let memory = memory.map_err(|_| failure(LIMIT_EXCEEDED, TOO_MANY_WAITING))?;
+        self.answers.push_back((encoded.into(), memory));
         Ok(())
     }
 
@@ -71,10 +73,11 @@ impl Session {
         let Some(link) = self.links.get_mut(&handle).filter(|link| link.credit > 0) else {
             return false;
         };
+        let Some((response, _memory)) = self.answers.pop_front() else { return false };
         link.count = link.count.wrapping_add(1);
         link.credit -= 1;
 
-        let parts = [self.answers.pop_front().unwrap_or_default(), Bytes::new()];
+        let parts = [response, Bytes::new()];
         self.sending = Some(OutgoingTransfer {
             handle,
             tag: self.receiver.take_tag(),
