@@ -65,27 +65,29 @@ impl Admin {
         Ok(self.cluster.info())
     }
 
-    /// Looks up offsets. The results are in the order of `wanted`.
+    /// Looks up offsets, and retries retriable errors. The results are in the order of `lookups`.
     pub async fn list_offsets(
         &self,
         isolation: Isolation,
-        wanted: &[(TopicPartition, OffsetSpec)],
+        lookups: &[(TopicPartition, OffsetSpec)],
     ) -> Result<Vec<ListedOffset>, ClientError> {
-        offsets::list_offsets(&self.cluster, isolation, wanted).await
+        offsets::list_offsets(&self.cluster, isolation, lookups).await
     }
 
     /// Like [`Admin::list_offsets`], but without retries: a partition that cannot answer now
     /// returns its error.
+    #[deprecated = "RN:pub:3715609:list_offsets_now:try_list_offsets"]
     pub async fn list_offsets_now(
         &self,
         isolation: Isolation,
-        wanted: &[(TopicPartition, OffsetSpec)],
+        lookups: &[(TopicPartition, OffsetSpec)],
     ) -> Vec<Result<ListedOffset, ClientError>> {
-        offsets::list_offsets_now(&self.cluster, isolation, wanted).await
+        offsets::try_list_offsets(&self.cluster, isolation, lookups).await
     }
 
-    async fn connection(&self, to: TargetNode<'_>) -> Result<Connection, ClientError> {
-        match to {
+    /// Returns a connection to the node that `target` stands for.
+    async fn connect_to(&self, target: TargetNode<'_>) -> Result<Connection, ClientError> {
+        match target {
             TargetNode::Controller => self.cluster.controller().await,
             TargetNode::Any => self.cluster.any().await,
             TargetNode::Node(id) => self.cluster.node(id).await,
@@ -96,60 +98,61 @@ impl Admin {
         }
     }
 
-    /// Sends a request until `read` accepts the response or fails with an error that is not
-    /// retriable.
+    /// Sends a request to `target`, and retries with backoff until `parse_response` accepts the response, the error is not retriable, or the request timeout has passed.
     ///
-    /// `make` receives the version that will be used, for requests whose fields depend on it.
-    async fn ask<R: Request, T>(
+    /// `build_request` receives the negotiated API version, for requests whose fields depend on it.
+    async fn send_with_retries<R: Request, T>(
         &self,
-        to: TargetNode<'_>,
-        make: impl Fn(i16) -> R + Send,
-        read: impl Fn(R::Response) -> Result<T, ClientError> + Send,
+        target: TargetNode<'_>,
+        build_request: impl Fn(i16) -> R + Send,
+        parse_response: impl Fn(R::Response) -> Result<T, ClientError> + Send,
     ) -> Result<T, ClientError> {
         let mut backoff = self.cluster.backoff();
         loop {
-            let error = match self.ask_once(to, &make, &read).await {
-                Ok(answer) => return Ok(answer),
+            let error = match self.send_once(target, &build_request, &parse_response).await {
+                Ok(value) => return Ok(value),
                 Err(error) => error,
             };
             if !error.is_retriable() {
                 return Err(error);
             }
 
-            match to {
+            match target {
                 TargetNode::GroupCoordinator(group) => {
                     self.cluster.forget_coordinator(crate::cluster::CoordinatorKind::Group, group);
                 }
                 // Another node may be the controller now.
                 TargetNode::Controller => {
-                    self.cluster.doubt_metadata();
+                    self.cluster.suspect_stale_metadata();
+                    // If the refresh fails, the next attempt uses the old metadata.
                     drop(self.cluster.refresh().await);
                 }
-                TargetNode::Any => self.cluster.doubt_metadata(),
+                TargetNode::Any => self.cluster.suspect_stale_metadata(),
                 TargetNode::Node(_) => {}
             }
 
+            // `wait` returns false once the request timeout has passed.
             if !backoff.wait().await {
                 return Err(error);
             }
         }
     }
 
-    /// Makes one attempt of [`Admin::ask`]: connects, builds the request for the negotiated version, and reads the response.
-    async fn ask_once<R: Request, T>(
+    /// Makes one attempt: connects to `target`, builds the request for the negotiated API version, and parses the response.
+    async fn send_once<R: Request, T>(
         &self,
-        to: TargetNode<'_>,
-        make: &(impl Fn(i16) -> R + Send),
-        read: &(impl Fn(R::Response) -> Result<T, ClientError> + Send),
+        target: TargetNode<'_>,
+        build_request: &(impl Fn(i16) -> R + Send),
+        parse_response: &(impl Fn(R::Response) -> Result<T, ClientError> + Send),
     ) -> Result<T, ClientError> {
-        let connection = self.connection(to).await?;
-        let request = make(connection.version::<R>()?);
-        read(connection.send(&request).await?)
+        let connection = self.connect_to(target).await?;
+        let request = build_request(connection.version::<R>()?);
+        parse_response(connection.send(&request).await?)
     }
 }
 
-/// Fails unless `code` is zero. The error names the request `R` and its `subject`, and has the broker's `message`.
-fn check<R: Request>(
+/// Turns a non-zero Kafka error code into an error. The error names the API `R`, the `subject` of the request (such as a topic), and the broker's `message`.
+fn check_error_code<R: Request>(
     code: i16,
     message: Option<&str>,
     subject: impl Fn() -> String,
@@ -159,7 +162,7 @@ fn check<R: Request>(
         .map_err(|code| ClientError::broker(R::KEY.name(), subject(), code, message))
 }
 
-/// The error for a response that leaves out what `R` asked about.
-fn missing<R: Request>(subject: impl Into<String>) -> ClientError {
+/// The error for a response to `R` that has no entry for `subject`.
+fn missing_in_response<R: Request>(subject: impl Into<String>) -> ClientError {
     ClientError::Missing { api: R::KEY.name(), subject: subject.into() }
 }

@@ -16,7 +16,7 @@ use crate::metadata::TopicPartition;
 use crate::producer::options::Acks;
 
 /// The last version of Produce that identifies topics by name. Later versions use ids.
-const PRODUCE_BY_NAME: i16 = 12;
+const PRODUCE_TOPIC_NAMES_MAX_VERSION: i16 = 12;
 
 /// Where a batch was written.
 #[derive(Clone, Debug)]
@@ -32,7 +32,8 @@ pub struct Appended {
 pub struct AppendError {
     /// The cause.
     pub error: ClientError,
-    /// The records that the broker blames: the index in the batch, and the reason.
+    /// The records that the broker has rejected: the index in the batch, and the reason.
+    #[deprecated = "RN:pub:9717994:blamed:record_errors"]
     pub blamed: Vec<(usize, String)>,
 }
 
@@ -43,8 +44,9 @@ impl From<ClientError> for AppendError {
 }
 
 impl Cluster {
-    /// Asks for a new producer id.
+    /// Requests a new producer id and epoch from any broker, for an idempotent producer. Does not retry.
     #[env::boxed]
+    #[deprecated = "RN:pub:752809:new_producer:init_producer_id"]
     pub async fn new_producer(&self) -> Result<(ProducerId, ProducerEpoch), ClientError> {
         let request = InitProducerIdRequest {
             transaction_timeout_ms: i32::MAX,
@@ -54,124 +56,143 @@ impl Cluster {
         let api = InitProducerIdRequest::KEY.name();
         let code = ErrorCode::from_wire(response.error_code);
         code.ok()
-            .inspect_err(|_| self.doubt_metadata())
+            .inspect_err(|_| self.suspect_stale_metadata())
             .map_err(|code| ClientError::broker(api, "this client", code, None))?;
         Ok((ProducerId(response.producer_id), ProducerEpoch(response.producer_epoch)))
     }
 
-    /// Sends a batch to the leader of a partition. With a `topic_id`, a later topic of the same name counts as unknown.
+    /// Sends one batch to the leader of a partition in a Produce request, without retries. With a `topic_id`, a topic that was recreated under the same name counts as unknown.
     #[env::boxed]
+    #[deprecated = "RN:pub:6337461:append:produce_batch"]
     pub async fn append(
         &self,
-        place: &TopicPartition,
+        topic_partition: &TopicPartition,
         topic_id: Option<Uuid>,
         records: Bytes,
         acks: Acks,
     ) -> Result<Appended, AppendError> {
-        let Leader { node, topic, .. } = self.leader(&place.topic, place.partition).await?;
+        let Leader { node, topic, .. } =
+            self.leader(&topic_partition.topic, topic_partition.partition).await?;
         if topic_id.is_some() && topic.id != topic_id {
-            return Err(ClientError::UnknownTopic { topic: place.topic.to_string() }.into());
+            return Err(
+                ClientError::UnknownTopic { topic: topic_partition.topic.to_string() }.into()
+            );
         }
 
         let connection = self.node(node).await?;
-        let newest = connection.version::<ProduceRequest>()?;
-        let version = if topic.id.is_some() { newest } else { newest.min(PRODUCE_BY_NAME) };
-        let within = self.options().request_timeout;
+        let max_version = connection.version::<ProduceRequest>()?;
+        let version = if topic.id.is_some() {
+            max_version
+        } else {
+            max_version.min(PRODUCE_TOPIC_NAMES_MAX_VERSION)
+        };
+        let timeout = self.options().request_timeout;
         let request = ProduceRequest {
             acks: match acks {
                 Acks::None => 0,
                 Acks::Leader => 1,
                 Acks::All => -1,
             },
-            timeout_ms: i32::try_from(within.as_millis()).unwrap_or(i32::MAX),
+            timeout_ms: i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX),
             topic_data: vec![TopicProduceData {
-                name: (&*place.topic).into(),
+                name: (&*topic_partition.topic).into(),
                 topic_id: topic.id.unwrap_or_default(),
                 partition_data: vec![PartitionProduceData {
-                    index: place.partition,
+                    index: topic_partition.partition,
                     records: Some(records),
                 }],
             }],
             ..ProduceRequest::default()
         };
+        // The broker sends no response with acks=0.
         if acks == Acks::None {
             connection.send_unanswered(&request).await?;
             return Ok(Appended { base_offset: None, append_time: None });
         }
 
-        let response = connection.send_version(&request, version, within).await?;
-        let answer = response
+        let response = connection.send_version(&request, version, timeout).await?;
+        let partition_response = response
             .responses
             .iter()
             .flat_map(|topic| &topic.partition_responses)
-            .find(|partition| partition.index == place.partition);
+            .find(|partition| partition.index == topic_partition.partition);
 
-        match answer {
-            Some(answer) => outcome_in(answer, place),
+        match partition_response {
+            Some(partition_response) => parse_produce_response(partition_response, topic_partition),
             None => Err(ClientError::Missing {
                 api: ProduceRequest::KEY.name(),
-                subject: place.to_string(),
+                subject: topic_partition.to_string(),
             }
             .into()),
         }
     }
 
-    /// The last sequence number of a producer that the leader of a partition has. It may not be replicated yet.
+    /// Reads a producer's last sequence number from the leader of a partition. The batch may not be replicated yet. `None` if the leader has no state for the producer.
     #[env::boxed]
     pub async fn last_sequence(
         &self,
-        place: &TopicPartition,
+        topic_partition: &TopicPartition,
         producer: ProducerId,
     ) -> Result<Option<i32>, ClientError> {
         let api = DescribeProducersRequest::KEY.name();
-        let leader = self.leader(&place.topic, place.partition).await?;
-        let topic =
-            TopicRequest { name: (&*place.topic).into(), partition_indexes: vec![place.partition] };
+        let leader = self.leader(&topic_partition.topic, topic_partition.partition).await?;
+        let topic = TopicRequest {
+            name: (&*topic_partition.topic).into(),
+            partition_indexes: vec![topic_partition.partition],
+        };
         let request = DescribeProducersRequest { topics: vec![topic] };
         let response = self.node(leader.node).await?.send(&request).await?;
-        let Some(answer) = response.topics.first().and_then(|it| it.partitions.first()) else {
-            return Err(ClientError::Missing { api, subject: place.to_string() });
+        let Some(partition_response) =
+            response.topics.first().and_then(|topic| topic.partitions.first())
+        else {
+            return Err(ClientError::Missing { api, subject: topic_partition.to_string() });
         };
 
-        let code = ErrorCode::from_wire(answer.error_code);
-        code.ok().map_err(|code| ClientError::broker(api, place.to_string(), code, None))?;
-        let state = answer.active_producers.iter().find(|it| it.producer_id == producer.0);
-        Ok(state.map(|it| it.last_sequence))
+        let code = ErrorCode::from_wire(partition_response.error_code);
+        code.ok()
+            .map_err(|code| ClientError::broker(api, topic_partition.to_string(), code, None))?;
+        let state = partition_response
+            .active_producers
+            .iter()
+            .find(|state| state.producer_id == producer.0);
+        Ok(state.map(|state| state.last_sequence))
     }
 }
 
 /// Converts one partition's Produce response. A duplicate of an earlier attempt counts as success.
-fn outcome_in(
-    answer: &PartitionProduceResponse,
-    place: &TopicPartition,
+fn parse_produce_response(
+    response: &PartitionProduceResponse,
+    topic_partition: &TopicPartition,
 ) -> Result<Appended, AppendError> {
-    let outcome = Appended {
-        base_offset: Some(Offset(answer.base_offset)).filter(|offset| offset.0 >= 0),
-        append_time: Some(Timestamp(answer.log_append_time_ms)).filter(|time| time.is_some()),
+    let appended = Appended {
+        base_offset: Some(Offset(response.base_offset)).filter(|offset| offset.0 >= 0),
+        append_time: Some(Timestamp(response.log_append_time_ms)).filter(|time| time.is_some()),
     };
-    match ErrorCode::from_wire(answer.error_code) {
+    match ErrorCode::from_wire(response.error_code) {
         // The broker has the batch from an earlier attempt.
-        ErrorCode::None | ErrorCode::DuplicateSequenceNumber => Ok(outcome),
+        ErrorCode::None | ErrorCode::DuplicateSequenceNumber => Ok(appended),
         code => {
-            let of_record = answer
+            let first_record_message = response
                 .record_errors
                 .first()
                 .and_then(|record| record.batch_index_error_message.as_deref());
-            let message = answer.error_message.as_deref().or(of_record);
+            let message = response.error_message.as_deref().or(first_record_message);
             let api = ProduceRequest::KEY.name();
-            let blamed = answer.record_errors.iter().filter_map(|it| {
-                let reason = it.batch_index_error_message.as_deref().or(message)?;
-                Some((it.batch_index.try_into().ok()?, reason.to_owned()))
+            let record_errors = response.record_errors.iter().filter_map(|record_error| {
+                let reason = record_error.batch_index_error_message.as_deref().or(message)?;
+                Some((record_error.batch_index.try_into().ok()?, reason.to_owned()))
             });
-            let error = ClientError::broker(api, format!("records to {place}"), code, message);
-            Err(AppendError { error, blamed: blamed.collect() })
+            let error =
+                ClientError::broker(api, format!("records to {topic_partition}"), code, message);
+            Err(AppendError { error, blamed: record_errors.collect() })
         }
     }
 }
 
 impl ClientError {
-    /// Whether the broker has lost the producer's state, or has a different one.
+    /// Whether the broker has lost the idempotent producer's id, epoch or sequence, or has different ones. The producer then needs a new id.
     #[must_use]
+    #[deprecated = "RN:pub:8794991:is_identity_lost:is_producer_state_lost"]
     pub fn is_identity_lost(&self) -> bool {
         matches!(
             self.code(),

@@ -8,25 +8,25 @@ use std::net::Ipv6Addr;
 use crate::error::ClientError;
 
 /// The default port.
-const PORT: u16 = 9092;
+const DEFAULT_PORT: u16 = 9092;
 /// The first unprivileged port.
-const USER_PORTS: u16 = 1024;
+const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 
 /// Whether the client is configured for TLS and for a SASL login.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct ClientSecurity {
     pub(crate) has_tls: bool,
-    pub(crate) has_login: bool,
+    pub(crate) has_sasl: bool,
 }
 
-/// Parses a list of addresses, and returns each as `host:port`.
+/// Parses a list of bootstrap servers, separated by commas, semicolons or spaces. Returns each as `host:port`.
 pub(crate) fn parse(list: &str, security: ClientSecurity) -> Result<Vec<String>, ClientError> {
     // Strip quotes, which a file of environment variables may leave in the value.
     let list = list.trim().trim_matches(['"', '\'']);
     let entries = list.split([',', ';']).flat_map(str::split_whitespace);
     let parsed: Vec<String> = entries
         .map(|entry| {
-            parse_one(entry, security)
+            parse_address(entry, security)
                 .map_err(|reason| ClientError::BadAddress { address: entry.to_owned(), reason })
         })
         .collect::<Result<_, _>>()?;
@@ -38,10 +38,10 @@ pub(crate) fn parse(list: &str, security: ClientSecurity) -> Result<Vec<String>,
 }
 
 /// Normalizes one address to `host:port`. `Err` says what is wrong with it, and what to write instead.
-fn parse_one(entry: &str, security: ClientSecurity) -> Result<String, String> {
+fn parse_address(entry: &str, security: ClientSecurity) -> Result<String, String> {
     let address = match entry.split_once("://") {
         Some((listener, address)) => {
-            check_listener(&listener.to_ascii_lowercase(), security)?;
+            check_listener_name(&listener.to_ascii_lowercase(), security)?;
             address
         }
         None => entry,
@@ -54,11 +54,11 @@ fn parse_one(entry: &str, security: ClientSecurity) -> Result<String, String> {
 
     if let Some(rest) = address.strip_prefix('[') {
         let (host, port) = rest.split_once(']').ok_or("the ']' is missing")?;
-        check_v6(host)?;
+        check_ipv6(host)?;
         return match port.strip_prefix(':') {
             Some(port) => Ok(format!("[{host}]:{}", parse_port(port)?)),
-            None if port.is_empty() => Ok(format!("[{host}]:{PORT}")),
-            None => Err(format!("'{port}' is not a port; write [{host}]:{PORT}")),
+            None if port.is_empty() => Ok(format!("[{host}]:{DEFAULT_PORT}")),
+            None => Err(format!("'{port}' is not a port; write [{host}]:{DEFAULT_PORT}")),
         };
     }
 
@@ -67,33 +67,34 @@ fn parse_one(entry: &str, security: ClientSecurity) -> Result<String, String> {
             Err(format!("that is a port without a host; write 127.0.0.1:{address}"))
         }
         0 if address.is_empty() => Err("the host is missing".to_owned()),
-        0 => Ok(format!("{address}:{PORT}")),
+        0 => Ok(format!("{address}:{DEFAULT_PORT}")),
         1 => match address.split_once(':') {
             Some(("", port)) => Err(format!("the host is missing; write 127.0.0.1:{port}")),
             Some((host, port)) => Ok(format!("{host}:{}", parse_port(port)?)),
             None => Err("the host is missing".to_owned()),
         },
+        // Several colons: an IPv6 address without brackets, whose last group may be meant as a port.
         _ => {
-            check_v6(address)?;
+            check_ipv6(address)?;
             if let Some((host, port)) = address.rsplit_once(':')
-                && port.parse::<u16>().is_ok_and(|port| port >= USER_PORTS)
-                && check_v6(host).is_ok()
+                && port.parse::<u16>().is_ok_and(|port| port >= FIRST_UNPRIVILEGED_PORT)
+                && check_ipv6(host).is_ok()
             {
                 return Err(format!(
                     "'{port}' may be a port or belong to the address; write [{host}]:{port} or \
-                     [{address}]:{PORT}"
+                     [{address}]:{DEFAULT_PORT}"
                 ));
             }
-            Ok(format!("[{address}]:{PORT}"))
+            Ok(format!("[{address}]:{DEFAULT_PORT}"))
         }
     }
 }
 
-/// Refuses a listener name that implies TLS or SASL which the client lacks, or that is an HTTP scheme.
-fn check_listener(name: &str, security: ClientSecurity) -> Result<(), String> {
+/// Rejects the `name` before `://` in a bootstrap address if it implies TLS or SASL which the client is not configured for, or if it is an HTTP scheme.
+fn check_listener_name(name: &str, security: ClientSecurity) -> Result<(), String> {
     let lacks_tls = (name.contains("ssl") || name.contains("tls")) && !security.has_tls;
-    let lacks_login = name.contains("sasl") && !security.has_login;
-    if lacks_tls || lacks_login {
+    let lacks_sasl = name.contains("sasl") && !security.has_sasl;
+    if lacks_tls || lacks_sasl {
         return Err(
             "an address does not turn on TLS or authentication; give the credentials beside it, or security.protocol in a client's file"
                 .to_owned(),
@@ -102,13 +103,13 @@ fn check_listener(name: &str, security: ClientSecurity) -> Result<(), String> {
 
     if name.starts_with("http") {
         return Err(format!(
-            "that is a web address; a broker's is host:port, where the port is usually {PORT}"
+            "that is a web address; a broker's is host:port, where the port is usually {DEFAULT_PORT}"
         ));
     }
     Ok(())
 }
 
-fn check_v6(host: &str) -> Result<(), String> {
+fn check_ipv6(host: &str) -> Result<(), String> {
     let address = host.split_once('%').map_or(host, |(address, _zone)| address);
     match address.parse::<Ipv6Addr>() {
         Ok(_) => Ok(()),

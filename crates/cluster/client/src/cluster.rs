@@ -5,8 +5,7 @@
 //! share the cache. A caller that finds a stale entry removes it ([`Cluster::forget_topic`],
 //! [`Cluster::forget_coordinator`]), and the next use reads it again.
 //!
-//! Locks: `cache` and `slots` are held for map operations only, never across an await. A slot's own
-//! lock is held while its connection opens, so that many callers open only one.
+//! Locks: `cache` and `connections` are held for map operations only, never across an await. A slot's lock is held while its connection opens, so that many callers open only one.
 
 mod rotation;
 
@@ -20,7 +19,7 @@ use wire::messages::find_coordinator::FindCoordinatorRequest;
 use wire::messages::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
 use wire::{ErrorCode, Request, Str};
 
-use self::rotation::Rotation;
+use self::rotation::BrokerRotation;
 use crate::bootstrap;
 use crate::connection::Connection;
 use crate::error::ClientError;
@@ -28,13 +27,13 @@ use crate::metadata::{ClusterInfo, Partition, Topic};
 use crate::options::ClientOptions;
 
 /// The first version of FindCoordinator that takes a list of keys instead of one key.
-const FIND_COORDINATOR_BATCHED: i16 = 4;
+const BATCHED_FIND_COORDINATOR_MIN_VERSION: i16 = 4;
 
 /// A cluster. Clones share connections and cached metadata.
 #[derive(Clone, Debug)]
 pub struct Cluster {
     inner: Arc<Inner>,
-    slots: Arc<Mutex<HashMap<String, Slot>>>,
+    connections: Arc<Mutex<HashMap<String, ConnectionSlot>>>,
 }
 
 #[derive(Debug)]
@@ -46,7 +45,7 @@ struct Inner {
 }
 
 /// The connection to one address, if there is one.
-type Slot = Arc<tokio::sync::Mutex<Option<Connection>>>;
+type ConnectionSlot = Arc<tokio::sync::Mutex<Option<Connection>>>;
 
 /// The cached metadata, which all handles of a cluster share.
 #[derive(Debug, Default)]
@@ -54,14 +53,14 @@ struct MetadataCache {
     info: ClusterInfo,
     topics: HashMap<Arc<str>, CachedTopic>,
     coordinators: HashMap<(CoordinatorKind, String), i32>,
-    rotation: Rotation,
+    broker_rotation: BrokerRotation,
 }
 
 #[derive(Debug)]
 struct CachedTopic {
     topic: Arc<Topic>,
     /// When the topic was read, on the monotonic clock.
-    learned: Duration,
+    fetched_at: Duration,
 }
 
 /// The kinds of coordinators.
@@ -71,6 +70,13 @@ pub enum CoordinatorKind {
     Group,
     /// A transactional id.
     Transaction,
+}
+
+/// Whether a Metadata request may create a topic that does not exist.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum AutoCreate {
+    Yes,
+    No,
 }
 
 /// The leader of a partition.
@@ -93,12 +99,12 @@ impl Cluster {
     ) -> Result<Self, ClientError> {
         let security = bootstrap::ClientSecurity {
             has_tls: matches!(env.net, env::Net::Layered(..)),
-            has_login: options.login.is_some(),
+            has_sasl: options.login.is_some(),
         };
         let bootstrap = bootstrap::parse(bootstrap, security)?;
         let cache = Mutex::default();
         let inner = Arc::new(Inner { env: env.clone(), options, bootstrap, cache });
-        let cluster = Cluster { inner, slots: Arc::default() };
+        let cluster = Cluster { inner, connections: Arc::default() };
         cluster.refresh().await?;
         Ok(cluster)
     }
@@ -109,8 +115,9 @@ impl Cluster {
     /// design (a fetch for records, a join for other members) blocks all requests behind it.
     /// Producers and consumers therefore have their own connections.
     #[must_use]
+    #[deprecated = "RN:pub:5875366:with_own_connections:with_separate_connections"]
     pub fn with_own_connections(&self) -> Self {
-        Cluster { inner: self.inner.clone(), slots: Arc::default() }
+        Cluster { inner: self.inner.clone(), connections: Arc::default() }
     }
 
     /// Clock, network and randomness of this client.
@@ -132,11 +139,13 @@ impl Cluster {
     }
 
     /// Reads the cluster's brokers again.
+    #[deprecated = "RN:pub:4440766:refresh:refresh_brokers"]
     pub async fn refresh(&self) -> Result<(), ClientError> {
-        self.ask_metadata(Some(&[]), false).await.map(drop)
+        self.request_metadata(Some(&[]), AutoCreate::No).await.map(drop)
     }
 
-    /// A connection to any node.
+    /// Returns a connection to the first broker or bootstrap server that can be reached. It starts with the one that was used last, so that the client sees its own changes.
+    #[deprecated = "RN:pub:9063290:any:connect_to_any"]
     pub async fn any(&self) -> Result<Connection, ClientError> {
         let addresses = {
             let mut cache = self.inner.cache.lock();
@@ -148,28 +157,30 @@ impl Cluster {
                     addresses.push(address.clone());
                 }
             }
-            cache.rotation.order(addresses)
+            cache.broker_rotation.order_addresses(addresses)
         };
 
-        let mut failure = ClientError::Resolve {
+        let mut last_error = ClientError::Resolve {
             address: self.inner.bootstrap.join(","),
             reason: "no address is given".to_owned(),
         };
         for (index, address) in addresses.iter().enumerate() {
-            match self.at(address).await {
+            match self.connect_to_address(address).await {
                 Ok(connection) => {
+                    // The preferred address is down, so prefer this one from now on.
                     if index > 0 {
-                        self.inner.cache.lock().rotation.choose(address);
+                        self.inner.cache.lock().broker_rotation.prefer(address);
                     }
                     return Ok(connection);
                 }
-                Err(error) => failure = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(failure)
+        Err(last_error)
     }
 
-    /// A connection to the node with this id.
+    /// Returns a connection to the broker with this id, at the address in the cached metadata.
+    #[deprecated = "RN:pub:3199025:node:connect_to_node"]
     pub async fn node(&self, id: i32) -> Result<Connection, ClientError> {
         let address = {
             let cache = self.inner.cache.lock();
@@ -181,37 +192,38 @@ impl Cluster {
                 .map(crate::metadata::Broker::address)
         };
         match address {
-            Some(address) => self.at(&address).await,
+            Some(address) => self.connect_to_address(&address).await,
             None => Err(ClientError::UnknownNode { node: id }),
         }
     }
 
-    /// A connection to the node that takes administrative requests.
+    /// Returns a connection to the controller. Falls back on any broker if the controller is unknown or cannot be reached.
+    #[deprecated = "RN:pub:8532258:controller:connect_to_controller"]
     pub async fn controller(&self) -> Result<Connection, ClientError> {
         let controller = self.inner.cache.lock().info.controller;
         match controller {
             Some(id) => match self.node(id).await {
                 Err(error) if error.is_retriable() => self.any().await,
-                found => found,
+                result => result,
             },
             None => self.any().await,
         }
     }
 
-    /// Connections to all nodes that can be reached. Fails if there is none.
-    pub(crate) async fn all(&self) -> Result<Vec<(i32, Connection)>, ClientError> {
+    /// Returns the id of and a connection to every broker that can be reached. Fails only if none can.
+    pub(crate) async fn connect_to_all(&self) -> Result<Vec<(i32, Connection)>, ClientError> {
         let ids: Vec<_> = self.info().brokers.iter().map(|broker| broker.id).collect();
         let mut connections = Vec::with_capacity(ids.len());
-        let mut failure = None;
+        let mut last_error = None;
         for id in ids {
             match self.node(id).await {
                 Ok(connection) => connections.push((id, connection)),
                 // The cluster needs a moment to notice that a node is gone.
-                Err(error) => failure = Some(error),
+                Err(error) => last_error = Some(error),
             }
         }
 
-        match failure {
+        match last_error {
             Some(error) if connections.is_empty() => Err(error),
             _ => Ok(connections),
         }
@@ -219,8 +231,8 @@ impl Cluster {
 
     /// Returns the connection to `address`, and opens a new one if there is none or it was lost. A lost connection also
     /// invalidates the cached topics.
-    async fn at(&self, address: &str) -> Result<Connection, ClientError> {
-        let slot = self.slots.lock().entry(address.to_owned()).or_default().clone();
+    async fn connect_to_address(&self, address: &str) -> Result<Connection, ClientError> {
+        let slot = self.connections.lock().entry(address.to_owned()).or_default().clone();
         let mut slot = slot.lock().await;
         if let Some(connection) = slot.as_ref().filter(|connection| !connection.is_lost()) {
             return Ok(connection.clone());
@@ -229,7 +241,7 @@ impl Cluster {
         if slot.take().is_some() {
             // An isolated node closes its connections, so that its clients look for the new leaders.
             self.inner.cache.lock().topics.clear();
-            self.doubt_metadata();
+            self.suspect_stale_metadata();
         }
 
         let connection =
@@ -248,31 +260,28 @@ impl Cluster {
 
     /// A topic, from the cache if it is fresh. Fails if the topic does not exist.
     pub async fn topic(&self, name: &str) -> Result<Arc<Topic>, ClientError> {
-        let create = false;
-        self.lookup(name, create).await
+        self.lookup_topic(name, AutoCreate::No).await
     }
 
     /// A topic. Creates it if it does not exist and the cluster allows that.
     pub async fn topic_or_create(&self, name: &str) -> Result<Arc<Topic>, ClientError> {
-        let create = true;
-        self.lookup(name, create).await
+        self.lookup_topic(name, AutoCreate::Yes).await
     }
 
-    /// All topics, read from the cluster and not from the cache.
+    /// Reads all topics from the cluster, with retries, and caches them. They are sorted by name.
     #[env::boxed]
     pub async fn topics(&self) -> Result<Vec<Arc<Topic>>, ClientError> {
-        let create = false;
         let mut backoff = self.backoff();
         loop {
-            match self.ask_metadata(None, create).await {
+            match self.request_metadata(None, AutoCreate::No).await {
                 Err(error) if error.is_retriable() && backoff.wait().await => {}
                 Err(error) => return Err(error),
                 Ok(response) => {
                     let mut topics = Vec::with_capacity(response.topics.len());
-                    for wire in &response.topics {
+                    for response_topic in &response.topics {
                         // A topic that is being deleted may be listed with an error.
-                        if let Ok(topic) = Topic::from_wire(wire) {
-                            topics.push(self.remember(topic));
+                        if let Ok(topic) = Topic::from_wire(response_topic) {
+                            topics.push(self.cache_topic(topic));
                         }
                     }
                     topics.sort_by(|a, b| a.name.cmp(&b.name));
@@ -283,9 +292,10 @@ impl Cluster {
     }
 
     /// Removes a topic from the cache because its metadata is stale.
+    #[deprecated = "RN:pub:7311721:forget_topic:invalidate_topic"]
     pub fn forget_topic(&self, name: &str) {
         self.uncache_topic(name);
-        self.doubt_metadata();
+        self.suspect_stale_metadata();
     }
 
     /// Removes a topic from the cache, although nothing suggests that the node's metadata is stale.
@@ -294,35 +304,45 @@ impl Cluster {
     }
 
     /// Removes a coordinator from the cache because another node may have taken over.
+    #[deprecated = "RN:pub:6289488:forget_coordinator:invalidate_coordinator"]
     pub fn forget_coordinator(&self, kind: CoordinatorKind, key: &str) {
         self.inner.cache.lock().coordinators.remove(&(kind, key.to_owned()));
-        self.doubt_metadata();
+        self.suspect_stale_metadata();
     }
 
-    /// Notes a failure that stale metadata would explain. If such failures continue, [`Cluster::any`] switches to another node.
-    pub(crate) fn doubt_metadata(&self) {
-        self.inner.cache.lock().rotation.note_stale(self.inner.env.clock.monotonic());
+    /// Records a failure that stale metadata would explain. If such failures continue, [`Cluster::any`] switches to another node.
+    pub(crate) fn suspect_stale_metadata(&self) {
+        self.inner
+            .cache
+            .lock()
+            .broker_rotation
+            .record_stale_metadata(self.inner.env.clock.monotonic());
     }
 
-    /// Returns a topic from the cache, or reads it from the cluster with retries. With `create`, also waits for its
-    /// auto-creation.
-    async fn lookup(&self, name: &str, create: bool) -> Result<Arc<Topic>, ClientError> {
-        if let Some(topic) = self.cached(name) {
+    /// Returns a topic from the cache, or reads it from the cluster with retries. With [`AutoCreate::Yes`], also waits until the broker has created it.
+    async fn lookup_topic(
+        &self,
+        name: &str,
+        auto_create: AutoCreate,
+    ) -> Result<Arc<Topic>, ClientError> {
+        if let Some(topic) = self.cached_topic(name) {
             return Ok(topic);
         }
 
         let mut backoff = self.backoff();
-        let mut creation = self.backoff_within(self.inner.options.topic_creation_timeout);
+        let mut creation_backoff =
+            self.backoff_with_timeout(self.inner.options.topic_creation_timeout);
         loop {
-            let error = match self.ask_topic(name, create).await {
+            let error = match self.request_topic(name, auto_create).await {
                 Ok(topic) => return Ok(topic),
                 Err(error) => error,
             };
 
             // A topic that is being created stays unknown until it is ready.
-            let is_pending = create && matches!(error, ClientError::UnknownTopic { .. });
-            let may_retry = if is_pending {
-                creation.wait().await
+            let is_being_created =
+                auto_create == AutoCreate::Yes && matches!(error, ClientError::UnknownTopic { .. });
+            let may_retry = if is_being_created {
+                creation_backoff.wait().await
             } else {
                 error.is_retriable() && backoff.wait().await
             };
@@ -332,26 +352,32 @@ impl Cluster {
         }
     }
 
-    fn cached(&self, name: &str) -> Option<Arc<Topic>> {
+    /// Returns a topic from the cache, unless its metadata is older than the maximum age.
+    fn cached_topic(&self, name: &str) -> Option<Arc<Topic>> {
         let now = self.inner.env.clock.monotonic();
         let cache = self.inner.cache.lock();
         let cached = cache.topics.get(name)?;
-        let age = now.saturating_sub(cached.learned);
+        let age = now.saturating_sub(cached.fetched_at);
         (age <= self.inner.options.metadata_age_max).then(|| cached.topic.clone())
     }
 
     /// Requests one topic's metadata once, and caches it. A topic that has no partitions yet gives a retriable error.
-    async fn ask_topic(&self, name: &str, create: bool) -> Result<Arc<Topic>, ClientError> {
-        let response = self.ask_metadata(Some(&[name]), create).await?;
-        let Some(wire) = response.topics.iter().find(|topic| topic.name.as_deref() == Some(name))
+    async fn request_topic(
+        &self,
+        name: &str,
+        auto_create: AutoCreate,
+    ) -> Result<Arc<Topic>, ClientError> {
+        let response = self.request_metadata(Some(&[name]), auto_create).await?;
+        let Some(response_topic) =
+            response.topics.iter().find(|topic| topic.name.as_deref() == Some(name))
         else {
             return Err(ClientError::Missing { api: "Metadata", subject: name.to_owned() });
         };
-        match Topic::from_wire(wire) {
+        match Topic::from_wire(response_topic) {
             Ok(topic) if topic.partitions.is_empty() => {
                 Err(ClientError::broker("Metadata", name, ErrorCode::LeaderNotAvailable, None))
             }
-            Ok(topic) => Ok(self.remember(topic)),
+            Ok(topic) => Ok(self.cache_topic(topic)),
             Err(ErrorCode::UnknownTopicOrPartition) => {
                 Err(ClientError::UnknownTopic { topic: name.to_owned() })
             }
@@ -359,28 +385,28 @@ impl Cluster {
         }
     }
 
-    fn remember(&self, topic: Topic) -> Arc<Topic> {
+    fn cache_topic(&self, topic: Topic) -> Arc<Topic> {
         let topic = Arc::new(topic);
-        let learned = self.inner.env.clock.monotonic();
-        let cached = CachedTopic { topic: topic.clone(), learned };
+        let fetched_at = self.inner.env.clock.monotonic();
+        let cached = CachedTopic { topic: topic.clone(), fetched_at };
         self.inner.cache.lock().topics.insert(topic.name.clone(), cached);
         topic
     }
 
-    /// Requests the metadata of some topics or of all, and stores the brokers from the response.
+    /// Sends a Metadata request for the topics in `names`, or for all if it is `None`. Caches the brokers from the response, unless it lists none.
     #[env::boxed]
-    async fn ask_metadata(
+    async fn request_metadata(
         &self,
         names: Option<&[&str]>,
-        create: bool,
+        auto_create: AutoCreate,
     ) -> Result<MetadataResponse, ClientError> {
-        let topic = |name: &&str| MetadataRequestTopic {
+        let request_topic = |name: &&str| MetadataRequestTopic {
             name: Some(Str::from(*name)),
             ..MetadataRequestTopic::default()
         };
         let request = MetadataRequest {
-            topics: names.map(|names| names.iter().map(topic).collect()),
-            allow_auto_topic_creation: create,
+            topics: names.map(|names| names.iter().map(request_topic).collect()),
+            allow_auto_topic_creation: auto_create == AutoCreate::Yes,
             ..MetadataRequest::default()
         };
         let response = self.any().await?.send(&request).await?;
@@ -394,25 +420,33 @@ impl Cluster {
         Ok(response)
     }
 
-    /// The leader of a partition.
-    pub(crate) async fn leader(&self, topic: &str, id: i32) -> Result<Leader, ClientError> {
+    /// Finds the leader of a partition in the topic's metadata. If it has none, drops the cached topic, so that a retry reads it again.
+    pub(crate) async fn leader(
+        &self,
+        topic: &str,
+        partition_index: i32,
+    ) -> Result<Leader, ClientError> {
         let topic = self.topic(topic).await?;
-        let Some(partition) = topic.partition(id).cloned() else {
+        let Some(partition) = topic.partition(partition_index).cloned() else {
             let count = topic.partitions.len();
             let topic = topic.name.to_string();
-            return Err(ClientError::UnknownPartition { topic, partition: id, count });
+            return Err(ClientError::UnknownPartition { topic, partition: partition_index, count });
         };
         match partition.leader {
             Some(node) => Ok(Leader { node, topic, partition }),
             None => {
                 self.forget_topic(&topic.name);
-                Err(ClientError::NoLeader { topic: topic.name.to_string(), partition: id })
+                Err(ClientError::NoLeader {
+                    topic: topic.name.to_string(),
+                    partition: partition_index,
+                })
             }
         }
     }
 
-    /// A connection to the coordinator of a group or transactional id.
+    /// Returns a connection to the coordinator of the group or transactional id `key`. After a retriable error, looks the coordinator up again until the request timeout.
     #[env::boxed]
+    #[deprecated = "RN:pub:4412584:coordinator:connect_to_coordinator"]
     pub async fn coordinator(
         &self,
         kind: CoordinatorKind,
@@ -420,48 +454,52 @@ impl Cluster {
     ) -> Result<Connection, ClientError> {
         let mut backoff = self.backoff();
         loop {
-            let cached = self.inner.cache.lock().coordinators.get(&(kind, key.to_owned())).copied();
-            let found = match cached {
+            let cached_node =
+                self.inner.cache.lock().coordinators.get(&(kind, key.to_owned())).copied();
+            let result = match cached_node {
                 Some(node) => self.node(node).await,
                 None => self.find_coordinator(kind, key).await,
             };
-            match found {
+            match result {
                 Err(error) if error.is_retriable() => {
                     self.forget_coordinator(kind, key);
                     if !backoff.wait().await {
                         return Err(error);
                     }
                 }
-                found => return found,
+                result => return result,
             }
         }
     }
 
-    /// Asks any node for the coordinator of `key`, caches the answer, and connects to it.
+    /// Sends FindCoordinator for the group or transactional id `key` to any broker, caches the node id, and connects to that node.
     async fn find_coordinator(
         &self,
         kind: CoordinatorKind,
         key: &str,
     ) -> Result<Connection, ClientError> {
         let connection = self.any().await?;
-        let batched = connection.version::<FindCoordinatorRequest>()? >= FIND_COORDINATOR_BATCHED;
-        let mut request =
-            FindCoordinatorRequest { key_type: kind.number(), ..FindCoordinatorRequest::default() };
-        if batched {
+        let takes_key_list =
+            connection.version::<FindCoordinatorRequest>()? >= BATCHED_FIND_COORDINATOR_MIN_VERSION;
+        let mut request = FindCoordinatorRequest {
+            key_type: kind.key_type(),
+            ..FindCoordinatorRequest::default()
+        };
+        if takes_key_list {
             request.coordinator_keys = vec![key.into()];
         } else {
             request.key = key.into();
         }
 
         let response = connection.send(&request).await?;
-        let (code, message, node) = if batched {
-            let Some(found) = response.coordinators.into_iter().next() else {
+        let (code, message, node) = if takes_key_list {
+            let Some(coordinator) = response.coordinators.into_iter().next() else {
                 return Err(ClientError::Missing {
                     api: FindCoordinatorRequest::KEY.name(),
                     subject: key.to_owned(),
                 });
             };
-            (found.error_code, found.error_message, found.node_id)
+            (coordinator.error_code, coordinator.error_message, coordinator.node_id)
         } else {
             (response.error_code, response.error_message, response.node_id)
         };
@@ -478,24 +516,24 @@ impl Cluster {
                 self.refresh().await?;
                 self.node(node).await
             }
-            found => found,
+            result => result,
         }
     }
 
     /// A backoff for retries that end with the request timeout.
     pub(crate) fn backoff(&self) -> Backoff<'_> {
-        self.backoff_within(self.inner.options.request_timeout)
+        self.backoff_with_timeout(self.inner.options.request_timeout)
     }
 
-    /// A backoff for retries that end after `within`.
-    pub(crate) fn backoff_within(&self, within: Duration) -> Backoff<'_> {
+    /// A backoff for retries that end after `timeout`.
+    pub(crate) fn backoff_with_timeout(&self, timeout: Duration) -> Backoff<'_> {
         let options = &self.inner.options;
-        Backoff::new(&self.inner.env, options.backoff_min, options.backoff_max, within)
+        Backoff::new(&self.inner.env, options.backoff_min, options.backoff_max, timeout)
     }
 }
 
 impl CoordinatorKind {
-    const fn number(self) -> i8 {
+    const fn key_type(self) -> i8 {
         match self {
             CoordinatorKind::Group => 0,
             CoordinatorKind::Transaction => 1,

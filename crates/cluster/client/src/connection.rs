@@ -26,7 +26,7 @@ use access::Credential;
 use env::Env;
 use wire::Request;
 
-use self::io::Outgoing;
+use self::io::OutgoingRequest;
 use self::link::Link;
 use self::versions::Versions;
 use crate::error::ClientError;
@@ -44,36 +44,37 @@ pub(crate) struct Inner {
 }
 
 impl Connection {
-    /// Connects to `address` (`host:port`), negotiates versions and logs in.
+    /// Connects to `address` (`host:port`), negotiates API versions, and authenticates with SASL if the options say so.
     #[env::boxed]
     pub async fn connect(
         env: &Env,
         address: &str,
         options: &ClientOptions,
     ) -> Result<Self, ClientError> {
-        let within = options.connect_timeout;
+        let timeout = options.connect_timeout;
         let attempt = async {
             let link = Link::open(env, address, options).await?;
-            let versions = versions::negotiate(&link, within).await?;
+            let versions = versions::negotiate(&link, timeout).await?;
             Ok((link, versions))
         };
-        let (link, versions) = env::clock::timeout(within, attempt).await.unwrap_or_else(|| {
-            Err(ClientError::Connect {
-                address: address.to_owned(),
-                kind: std::io::ErrorKind::TimedOut,
-                reason: format!("no answer within {} ms", within.as_millis()),
-            })
-        })?;
+        let (link, versions) =
+            env::clock::timeout(timeout, attempt).await.unwrap_or_else(|| {
+                Err(ClientError::Connect {
+                    address: address.to_owned(),
+                    kind: std::io::ErrorKind::TimedOut,
+                    reason: format!("no answer within {} ms", timeout.as_millis()),
+                })
+            })?;
 
-        // The login is outside of the connect timeout, because a broker delays the answer to a wrong password.
+        // Authentication is outside of the connect timeout, because a broker delays its response to a wrong password.
         let credential = match &options.login {
-            Some(login) => Box::pin(login.run(env, &link, &versions)).await?,
+            Some(login) => Box::pin(login.authenticate(env, &link, &versions)).await?,
             None => None,
         };
         Ok(Connection(Arc::new(Inner { link, versions, credential })))
     }
 
-    /// The user's credential, after a login with SCRAM.
+    /// The user's credential, after authentication with SCRAM.
     #[must_use]
     pub fn credential(&self) -> Option<&Credential> {
         self.0.credential.as_ref()
@@ -94,15 +95,17 @@ impl Connection {
     /// Whether the connection is broken. Every request on it then fails.
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        self.0.link.lost.get().is_some() || self.0.link.queue.is_closed()
+        self.0.link.close_reason.get().is_some() || self.0.link.queue.is_closed()
     }
 
     /// The highest version of a request that both sides speak.
     pub fn version<R: Request>(&self) -> Result<i16, ClientError> {
-        self.0.versions.common(R::KEY, &R::VERSIONS).map_err(|theirs| ClientError::UnsupportedApi {
-            address: self.address().to_owned(),
-            api: R::KEY.name(),
-            theirs,
+        self.0.versions.highest_common(R::KEY, &R::VERSIONS).map_err(|broker_versions| {
+            ClientError::UnsupportedApi {
+                address: self.address().to_owned(),
+                api: R::KEY.name(),
+                broker_versions,
+            }
         })
     }
 
@@ -112,12 +115,13 @@ impl Connection {
     }
 
     /// Like [`Connection::send`], with a longer deadline for requests that wait on the server.
+    #[deprecated = "RN:pub:1463394:send_within:send_with_timeout"]
     pub async fn send_within<R: Request>(
         &self,
         request: &R,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<R::Response, ClientError> {
-        self.send_version(request, self.version::<R>()?, within).await
+        self.send_version(request, self.version::<R>()?, timeout).await
     }
 
     /// Sends a request in `version`, which the node is known to support.
@@ -125,17 +129,18 @@ impl Connection {
         &self,
         request: &R,
         version: i16,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<R::Response, ClientError> {
-        let frame = self.0.link.exchange(request, version, within).await?;
+        let frame = self.0.link.round_trip(request, version, timeout).await?;
         self.0.link.decode::<R>(frame, version)
     }
 
     /// Sends a request that gets no response: Produce with acks=0.
+    #[deprecated = "RN:pub:3004210:send_unanswered:send_without_response"]
     pub async fn send_unanswered<R: Request>(&self, request: &R) -> Result<(), ClientError> {
         let version = self.version::<R>()?;
         let (_, frame) = self.0.link.encode(request, version)?;
-        self.0.link.enqueue(Outgoing { frame, waiter: None }).await
+        self.0.link.enqueue(OutgoingRequest { frame, waiter: None }).await
     }
 }
 

@@ -31,7 +31,7 @@ use crate::metadata::{Topic, TopicPartition};
 use crate::offsets::{self, OffsetSpec};
 
 /// The last version of Fetch that identifies topics by name. Later versions use ids.
-const FETCH_BY_NAME: i16 = 12;
+const FETCH_TOPIC_NAMES_MAX_VERSION: i16 = 12;
 
 /// Reads partitions.
 #[derive(Debug)]
@@ -40,11 +40,11 @@ pub struct Consumer {
     options: ConsumerOptions,
     partitions: BTreeMap<TopicPartition, PartitionState>,
     /// Increases with each poll, so that a different partition comes first each time.
-    round: usize,
+    poll_count: usize,
 }
 
 /// The fetch for one node.
-struct NodeRequest {
+struct NodeFetch {
     topics: Vec<(Arc<Topic>, Vec<FetchPartition>)>,
 }
 
@@ -54,30 +54,30 @@ impl Consumer {
     pub fn new(cluster: &Cluster, options: ConsumerOptions) -> Self {
         // A fetch waits at the broker, so it must not block a connection that others use.
         let cluster = cluster.with_own_connections();
-        Consumer { cluster, options, partitions: BTreeMap::new(), round: 0 }
+        Consumer { cluster, options, partitions: BTreeMap::new(), poll_count: 0 }
     }
 
-    /// Reads these partitions from now on, and no others.
+    /// Replaces the assignment: reads these partitions from now on, each from the offset that its spec resolves to.
     ///
-    /// A time after the last record stands for the end of the partition.
+    /// A timestamp after the last record stands for the end of the partition.
     pub async fn assign(
         &mut self,
-        wanted: impl IntoIterator<Item = (TopicPartition, OffsetSpec)>,
+        assignment: impl IntoIterator<Item = (TopicPartition, OffsetSpec)>,
     ) -> Result<(), ClientError> {
-        let wanted: Vec<_> = wanted.into_iter().collect();
+        let assignment: Vec<_> = assignment.into_iter().collect();
         let isolation = self.options.isolation;
-        let found = offsets::list_offsets(&self.cluster, isolation, &wanted).await?;
-        let missing: Vec<_> = found
+        let start_offsets = offsets::list_offsets(&self.cluster, isolation, &assignment).await?;
+        let past_end: Vec<_> = start_offsets
             .iter()
             .filter(|listed| listed.offset.is_none())
             .map(|listed| (listed.place.clone(), OffsetSpec::Latest))
             .collect();
-        let ends = offsets::list_offsets(&self.cluster, isolation, &missing).await?;
+        let end_offsets = offsets::list_offsets(&self.cluster, isolation, &past_end).await?;
         self.partitions.clear();
 
-        for listed in found.into_iter().chain(ends) {
+        for listed in start_offsets.into_iter().chain(end_offsets) {
             if let Some(position) = listed.offset {
-                self.partitions.insert(listed.place, PartitionState::at(position));
+                self.partitions.insert(listed.place, PartitionState::starting_at(position));
             }
         }
         Ok(())
@@ -86,11 +86,11 @@ impl Consumer {
     /// Reads all partitions of a topic, each from `from`.
     pub async fn assign_topic(&mut self, topic: &str, from: OffsetSpec) -> Result<(), ClientError> {
         let topic = self.cluster.topic(topic).await?;
-        let places = topic
+        let assignment = topic
             .partitions
             .iter()
             .map(|partition| (TopicPartition::new(topic.name.clone(), partition.id), from));
-        self.assign(places).await
+        self.assign(assignment).await
     }
 
     /// The assigned partitions and their states.
@@ -100,16 +100,16 @@ impl Consumer {
 
     /// The state of a partition, if it is assigned.
     #[must_use]
-    pub fn state(&self, place: &TopicPartition) -> Option<&PartitionState> {
-        self.partitions.get(place)
+    pub fn state(&self, topic_partition: &TopicPartition) -> Option<&PartitionState> {
+        self.partitions.get(topic_partition)
     }
 
     /// Moves the position of a partition. Returns false if it is not assigned.
-    pub fn seek(&mut self, place: &TopicPartition, position: Offset) -> bool {
-        match self.partitions.get_mut(place) {
+    pub fn seek(&mut self, topic_partition: &TopicPartition, position: Offset) -> bool {
+        match self.partitions.get_mut(topic_partition) {
             Some(state) => {
                 state.position = position;
-                state.checked_in = None;
+                state.validated_epoch = None;
                 true
             }
             None => false,
@@ -117,8 +117,8 @@ impl Consumer {
     }
 
     /// Pauses or resumes a partition. Returns false if it is not assigned.
-    pub fn pause(&mut self, place: &TopicPartition, paused: bool) -> bool {
-        match self.partitions.get_mut(place) {
+    pub fn pause(&mut self, topic_partition: &TopicPartition, paused: bool) -> bool {
+        match self.partitions.get_mut(topic_partition) {
             Some(state) => {
                 state.paused = paused;
                 true
@@ -133,167 +133,187 @@ impl Consumer {
         self.partitions.values().all(|state| state.lag() == Some(0))
     }
 
-    /// The partitions in which open transactions block this consumer before the end, each with its position. `None` while any
-    /// partition has more to read.
+    /// The partitions in which an open transaction blocks this `read_committed` consumer before the high watermark, each with its position. `None` while any partition has more to read.
     #[must_use]
+    #[deprecated = "RN:pub:8594721:held_up:blocked_by_transactions"]
     pub fn held_up(&self) -> Option<Vec<(&TopicPartition, Offset)>> {
-        let unread = self.partitions.iter().filter(|(_, state)| state.lag() != Some(0));
-        let waits = |state: &PartitionState| {
+        let lagging = self.partitions.iter().filter(|(_, state)| state.lag() != Some(0));
+        let is_blocked = |state: &PartitionState| {
             self.options.isolation == offsets::Isolation::ReadCommitted
-                && state.stable_end.is_some_and(|end| end <= state.position)
+                && state.last_stable_offset.is_some_and(|end| end <= state.position)
         };
-        unread.map(|(place, state)| waits(state).then_some((place, state.position))).collect()
+        lagging
+            .map(|(topic_partition, state)| {
+                is_blocked(state).then_some((topic_partition, state.position))
+            })
+            .collect()
     }
 
-    /// The next records, in order within each partition. Returns none if none arrive within `wait`.
-    pub async fn poll(&mut self, wait: Duration) -> Result<Vec<ConsumedRecord>, ClientError> {
-        let mut by_node = match self.plan().await {
+    /// Fetches from all leaders at once, and returns the next records, in order within each partition. The result is empty if none arrive within `max_wait`, or after a retriable error. Cancelling the future loses no records.
+    pub async fn poll(&mut self, max_wait: Duration) -> Result<Vec<ConsumedRecord>, ClientError> {
+        let mut by_node = match self.plan_fetches().await {
             Ok(by_node) => by_node,
-            Err(error) => return self.after_failure(error, wait).await,
+            Err(error) => return self.handle_fetch_error(error, max_wait).await,
         };
         if by_node.is_empty() {
-            env::clock::sleep(wait).await;
+            env::clock::sleep(max_wait).await;
             return Ok(Vec::new());
         }
 
-        self.round = self.round.wrapping_add(1);
-        let mut asking = JoinSet::new();
+        self.poll_count = self.poll_count.wrapping_add(1);
+        let mut fetches = JoinSet::new();
         while let Some((node, request)) = by_node.pop_first() {
             let cluster = self.cluster.clone();
             let options = self.options.clone();
-            asking.spawn(async move {
-                let answer = fetch(&cluster, &options, node, &request, wait).await;
-                (request, answer)
+            fetches.spawn(async move {
+                let response = fetch(&cluster, &options, node, &request, max_wait).await;
+                (request, response)
             });
         }
 
         let mut records = Vec::new();
-        let mut failure = None;
-        let mut answers = Vec::new();
-        while let Some(joined) = asking.join_next().await {
+        let mut last_error = None;
+        let mut responses = Vec::new();
+        while let Some(joined) = fetches.join_next().await {
             // A task that panicked has no response. The next poll asks again.
-            answers.extend(joined);
+            responses.extend(joined);
         }
 
         // No await from here on: either positions move and records are returned, or neither.
-        let mut resets = Vec::new();
-        for (request, answer) in answers {
-            let result =
-                answer.and_then(|answer| self.take(&request, &answer, &mut records, &mut resets));
+        let mut out_of_range = Vec::new();
+        for (request, response) in responses {
+            let result = response.and_then(|response| {
+                self.process_fetch_response(&request, &response, &mut records, &mut out_of_range)
+            });
             if let Err(error) = result {
                 for (topic, _) in &request.topics {
                     self.cluster.forget_topic(&topic.name);
                 }
-                failure = Some(error);
+                last_error = Some(error);
             }
         }
 
-        match failure {
-            Some(error) if records.is_empty() => self.after_failure(error, wait).await,
-            _ if records.is_empty() && !resets.is_empty() => {
-                self.reset(resets).await.map(|()| records)
+        match last_error {
+            Some(error) if records.is_empty() => self.handle_fetch_error(error, max_wait).await,
+            _ if records.is_empty() && !out_of_range.is_empty() => {
+                self.reset_positions(out_of_range).await.map(|()| records)
             }
             // An error that persists will show up in the next poll.
             _ => Ok(records),
         }
     }
 
-    /// Sleeps after a retriable error. Returns any other error.
-    async fn after_failure(
+    /// Handles a failed fetch. After a retriable error, sleeps briefly and returns no records, so that the next poll retries. Returns any other error.
+    async fn handle_fetch_error(
         &self,
         error: ClientError,
-        wait: Duration,
+        max_wait: Duration,
     ) -> Result<Vec<ConsumedRecord>, ClientError> {
         if !error.is_retriable() {
             return Err(error);
         }
         tracing::warn!(%error, "fetch failed, trying again");
-        env::clock::sleep(wait.min(self.cluster.options().backoff_max)).await;
+        env::clock::sleep(max_wait.min(self.cluster.options().backoff_max)).await;
         Ok(Vec::new())
     }
 
-    /// Builds one fetch request for each leader of the partitions that are not paused. Moves a position back if a new leader's
-    /// log was truncated below it.
-    async fn plan(&mut self) -> Result<BTreeMap<i32, NodeRequest>, ClientError> {
-        let mut by_node: BTreeMap<i32, NodeRequest> = BTreeMap::new();
+    /// Builds one fetch request for each leader of the partitions that are not paused, by node id. Moves a position back if a new leader's log was truncated below it.
+    async fn plan_fetches(&mut self) -> Result<BTreeMap<i32, NodeFetch>, ClientError> {
+        let mut by_node: BTreeMap<i32, NodeFetch> = BTreeMap::new();
         let mut active: Vec<_> =
             self.partitions.iter_mut().filter(|(_, state)| !state.paused).collect();
-        let first = self.round.checked_rem(active.len()).unwrap_or(0);
+        // Start with another partition in each poll, so that the size limit of a response starves none.
+        let first = self.poll_count.checked_rem(active.len()).unwrap_or(0);
         active.rotate_left(first);
 
-        for (place, state) in active {
-            let leader = self.cluster.leader(&place.topic, place.partition).await?;
+        for (topic_partition, state) in active {
+            let leader =
+                self.cluster.leader(&topic_partition.topic, topic_partition.partition).await?;
             let epoch = leader.partition.leader_epoch.unwrap_or(LeaderEpoch::NONE);
-            if let Some(checked_epoch) = state.checked_in.filter(|it| *it < epoch)
+            // The leader has changed: check for truncation (KIP-320). With `OffsetReset::Fail`, the position is never moved.
+            if let Some(checked_epoch) =
+                state.validated_epoch.filter(|validated_epoch| *validated_epoch < epoch)
                 && self.options.reset != OffsetReset::Fail
             {
-                let asking =
-                    self.cluster.end_of_epoch(&place.topic, place.partition, checked_epoch);
-                let end = asking.await.inspect_err(|_| self.cluster.forget_topic(&place.topic))?;
-                if let Some(end) = end.filter(|it| *it < state.position) {
-                    tracing::warn!(partition = %place, from = %state.position, to = %end, "the log has lost its end; going back");
+                let request = self.cluster.end_of_epoch(
+                    &topic_partition.topic,
+                    topic_partition.partition,
+                    checked_epoch,
+                );
+                let end = request
+                    .await
+                    .inspect_err(|_| self.cluster.forget_topic(&topic_partition.topic))?;
+                if let Some(end) = end.filter(|end| *end < state.position) {
+                    tracing::warn!(partition = %topic_partition, from = %state.position, to = %end, "the log has lost its end; going back");
                     state.position = end;
                     state.leader_epoch = None;
                 }
             }
 
-            state.checked_in = state.checked_in.map(|it| it.max(epoch));
+            state.validated_epoch =
+                state.validated_epoch.map(|validated_epoch| validated_epoch.max(epoch));
             let partition = FetchPartition {
-                partition: place.partition,
+                partition: topic_partition.partition,
                 current_leader_epoch: epoch.0,
                 fetch_offset: state.position.0,
                 partition_max_bytes: self.options.partition_max_bytes,
                 ..FetchPartition::default()
             };
 
-            let node = by_node.entry(leader.node).or_insert(NodeRequest { topics: Vec::new() });
-            match node.topics.iter_mut().find(|(topic, _)| topic.name == leader.topic.name) {
+            let node_fetch = by_node.entry(leader.node).or_insert(NodeFetch { topics: Vec::new() });
+            match node_fetch.topics.iter_mut().find(|(topic, _)| topic.name == leader.topic.name) {
                 Some((_, partitions)) => partitions.push(partition),
-                None => node.topics.push((leader.topic, vec![partition])),
+                None => node_fetch.topics.push((leader.topic, vec![partition])),
             }
         }
         Ok(by_node)
     }
 
-    /// Appends the records of a response to `records`, and moves the positions. Adds partitions whose offset is out of range to
-    /// `resets`, unless the options say to fail.
-    fn take(
+    /// Appends the records of a Fetch response to `records`, and advances the positions. Adds partitions whose position is out of range to `out_of_range`, unless the reset policy is to fail. A partition's error does not stop the others.
+    fn process_fetch_response(
         &mut self,
-        request: &NodeRequest,
-        answer: &FetchResponse,
+        request: &NodeFetch,
+        response: &FetchResponse,
         records: &mut Vec<ConsumedRecord>,
-        resets: &mut Vec<TopicPartition>,
+        out_of_range: &mut Vec<TopicPartition>,
     ) -> Result<(), ClientError> {
         let api = FetchRequest::KEY.name();
-        ErrorCode::from_wire(answer.error_code)
+        ErrorCode::from_wire(response.error_code)
             .ok()
             .map_err(|code| ClientError::broker(api, "these partitions", code, None))?;
 
         let mut result = Ok(());
-        for response in &answer.responses {
-            let asked = request.topics.iter().find(|(topic, _)| {
-                *response.topic == *topic.name
-                    || (!response.topic_id.is_nil() && Some(response.topic_id) == topic.id)
+        for topic_response in &response.responses {
+            let requested = request.topics.iter().find(|(topic, _)| {
+                *topic_response.topic == *topic.name
+                    || (!topic_response.topic_id.is_nil()
+                        && Some(topic_response.topic_id) == topic.id)
             });
-            let Some((topic, asked)) = asked else { continue };
-            for data in &response.partitions {
-                let place = TopicPartition::new(topic.name.clone(), data.partition_index);
-                let Some(state) = self.partitions.get_mut(&place) else { continue };
+            let Some((topic, requested_partitions)) = requested else { continue };
+            for data in &topic_response.partitions {
+                let topic_partition = TopicPartition::new(topic.name.clone(), data.partition_index);
+                let Some(state) = self.partitions.get_mut(&topic_partition) else { continue };
                 // The cached epoch counts only once its leader has confirmed it.
                 if data.error_code == 0 {
-                    let sent = asked.iter().find(|it| it.partition == data.partition_index);
-                    state.checked_in =
-                        sent.map(|it| LeaderEpoch(it.current_leader_epoch)).filter(|it| it.0 >= 0);
+                    let fetch_partition = requested_partitions
+                        .iter()
+                        .find(|partition| partition.partition == data.partition_index);
+                    state.validated_epoch = fetch_partition
+                        .map(|partition| LeaderEpoch(partition.current_leader_epoch))
+                        .filter(|epoch| epoch.0 >= 0);
                 }
 
-                match take_partition(&self.options, &place, state, data, records) {
+                match process_partition_data(&self.options, &topic_partition, state, data, records)
+                {
                     Err(error) if error.code() == Some(ErrorCode::OffsetOutOfRange) => {
                         match self.options.reset {
                             OffsetReset::Fail => result = Err(error),
-                            OffsetReset::Earliest | OffsetReset::Latest => resets.push(place),
+                            OffsetReset::Earliest | OffsetReset::Latest => {
+                                out_of_range.push(topic_partition);
+                            }
                         }
                     }
-                    taken => result = result.and(taken),
+                    partition_result => result = result.and(partition_result),
                 }
             }
         }
@@ -301,15 +321,19 @@ impl Consumer {
     }
 
     /// Moves positions that are out of range to where [`ConsumerOptions::reset`] says.
-    async fn reset(&mut self, places: Vec<TopicPartition>) -> Result<(), ClientError> {
-        let to = match self.options.reset {
+    async fn reset_positions(
+        &mut self,
+        topic_partitions: Vec<TopicPartition>,
+    ) -> Result<(), ClientError> {
+        let spec = match self.options.reset {
             OffsetReset::Latest => OffsetSpec::Latest,
             OffsetReset::Earliest | OffsetReset::Fail => OffsetSpec::Earliest,
         };
-        let wanted: Vec<_> = places.into_iter().map(|place| (place, to)).collect();
+        let lookups: Vec<_> =
+            topic_partitions.into_iter().map(|topic_partition| (topic_partition, spec)).collect();
         let isolation = self.options.isolation;
 
-        for listed in offsets::list_offsets(&self.cluster, isolation, &wanted).await? {
+        for listed in offsets::list_offsets(&self.cluster, isolation, &lookups).await? {
             if let Some(position) = listed.offset {
                 tracing::info!(partition = %listed.place, %position, "position did not exist, moved");
                 self.seek(&listed.place, position);
@@ -320,9 +344,9 @@ impl Consumer {
 }
 
 /// Updates a partition's state from its part of a fetch response, and appends its records to `records`.
-fn take_partition(
+fn process_partition_data(
     options: &ConsumerOptions,
-    place: &TopicPartition,
+    topic_partition: &TopicPartition,
     state: &mut PartitionState,
     data: &PartitionData,
     records: &mut Vec<ConsumedRecord>,
@@ -330,44 +354,44 @@ fn take_partition(
     let api = FetchRequest::KEY.name();
     ErrorCode::from_wire(data.error_code)
         .ok()
-        .map_err(|code| ClientError::broker(api, place.to_string(), code, None))?;
+        .map_err(|code| ClientError::broker(api, topic_partition.to_string(), code, None))?;
 
     let valid_offset = |offset: i64| Some(Offset(offset)).filter(|offset| offset.0 >= 0);
     state.high_watermark = valid_offset(data.high_watermark).or(state.high_watermark);
-    state.stable_end = valid_offset(data.last_stable_offset);
+    state.last_stable_offset = valid_offset(data.last_stable_offset);
     state.log_start = valid_offset(data.log_start_offset).or(state.log_start);
     let bytes = data.records.as_ref().and_then(wire::Records::to_bytes).unwrap_or_default();
     let aborted = data.aborted_transactions.as_deref().unwrap_or_default();
-    decode::take_batches(options, place, state, &bytes, aborted, records)
+    decode::decode_batches(options, topic_partition, state, &bytes, aborted, records)
 }
 
-/// Sends one Fetch to `node`, which may wait up to `wait` for records. Names topics by id if all have one.
+/// Sends one Fetch to `node`, which may wait up to `max_wait` for records. Names topics by id if all have one.
 async fn fetch(
     cluster: &Cluster,
     options: &ConsumerOptions,
     node: i32,
-    request: &NodeRequest,
-    wait: Duration,
+    request: &NodeFetch,
+    max_wait: Duration,
 ) -> Result<FetchResponse, ClientError> {
     let connection = cluster.node(node).await?;
-    let newest = connection.version::<FetchRequest>()?;
+    let max_version = connection.version::<FetchRequest>()?;
     let by_id = request.topics.iter().all(|(topic, _)| topic.id.is_some());
-    let version = if by_id { newest } else { newest.min(FETCH_BY_NAME) };
+    let version = if by_id { max_version } else { max_version.min(FETCH_TOPIC_NAMES_MAX_VERSION) };
     let topics = request.topics.iter().map(|(topic, partitions)| FetchTopic {
         topic: (&*topic.name).into(),
         topic_id: topic.id.unwrap_or_default(),
         partitions: partitions.clone(),
     });
     let wire_request = FetchRequest {
-        max_wait_ms: i32::try_from(wait.as_millis()).unwrap_or(i32::MAX),
+        max_wait_ms: i32::try_from(max_wait.as_millis()).unwrap_or(i32::MAX),
         min_bytes: options.min_bytes,
         max_bytes: options.max_bytes,
-        isolation_level: options.isolation.number(),
+        isolation_level: options.isolation.wire_code(),
         topics: topics.collect(),
         ..FetchRequest::default()
     };
-    let within = wait.saturating_add(cluster.options().request_timeout);
-    connection.send_version(&wire_request, version, within).await
+    let timeout = max_wait.saturating_add(cluster.options().request_timeout);
+    connection.send_version(&wire_request, version, timeout).await
 }
 
 #[cfg(test)]

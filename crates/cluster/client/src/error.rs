@@ -77,14 +77,14 @@ pub enum ClientError {
     },
     /// The broker supports no version of the request that this client knows.
     #[error("{address} supports no version of {api} that this client knows ({}); \
-             use a newer broker or client", range_text(*theirs))]
+             use a newer broker or client", range_text(*.broker_versions))]
     UnsupportedApi {
         /// Address of the node.
         address: String,
         /// Name of the request.
         api: &'static str,
         /// Range of versions that the broker supports, if any.
-        theirs: Option<(i16, i16)>,
+        broker_versions: Option<(i16, i16)>,
     },
     /// The response is not Kafka's protocol.
     #[error("{address} does not speak Kafka's protocol ({reason}); is it another service, or TLS?")]
@@ -160,6 +160,7 @@ pub enum ClientError {
     },
     /// The response leaves out what was asked about.
     #[error("the response to {api} does not mention {subject}")]
+    #[deprecated = "RN:pub:6011337:Missing:MissingInResponse"]
     Missing {
         /// Name of the request.
         api: &'static str,
@@ -204,7 +205,7 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    /// An error code from a broker.
+    /// The error for a Kafka error `code` in the response to `api`. `subject` names what the request was about, such as a topic. An empty `message` counts as none.
     pub(crate) fn broker(
         api: &'static str,
         subject: impl Into<String>,
@@ -224,6 +225,7 @@ impl ClientError {
             | ClientError::Timeout { .. }
             | ClientError::NoLeader { .. }
             | ClientError::UnknownNode { .. } => true,
+            // `InvalidData` means that one side rejected the other, which a retry does not change.
             ClientError::Tls { kind, .. } => *kind != io::ErrorKind::InvalidData,
             ClientError::NoToken { is_refused, .. } => !is_refused,
             ClientError::Broker { code, .. } => code.is_retriable(),
@@ -243,7 +245,7 @@ impl ClientError {
         }
     }
 
-    /// The broker's error code, if there is one.
+    /// The Kafka error code, if the broker sent one or the error stands for one.
     #[must_use]
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
@@ -256,14 +258,14 @@ impl ClientError {
     }
 }
 
-fn range_text(theirs: Option<(i16, i16)>) -> String {
-    match theirs {
+fn range_text(broker_versions: Option<(i16, i16)>) -> String {
+    match broker_versions {
         Some((min, max)) => format!("it supports {min} to {max}"),
         None => "it supports none".to_owned(),
     }
 }
 
 fn broker_text(api: &str, subject: &str, code: ErrorCode, message: Option<&str>) -> String {
-    let said = message.unwrap_or(code.message());
-    format!("{api} for {subject} was refused: {said} ({})", code.name())
+    let reason = message.unwrap_or(code.message());
+    format!("{api} for {subject} was refused: {reason} ({})", code.name())
 }

@@ -59,51 +59,53 @@ impl GroupConsumer {
     /// The next records of the assigned partitions. Returns none if none arrive within `wait`.
     /// Takes longer while the group rebalances.
     ///
-    /// If the coordinator refuses this member for good, this and every later call return that
-    /// error. It does so when another member takes over the instance id, or when the right to read
-    /// in the group is missing.
-    pub async fn poll(&mut self, wait: Duration) -> Result<Vec<ConsumedRecord>, ClientError> {
-        match self.membership.lost() {
+    /// If the coordinator rejects this member permanently, this and every later call return that error. It does so when another member takes over the instance id, or when the permission to read in the group is missing.
+    pub async fn poll(&mut self, max_wait: Duration) -> Result<Vec<ConsumedRecord>, ClientError> {
+        match self.membership.loss() {
             None if self.membership.is_member() => {}
-            None | Some(MembershipLoss::Generation) => self.join().await?,
+            None | Some(MembershipLoss::Evicted) => self.join().await?,
             Some(MembershipLoss::Rebalance) => {
                 // Still a member until it joins again, so it may commit what it has read.
                 if self.options.auto_commit {
-                    self.commit_or_rejoin().await?;
+                    self.commit_ignoring_rebalance().await?;
                 }
                 self.join().await?;
             }
-            Some(MembershipLoss::Refused(error)) => return Err(error),
+            Some(MembershipLoss::Rejected(error)) => return Err(error),
         }
         if self.options.auto_commit {
-            self.commit_or_rejoin().await?;
+            self.commit_ignoring_rebalance().await?;
         }
-        self.consumer.poll(wait).await
+        self.consumer.poll(max_wait).await
     }
 
     /// Commits what poll has returned so far. Fails if the member has lost its partitions; other
     /// members may then handle the same records again.
     pub async fn commit(&mut self) -> Result<(), ClientError> {
-        self.membership.check()?;
+        self.membership.ensure_not_rejected()?;
         let offsets: Vec<_> = self
             .consumer
             .partitions()
-            .filter(|(place, state)| self.committed.get(place) != Some(&state.position))
-            .map(|(place, state)| (place.clone(), *state))
+            .filter(|(topic_partition, state)| {
+                self.committed.get(topic_partition) != Some(&state.position)
+            })
+            .map(|(topic_partition, state)| (topic_partition.clone(), *state))
             .collect();
         if offsets.is_empty() {
             return Ok(());
         }
 
         self.membership.commit(&offsets).await?;
-        self.committed.extend(offsets.into_iter().map(|(place, state)| (place, state.position)));
+        self.committed.extend(
+            offsets.into_iter().map(|(topic_partition, state)| (topic_partition, state.position)),
+        );
         Ok(())
     }
 
     /// Moves the position of a partition, which is also what the next commit stores. Returns false
     /// if the partition is not assigned to this member.
-    pub fn seek(&mut self, place: &TopicPartition, position: Offset) -> bool {
-        self.consumer.seek(place, position)
+    pub fn seek(&mut self, topic_partition: &TopicPartition, position: Offset) -> bool {
+        self.consumer.seek(topic_partition, position)
     }
 
     /// The assigned partitions and their states.
@@ -119,6 +121,7 @@ impl GroupConsumer {
 
     /// Like [`Consumer::held_up`], but `None` while this consumer is not a member of its group.
     #[must_use]
+    #[deprecated = "RN:pub:6314194:held_up:blocked_by_transactions"]
     pub fn held_up(&self) -> Option<Vec<(&TopicPartition, Offset)>> {
         self.consumer.held_up().filter(|_| self.membership.is_member())
     }
@@ -133,22 +136,22 @@ impl GroupConsumer {
     /// partitions at once. A static member does not leave; the group removes it when its session
     /// times out.
     pub async fn close(mut self) -> Result<(), ClientError> {
-        let committed = if self.options.auto_commit && self.membership.is_member() {
+        let commit_result = if self.options.auto_commit && self.membership.is_member() {
             self.commit().await
         } else {
             Ok(())
         };
-        let left = self.membership.leave().await;
-        committed.and(left)
+        let leave_result = self.membership.leave().await;
+        commit_result.and(leave_result)
     }
 
     /// Commits, and ignores errors that only mean a rebalance or a new generation. The next poll then joins again.
-    async fn commit_or_rejoin(&mut self) -> Result<(), ClientError> {
+    async fn commit_ignoring_rebalance(&mut self) -> Result<(), ClientError> {
         match self.commit().await {
             Err(error)
                 if matches!(
-                    MembershipLoss::by(&error),
-                    Some(MembershipLoss::Rebalance | MembershipLoss::Generation)
+                    MembershipLoss::from_error(&error),
+                    Some(MembershipLoss::Rebalance | MembershipLoss::Evicted)
                 ) =>
             {
                 Ok(())
@@ -164,23 +167,23 @@ impl GroupConsumer {
         self.consumer.assign([]).await?;
         self.committed.clear();
         let assigned = self.membership.join(&self.topics).await?;
-        let committed = self.membership.committed(&assigned).await?;
+        let committed = self.membership.fetch_committed_offsets(&assigned).await?;
         let mut positions = Vec::with_capacity(assigned.len());
-        for place in assigned {
-            let from = match (committed.get(&place), self.options.consumer.reset) {
+        for topic_partition in assigned {
+            let start = match (committed.get(&topic_partition), self.options.consumer.reset) {
                 (Some(offset), _) => {
-                    self.committed.insert(place.clone(), *offset);
+                    self.committed.insert(topic_partition.clone(), *offset);
                     OffsetSpec::Exact(*offset)
                 }
                 (None, OffsetReset::Earliest) => OffsetSpec::Earliest,
                 (None, OffsetReset::Latest) => OffsetSpec::Latest,
                 (None, OffsetReset::Fail) => {
                     let api = "OffsetFetch";
-                    let subject = format!("{place} in group {}", self.options.group);
+                    let subject = format!("{topic_partition} in group {}", self.options.group);
                     return Err(ClientError::Missing { api, subject });
                 }
             };
-            positions.push((place, from));
+            positions.push((topic_partition, start));
         }
 
         tracing::info!(group = %self.options.group, partitions = positions.len(), "joined group");

@@ -109,6 +109,7 @@ impl Topic {
         self.partitions.get(usize::try_from(id).ok()?).filter(|partition| partition.id == id)
     }
 
+    /// Converts a topic of a Metadata response, with its partitions sorted by index. Fails with the topic's error code.
     pub(crate) fn from_wire(wire: &MetadataResponseTopic) -> Result<Topic, ErrorCode> {
         ErrorCode::from_wire(wire.error_code).ok()?;
         let mut partitions: Vec<_> = wire.partitions.iter().map(Partition::from_wire).collect();
@@ -123,6 +124,7 @@ impl Topic {
 }
 
 impl Partition {
+    /// Converts a partition of a Metadata response. Kafka's -1 for no leader or an unknown epoch becomes `None`.
     fn from_wire(wire: &MetadataResponsePartition) -> Partition {
         Partition {
             id: wire.partition_index,

@@ -39,12 +39,13 @@ pub struct ReplicaPosition {
     pub log_start: Offset,
     /// Soft limit for this partition.
     pub bytes_max: i32,
-    /// The follower numbers its positions, and each answer repeats the number.
+    /// The follower numbers its positions, and each response repeats the number.
     pub serial: u64,
 }
 
-/// A leader's answer for one partition.
+/// A leader's response to a follower for one partition.
 #[derive(Clone, Debug)]
+#[deprecated = "RN:pub:7279976:ReplicaPart:ReplicaPartitionResponse"]
 pub struct ReplicaPart {
     /// The topic.
     pub topic_id: Uuid,
@@ -70,6 +71,7 @@ pub struct ReplicaRecords {
 
 /// Why a leader returned no batches of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:6817555:ReplicaFault:ReplicaFetchError"]
 pub enum ReplicaFault {
     /// The node does not lead the partition, or in another epoch than the follower knows.
     NotLeader,
@@ -80,12 +82,16 @@ pub enum ReplicaFault {
 }
 
 impl Connection {
-    /// Sends a message that only nodes understand, and returns the reply.
+    /// Sends a message of Walser's inter-node protocol, wrapped in a Kafka Envelope request, and returns the response's payload.
     #[env::boxed]
-    pub async fn ask_node(&self, message: Vec<u8>, within: Duration) -> Result<Bytes, ClientError> {
+    pub async fn ask_node(
+        &self,
+        message: Vec<u8>,
+        timeout: Duration,
+    ) -> Result<Bytes, ClientError> {
         let request =
             EnvelopeRequest { request_data: message.into(), ..EnvelopeRequest::default() };
-        let response = self.send_version(&request, ENVELOPE_VERSION, within).await?;
+        let response = self.send_version(&request, ENVELOPE_VERSION, timeout).await?;
         ErrorCode::from_wire(response.error_code)
             .ok()
             .map_err(|code| ClientError::broker("Envelope", self.address(), code, None))?;
@@ -93,7 +99,7 @@ impl Connection {
     }
 }
 
-/// Opens a connection whose first message switches it to another protocol between nodes. Returns it once the node has agreed.
+/// Opens a connection to another node, and sends `message` in a Kafka Envelope request to switch the connection to an inter-node stream protocol. Returns the raw stream once the node has agreed.
 pub async fn open_node_stream(
     net: &Net,
     address: &str,
@@ -101,16 +107,16 @@ pub async fn open_node_stream(
     message: Vec<u8>,
 ) -> Result<Stream, ClientError> {
     let mut stream = connect(net, address).await?;
-    let lost = |error: io::Error| ClientError::ConnectionLost {
+    let connection_lost = |error: io::Error| ClientError::ConnectionLost {
         address: address.to_owned(),
         reason: error.to_string(),
     };
-    let code = exchange_envelope(&mut stream, client_id, message).await.map_err(lost)?;
+    let code = exchange_envelope(&mut stream, client_id, message).await.map_err(connection_lost)?;
     code.ok().map_err(|code| ClientError::broker("Envelope", address, code, None))?;
     Ok(stream)
 }
 
-/// Sends an Envelope request, and reads its response and no further byte.
+/// Sends `message` in a Kafka Envelope request, and returns the error code of the response. Reads no byte past the response, because the stream then switches to another protocol.
 async fn exchange_envelope(
     stream: &mut Stream,
     client_id: &str,
@@ -122,7 +128,7 @@ async fn exchange_envelope(
     stream.write_all(&encoded.to_bytes().unwrap_or_default()).await?;
     stream.flush().await?;
 
-    // The response has no data. The bytes after it belong to the other protocol.
+    // The response has no payload, so a length above 255 is an error.
     let len = u8::try_from(stream.read_u32().await?).map_err(io::Error::other)?;
     let mut response = vec![0; usize::from(len)];
     stream.read_exact(&mut response).await?;

@@ -18,25 +18,29 @@ use crate::error::ClientError;
 use crate::metadata::TopicPartition;
 
 impl Cluster {
-    /// Asks a partition's leader where an earlier epoch ended (KIP-320). `None` if its log does not know the epoch.
+    /// Requests from a partition's leader the end offset of an earlier leader epoch (KIP-320). `None` if its log does not know the epoch.
     #[env::boxed]
+    #[deprecated = "RN:pub:7507815:end_of_epoch:end_offset_for_epoch"]
     pub async fn end_of_epoch(
         &self,
         topic: &str,
         partition: i32,
         epoch: LeaderEpoch,
     ) -> Result<Option<Offset>, ClientError> {
-        let asked =
+        let request_partition =
             OffsetForLeaderPartition { partition, current_leader_epoch: -1, leader_epoch: epoch.0 };
-        let topics = vec![OffsetForLeaderTopic { topic: topic.into(), partitions: vec![asked] }];
+        let topics =
+            vec![OffsetForLeaderTopic { topic: topic.into(), partitions: vec![request_partition] }];
         let connection = self.node(self.leader(topic, partition).await?.node).await?;
-        let answer =
+        let response =
             connection.send(&OffsetForLeaderEpochRequest { replica_id: -1, topics }).await?;
-        let found = answer.topics.iter().flat_map(|it| &it.partitions).next();
-        let found = found.filter(|it| ErrorCode::from_wire(it.error_code) == ErrorCode::None);
-        let found =
-            found.ok_or_else(|| ClientError::NoLeader { topic: topic.to_owned(), partition })?;
-        Ok(Some(Offset(found.end_offset)).filter(|it| it.0 >= 0))
+        let result = response.topics.iter().flat_map(|topic| &topic.partitions).next();
+        let result = result
+            .filter(|epoch_end| ErrorCode::from_wire(epoch_end.error_code) == ErrorCode::None);
+        // Every partition error becomes the retriable `NoLeader`.
+        let result =
+            result.ok_or_else(|| ClientError::NoLeader { topic: topic.to_owned(), partition })?;
+        Ok(Some(Offset(result.end_offset)).filter(|offset| offset.0 >= 0))
     }
 }
 
@@ -51,7 +55,7 @@ pub enum Isolation {
 }
 
 impl Isolation {
-    pub(crate) const fn number(self) -> i8 {
+    pub(crate) const fn wire_code(self) -> i8 {
         match self {
             Isolation::ReadUncommitted => 0,
             Isolation::ReadCommitted => 1,
@@ -78,6 +82,7 @@ pub enum OffsetSpec {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListedOffset {
     /// Topic and partition.
+    #[deprecated = "RN:pub:3245243:place:topic_partition"]
     pub place: TopicPartition,
     /// The offset. `None` if there is no such record.
     pub offset: Option<Offset>,
@@ -101,29 +106,30 @@ impl OffsetSpec {
 }
 
 /// The result of each lookup. `None` where a request is still to be sent.
-type Slots = [Option<Result<ListedOffset, ClientError>>];
+type LookupResults = [Option<Result<ListedOffset, ClientError>>];
 
-/// Looks up offsets. The results are in the order of `wanted`.
+/// Looks up offsets with ListOffsets. The results are in the order of `lookups`. Repeats the lookups that fail with a retriable error until the request timeout.
 #[env::boxed]
 pub(crate) async fn list_offsets(
     cluster: &Cluster,
     isolation: Isolation,
-    wanted: &[(TopicPartition, OffsetSpec)],
+    lookups: &[(TopicPartition, OffsetSpec)],
 ) -> Result<Vec<ListedOffset>, ClientError> {
-    let mut slots = slots(wanted);
+    let mut slots = result_slots(lookups);
     let mut backoff = cluster.backoff();
     loop {
-        ask_once(cluster, isolation, wanted, &mut slots).await;
-        let mut retriable = None;
+        fill_empty_slots(cluster, isolation, lookups, &mut slots).await;
+        let mut retriable_error = None;
         for slot in &mut slots {
             match slot {
                 Some(Err(error)) if !error.is_retriable() => return Err(error.clone()),
-                Some(Err(_)) => retriable = slot.take().and_then(Result::err),
+                // Emptying the slot makes the next iteration repeat this lookup.
+                Some(Err(_)) => retriable_error = slot.take().and_then(Result::err),
                 Some(Ok(_)) | None => {}
             }
         }
 
-        if let Some(error) = retriable {
+        if let Some(error) = retriable_error {
             if !backoff.wait().await {
                 return Err(error);
             }
@@ -133,49 +139,47 @@ pub(crate) async fn list_offsets(
     }
 }
 
-/// Like [`list_offsets`], but without retries: a partition that cannot answer now returns its
-/// error.
-pub(crate) async fn list_offsets_now(
+/// Looks up offsets with ListOffsets, without retries. Returns an offset or an error for each of `lookups`, in order.
+pub(crate) async fn try_list_offsets(
     cluster: &Cluster,
     isolation: Isolation,
-    wanted: &[(TopicPartition, OffsetSpec)],
+    lookups: &[(TopicPartition, OffsetSpec)],
 ) -> Vec<Result<ListedOffset, ClientError>> {
-    let mut slots = slots(wanted);
-    // Each round fills at least one slot for each partition.
+    let mut slots = result_slots(lookups);
+    // Each iteration fills at least one slot for each partition.
     while slots.iter().any(Option::is_none) {
-        ask_once(cluster, isolation, wanted, &mut slots).await;
+        fill_empty_slots(cluster, isolation, lookups, &mut slots).await;
     }
     slots.into_iter().flatten().collect()
 }
 
 /// Creates one result slot for each lookup. Exact offsets need no request, and are filled in at once.
-fn slots(
-    wanted: &[(TopicPartition, OffsetSpec)],
+fn result_slots(
+    lookups: &[(TopicPartition, OffsetSpec)],
 ) -> Vec<Option<Result<ListedOffset, ClientError>>> {
-    let slot = |(place, spec): &(TopicPartition, OffsetSpec)| match *spec {
+    let slot = |(topic_partition, spec): &(TopicPartition, OffsetSpec)| match *spec {
         OffsetSpec::Exact(offset) => Some(Ok(ListedOffset {
-            place: place.clone(),
+            place: topic_partition.clone(),
             offset: Some(offset),
             timestamp: None,
             leader_epoch: None,
         })),
         _ => None,
     };
-    wanted.iter().map(slot).collect()
+    lookups.iter().map(slot).collect()
 }
 
-/// Sends one round of requests for the empty slots. A partition that is looked up twice gets its
-/// second result in another round.
-async fn ask_once(
+/// Sends one ListOffsets request to each leader, for the `lookups` whose result slot is still empty, and fills those slots. If a partition is looked up twice, its second slot stays empty until the next call.
+async fn fill_empty_slots(
     cluster: &Cluster,
     isolation: Isolation,
-    wanted: &[(TopicPartition, OffsetSpec)],
-    slots: &mut Slots,
+    lookups: &[(TopicPartition, OffsetSpec)],
+    slots: &mut LookupResults,
 ) {
     let mut by_node: BTreeMap<i32, Vec<usize>> = BTreeMap::new();
-    for (index, ((place, _), slot)) in wanted.iter().zip(slots.iter_mut()).enumerate() {
+    for (index, ((topic_partition, _), slot)) in lookups.iter().zip(slots.iter_mut()).enumerate() {
         if slot.is_none() {
-            match cluster.leader(&place.topic, place.partition).await {
+            match cluster.leader(&topic_partition.topic, topic_partition.partition).await {
                 Ok(leader) => by_node.entry(leader.node).or_default().push(index),
                 Err(error) => *slot = Some(Err(error)),
             }
@@ -183,47 +187,52 @@ async fn ask_once(
     }
     for (node, indexes) in by_node {
         // A broker rejects a request that names a partition twice.
-        let mut asked: Vec<(usize, &(TopicPartition, OffsetSpec))> = Vec::new();
-        for (index, question) in indexes.iter().filter_map(|&i| Some((i, wanted.get(i)?))) {
-            if asked.iter().all(|(_, (place, _))| *place != question.0) {
-                asked.push((index, question));
+        let mut node_lookups: Vec<(usize, &(TopicPartition, OffsetSpec))> = Vec::new();
+        for (index, lookup) in indexes.iter().filter_map(|&i| Some((i, lookups.get(i)?))) {
+            if node_lookups.iter().all(|(_, (topic_partition, _))| *topic_partition != lookup.0) {
+                node_lookups.push((index, lookup));
             }
         }
 
-        let answers = ask_node(cluster, isolation, node, &asked).await;
-        for (position, (index, (TopicPartition { topic, .. }, _))) in asked.iter().enumerate() {
-            let answer = match &answers {
-                Ok(answers) => answers.get(position).cloned(),
+        let results = list_offsets_on_node(cluster, isolation, node, &node_lookups).await;
+        for (position, (index, (TopicPartition { topic, .. }, _))) in
+            node_lookups.iter().enumerate()
+        {
+            let result = match &results {
+                Ok(results) => results.get(position).cloned(),
                 Err(error) => Some(Err(error.clone())),
             };
-            if !matches!(answer, Some(Ok(_))) {
+            if !matches!(result, Some(Ok(_))) {
+                // The leader may have moved.
                 cluster.forget_topic(topic);
             }
             if let Some(slot) = slots.get_mut(*index) {
-                *slot = answer;
+                *slot = result;
             }
         }
     }
 }
 
-/// Sends one ListOffsets request to `node`. Returns a result for each lookup in `asked`, in order.
-async fn ask_node(
+/// Sends one ListOffsets request to `node`. Returns a result for each of `lookups`, in order. The index that comes with each lookup is only for the caller.
+async fn list_offsets_on_node(
     cluster: &Cluster,
     isolation: Isolation,
     node: i32,
-    asked: &[(usize, &(TopicPartition, OffsetSpec))],
+    lookups: &[(usize, &(TopicPartition, OffsetSpec))],
 ) -> Result<Vec<Result<ListedOffset, ClientError>>, ClientError> {
     let mut topics: Vec<ListOffsetsTopic> = Vec::new();
-    for (_, (place, spec)) in asked {
+    for (_, (topic_partition, spec)) in lookups {
         let partition = ListOffsetsPartition {
-            partition_index: place.partition,
+            partition_index: topic_partition.partition,
             timestamp: spec.timestamp().unwrap_or(-1),
             ..ListOffsetsPartition::default()
         };
         match topics.last_mut() {
-            Some(topic) if *topic.name == *place.topic => topic.partitions.push(partition),
+            Some(topic) if *topic.name == *topic_partition.topic => {
+                topic.partitions.push(partition);
+            }
             _ => topics.push(ListOffsetsTopic {
-                name: (&*place.topic).into(),
+                name: (&*topic_partition.topic).into(),
                 partitions: vec![partition],
             }),
         }
@@ -231,42 +240,42 @@ async fn ask_node(
 
     let request = ListOffsetsRequest {
         replica_id: -1,
-        isolation_level: isolation.number(),
+        isolation_level: isolation.wire_code(),
         topics,
         ..ListOffsetsRequest::default()
     };
 
     let response = cluster.node(node).await?.send(&request).await?;
-    let answer = |(_, (place, _)): &(usize, &(TopicPartition, OffsetSpec))| {
-        let found = response
+    let result_of = |(_, (topic_partition, _)): &(usize, &(TopicPartition, OffsetSpec))| {
+        let entry = response
             .topics
             .iter()
-            .filter(|topic| *topic.name == *place.topic)
+            .filter(|topic| *topic.name == *topic_partition.topic)
             .flat_map(|topic| &topic.partitions)
-            .find(|partition| partition.partition_index == place.partition);
-        match found {
-            Some(answer) => listed(answer, place),
+            .find(|partition| partition.partition_index == topic_partition.partition);
+        match entry {
+            Some(partition_response) => parse_listed_offset(partition_response, topic_partition),
             None => {
                 let api = ListOffsetsRequest::KEY.name();
-                Err(ClientError::Missing { api, subject: place.to_string() })
+                Err(ClientError::Missing { api, subject: topic_partition.to_string() })
             }
         }
     };
-    Ok(asked.iter().map(answer).collect())
+    Ok(lookups.iter().map(result_of).collect())
 }
 
-/// Converts the ListOffsets answer for the partition `place`. Kafka's -1 for a missing value becomes `None`.
-fn listed(
-    answer: &ListOffsetsPartitionResponse,
-    place: &TopicPartition,
+/// Converts one partition's ListOffsets response. Kafka's -1 for a missing value becomes `None`.
+fn parse_listed_offset(
+    response: &ListOffsetsPartitionResponse,
+    topic_partition: &TopicPartition,
 ) -> Result<ListedOffset, ClientError> {
-    ErrorCode::from_wire(answer.error_code).ok().map_err(|code| {
-        ClientError::broker(ListOffsetsRequest::KEY.name(), place.to_string(), code, None)
+    ErrorCode::from_wire(response.error_code).ok().map_err(|code| {
+        ClientError::broker(ListOffsetsRequest::KEY.name(), topic_partition.to_string(), code, None)
     })?;
     Ok(ListedOffset {
-        place: place.clone(),
-        offset: Some(Offset(answer.offset)).filter(|offset| offset.0 >= 0),
-        timestamp: Some(Timestamp(answer.timestamp)).filter(|time| time.is_some()),
-        leader_epoch: Some(LeaderEpoch(answer.leader_epoch)).filter(|epoch| epoch.0 >= 0),
+        place: topic_partition.clone(),
+        offset: Some(Offset(response.offset)).filter(|offset| offset.0 >= 0),
+        timestamp: Some(Timestamp(response.timestamp)).filter(|time| time.is_some()),
+        leader_epoch: Some(LeaderEpoch(response.leader_epoch)).filter(|epoch| epoch.0 >= 0),
     })
 }

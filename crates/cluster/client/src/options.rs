@@ -28,6 +28,7 @@ pub struct ClientOptions {
     /// How to log in. TLS comes with the network of the `Env`.
     pub login: Option<Login>,
     /// An address that is reached without the network.
+    #[deprecated = "RN:pub:9327096:shortcut:in_process_broker"]
     pub shortcut: Option<(String, Pipes)>,
     /// Time limit for connecting, including version negotiation.
     pub connect_timeout: Duration,
@@ -82,8 +83,10 @@ pub struct Login {
     /// The password, or the bearer token.
     pub password: Secret,
     /// Whether `user` and `password` are those of a delegation token.
+    #[deprecated = "RN:pub:9176295:is_token:is_delegation_token"]
     pub is_token: bool,
     /// Gives the bearer token in place of `password`.
+    #[deprecated = "RN:pub:3166583:tokens:token_source"]
     pub tokens: Option<Arc<dyn TokenSource>>,
     /// The names and values that go with a bearer token (KIP-342).
     pub extensions: Vec<(String, String)>,

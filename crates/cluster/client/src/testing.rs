@@ -24,13 +24,13 @@ use wire::{ApiKey, ErrorCode, Request};
 
 /// A fault that one request meets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Fault {
+pub(crate) enum InjectedFault {
     /// The request is not executed, and answered with this code.
-    Refuse(ErrorCode),
+    Reject(ErrorCode),
     /// The request is executed, and the connection closes before the response.
-    LoseAnswer,
+    LoseResponse,
     /// The request is executed, and answered with this code.
-    Pretend(ErrorCode),
+    ExecuteAndFail(ErrorCode),
     /// The request is neither executed nor answered. As with a real broker, later requests on the
     /// connection are not answered either.
     Ignore,
@@ -52,7 +52,7 @@ pub(crate) struct State {
     pub(crate) committed: BTreeMap<(String, i32), i64>,
     /// Every request that arrived, with its version.
     pub(crate) seen: Vec<(ApiKey, i16)>,
-    faults: HashMap<ApiKey, VecDeque<Fault>>,
+    faults: HashMap<ApiKey, VecDeque<InjectedFault>>,
     next_producer_id: i64,
     next_sequence: HashMap<(i64, String, i32), i32>,
     generation: i32,
@@ -114,7 +114,7 @@ impl FakeBroker {
         state.topics.get_mut(topic).unwrap().partitions[partition].append(batch)
     }
 
-    pub(crate) fn fail_next(&self, api: ApiKey, fault: Fault) {
+    pub(crate) fn fail_next(&self, api: ApiKey, fault: InjectedFault) {
         self.state.lock().faults.entry(api).or_default().push_back(fault);
     }
 
@@ -129,6 +129,7 @@ impl FakeBroker {
         }
     }
 
+    /// Serves one connection's requests in order, until the client or an injected fault closes it.
     async fn serve(&self, mut stream: Stream) {
         let mut buffer = BytesMut::new();
         let mut stuck = false;
@@ -138,8 +139,8 @@ impl FakeBroker {
                     continue;
                 }
                 let header = frame::decode_request_header(&mut body).unwrap();
-                match self.answer(&header, body) {
-                    Reply::Frame(Some(answer)) => stream.write_all(&answer).await.unwrap(),
+                match self.handle_request(&header, body) {
+                    Reply::Frame(Some(response)) => stream.write_all(&response).await.unwrap(),
                     Reply::Frame(None) => {}
                     Reply::Stuck => stuck = true,
                     Reply::Close => return,
@@ -152,25 +153,36 @@ impl FakeBroker {
         }
     }
 
-    fn answer(&self, header: &RequestHeader, body: Bytes) -> Reply {
+    /// Records a request, and handles it with the next fault that is injected for its API, if any.
+    fn handle_request(&self, header: &RequestHeader, body: Bytes) -> Reply {
         let fault = {
             let mut state = self.state.lock();
             state.seen.push((header.api_key, header.api_version));
             state.faults.get_mut(&header.api_key).and_then(VecDeque::pop_front)
         };
-        if fault == Some(Fault::Ignore) {
+        if fault == Some(InjectedFault::Ignore) {
             return Reply::Stuck;
         }
-        let answer = self.dispatch(header, body, fault);
-        if fault == Some(Fault::LoseAnswer) { Reply::Close } else { Reply::Frame(answer) }
+        let response = self.dispatch(header, body, fault);
+        if fault == Some(InjectedFault::LoseResponse) {
+            Reply::Close
+        } else {
+            Reply::Frame(response)
+        }
     }
 
-    fn dispatch(&self, header: &RequestHeader, body: Bytes, fault: Option<Fault>) -> Option<Bytes> {
+    /// Runs the handler of the request's API, and encodes the response. `None` for Produce with acks=0.
+    fn dispatch(
+        &self,
+        header: &RequestHeader,
+        body: Bytes,
+        fault: Option<InjectedFault>,
+    ) -> Option<Bytes> {
         let state = &mut *self.state.lock();
         // The code to answer with, and whether to execute the request.
-        let (code, act) = match fault {
-            Some(Fault::Refuse(code)) => (code.number(), false),
-            Some(Fault::Pretend(code)) => (code.number(), true),
+        let (code, executes) = match fault {
+            Some(InjectedFault::Reject(code)) => (code.number(), false),
+            Some(InjectedFault::ExecuteAndFail(code)) => (code.number(), true),
             _ => (0, true),
         };
         match header.api_key {
@@ -187,15 +199,15 @@ impl FakeBroker {
                 })
             }
             ApiKey::Produce => {
-                let mut answered = true;
-                let answer = respond(header, body, |r: produce::ProduceRequest| {
-                    answered = r.acks != 0;
-                    produced(state, &r, code, act)
+                let mut has_response = true;
+                let response = respond(header, body, |r: produce::ProduceRequest| {
+                    has_response = r.acks != 0;
+                    handle_produce(state, &r, code, executes)
                 });
-                answer.filter(|_| answered)
+                response.filter(|_| has_response)
             }
-            ApiKey::Fetch => respond(header, body, |r| fetched(state, &r, code)),
-            ApiKey::ListOffsets => respond(header, body, |r| listed(state, &r, code)),
+            ApiKey::Fetch => respond(header, body, |r| handle_fetch(state, &r, code)),
+            ApiKey::ListOffsets => respond(header, body, |r| handle_list_offsets(state, &r, code)),
             ApiKey::FindCoordinator => {
                 respond(header, body, |r: find_coordinator::FindCoordinatorRequest| {
                     let coordinators = r.coordinator_keys.into_iter().map(|key| {
@@ -208,10 +220,13 @@ impl FakeBroker {
                     }
                 })
             }
-            ApiKey::JoinGroup => respond(header, body, |r| joined(state, r, code)),
+            ApiKey::JoinGroup => respond(header, body, |r| handle_join_group(state, r, code)),
             ApiKey::SyncGroup => respond(header, body, |r: sync_group::SyncGroupRequest| {
-                let given = r.assignments.into_iter().find(|a| a.member_id == r.member_id);
-                let assignment = given.map(|given| given.assignment).unwrap_or_default();
+                let member_assignment =
+                    r.assignments.into_iter().find(|a| a.member_id == r.member_id);
+                let assignment = member_assignment
+                    .map(|member_assignment| member_assignment.assignment)
+                    .unwrap_or_default();
                 sync_group::SyncGroupResponse { error_code: code, assignment, ..Default::default() }
             }),
             ApiKey::Heartbeat => respond(header, body, |_: heartbeat::HeartbeatRequest| {
@@ -220,8 +235,10 @@ impl FakeBroker {
             ApiKey::LeaveGroup => respond(header, body, |_: leave_group::LeaveGroupRequest| {
                 leave_group::LeaveGroupResponse { error_code: code, ..Default::default() }
             }),
-            ApiKey::OffsetCommit => respond(header, body, |r| committed(state, &r, code, act)),
-            ApiKey::OffsetFetch => respond(header, body, |r| fetched_offsets(state, r)),
+            ApiKey::OffsetCommit => {
+                respond(header, body, |r| handle_offset_commit(state, &r, code, executes))
+            }
+            ApiKey::OffsetFetch => respond(header, body, |r| handle_offset_fetch(state, r)),
             ApiKey::CreateTopics => {
                 respond(header, body, |r: create_topics::CreateTopicsRequest| {
                     let topics =
@@ -241,6 +258,7 @@ impl FakeBroker {
         }
     }
 
+    /// Handles ApiVersions, with every API limited to `version_cap`.
     fn api_versions(&self, header: &RequestHeader, body: Bytes) -> Option<Bytes> {
         let api = |key: &ApiKey| {
             let (min, max) = key.versions().into_inner();
@@ -258,28 +276,29 @@ impl FakeBroker {
         respond(header, body, |_: api_versions::ApiVersionsRequest| response)
     }
 
+    /// Handles Metadata. An automatically created topic is still reported as unknown in this response.
     fn metadata(
         &self,
         state: &mut State,
         request: &metadata::MetadataRequest,
     ) -> metadata::MetadataResponse {
         let (host, port) = self.address.rsplit_once(':').unwrap();
-        let wanted: Vec<String> = match &request.topics {
+        let names: Vec<String> = match &request.topics {
             None => state.topics.keys().cloned().collect(),
             Some(topics) => topics.iter().map(|t| t.name.as_ref().unwrap().to_string()).collect(),
         };
 
         let mut topics = Vec::new();
-        for name in wanted {
+        for name in names {
             let mut topic = metadata::MetadataResponseTopic {
                 name: Some(name.as_str().into()),
                 ..Default::default()
             };
             match state.topics.get(&name) {
-                Some(found) => {
-                    topic.topic_id = found.id;
+                Some(fake_topic) => {
+                    topic.topic_id = fake_topic.id;
                     topic.partitions = (0_i32..)
-                        .zip(&found.partitions)
+                        .zip(&fake_topic.partitions)
                         .map(|(partition_index, _)| metadata::MetadataResponsePartition {
                             partition_index,
                             leader_id: 0,
@@ -328,18 +347,19 @@ impl FakePartition {
     }
 }
 
+/// Decodes a request, passes it to `handler`, and encodes the response.
 fn respond<R: Request>(
     header: &RequestHeader,
     body: Bytes,
-    answer: impl FnOnce(R) -> R::Response,
+    handler: impl FnOnce(R) -> R::Response,
 ) -> Option<Bytes> {
     let request = R::decode_exact(body, header.api_version).unwrap();
-    let response = answer(request);
+    let response = handler(request);
     frame::encode_response(header.api_version, header.correlation_id, &response).unwrap().to_bytes()
 }
 
 /// The name of a topic that was identified by name or id.
-fn name_of(state: &State, name: &str, id: Uuid) -> String {
+fn topic_name(state: &State, name: &str, id: Uuid) -> String {
     if id.is_nil() {
         return name.to_owned();
     }
@@ -347,36 +367,37 @@ fn name_of(state: &State, name: &str, id: Uuid) -> String {
     found.map(|(name, _)| name.clone()).unwrap()
 }
 
-fn produced(
+/// Handles Produce with the injected error `code`. If `executes`, checks each batch's sequence number and appends it.
+fn handle_produce(
     state: &mut State,
     request: &produce::ProduceRequest,
     code: i16,
-    act: bool,
+    executes: bool,
 ) -> produce::ProduceResponse {
     let mut responses = Vec::new();
     for topic in &request.topic_data {
-        let name = name_of(state, &topic.name, topic.topic_id);
+        let name = topic_name(state, &topic.name, topic.topic_id);
         let mut partition_responses = Vec::new();
         for data in &topic.partition_data {
-            let mut answer = produce::PartitionProduceResponse {
+            let mut response = produce::PartitionProduceResponse {
                 index: data.index,
                 error_code: code,
                 base_offset: -1,
                 ..Default::default()
             };
-            if act {
+            if executes {
                 let bytes = data.records.as_ref().unwrap();
                 let header = Batch::parse(bytes).unwrap().header;
-                let fresh = match header.producer_id {
+                let sequence_check = match header.producer_id {
                     None => Ok(()),
                     Some(id) => {
                         let key = (id.0, name.clone(), data.index);
                         let next = state.next_sequence.entry(key).or_default();
-                        let given = header.base_sequence;
-                        if given == *next {
+                        let base_sequence = header.base_sequence;
+                        if base_sequence == *next {
                             *next += header.record_count;
                             Ok(())
-                        } else if given < *next {
+                        } else if base_sequence < *next {
                             Err(ErrorCode::DuplicateSequenceNumber)
                         } else {
                             Err(ErrorCode::OutOfOrderSequenceNumber)
@@ -384,16 +405,16 @@ fn produced(
                     }
                 };
 
-                match fresh {
+                match sequence_check {
                     Ok(()) => {
                         let partition = usize::try_from(data.index).unwrap();
                         let topic = state.topics.get_mut(&name).unwrap();
-                        answer.base_offset = topic.partitions[partition].append(bytes).0;
+                        response.base_offset = topic.partitions[partition].append(bytes).0;
                     }
-                    Err(refusal) => answer.error_code = refusal.number(),
+                    Err(error) => response.error_code = error.number(),
                 }
             }
-            partition_responses.push(answer);
+            partition_responses.push(response);
         }
 
         responses.push(produce::TopicProduceResponse {
@@ -405,14 +426,15 @@ fn produced(
     produce::ProduceResponse { responses, ..Default::default() }
 }
 
-fn fetched(state: &State, request: &fetch::FetchRequest, code: i16) -> fetch::FetchResponse {
+/// Handles Fetch with the injected error `code`. As on a real broker, the size limit may cut the last batch short.
+fn handle_fetch(state: &State, request: &fetch::FetchRequest, code: i16) -> fetch::FetchResponse {
     let mut responses = Vec::new();
     for topic in &request.topics {
-        let found = &state.topics[&name_of(state, &topic.topic, topic.topic_id)];
-        let partitions = topic.partitions.iter().map(|asked| {
-            let partition = &found.partitions[usize::try_from(asked.partition).unwrap()];
+        let fake_topic = &state.topics[&topic_name(state, &topic.topic, topic.topic_id)];
+        let partitions = topic.partitions.iter().map(|requested| {
+            let partition = &fake_topic.partitions[usize::try_from(requested.partition).unwrap()];
             let mut data = fetch::PartitionData {
-                partition_index: asked.partition,
+                partition_index: requested.partition,
                 error_code: code,
                 high_watermark: partition.end.0,
                 log_start_offset: partition.start.0,
@@ -420,7 +442,7 @@ fn fetched(state: &State, request: &fetch::FetchRequest, code: i16) -> fetch::Fe
                 ..Default::default()
             };
 
-            let position = Offset(asked.fetch_offset);
+            let position = Offset(requested.fetch_offset);
             if position < partition.start || position > partition.end {
                 data.error_code = ErrorCode::OffsetOutOfRange.number();
             } else if code == 0 {
@@ -433,7 +455,7 @@ fn fetched(state: &State, request: &fetch::FetchRequest, code: i16) -> fetch::Fe
                     from = batches.position();
                 }
 
-                let limit = usize::try_from(asked.partition_max_bytes).unwrap();
+                let limit = usize::try_from(requested.partition_max_bytes).unwrap();
                 let rest = &partition.log[from..];
                 data.records = Some(Bytes::copy_from_slice(&rest[..rest.len().min(limit)]).into());
             }
@@ -448,24 +470,26 @@ fn fetched(state: &State, request: &fetch::FetchRequest, code: i16) -> fetch::Fe
     fetch::FetchResponse { responses, ..Default::default() }
 }
 
-fn listed(
+/// Handles ListOffsets with the injected error `code`. Panics if a partition is named twice.
+fn handle_list_offsets(
     state: &State,
     request: &list_offsets::ListOffsetsRequest,
     code: i16,
 ) -> list_offsets::ListOffsetsResponse {
     let topics = request.topics.iter().map(|topic| {
-        let found = &state.topics[&*topic.name];
-        let once = |asked: &list_offsets::ListOffsetsPartition| {
+        let fake_topic = &state.topics[&*topic.name];
+        let is_unique = |requested: &list_offsets::ListOffsetsPartition| {
             let same = |other: &&list_offsets::ListOffsetsPartition| {
-                other.partition_index == asked.partition_index
+                other.partition_index == requested.partition_index
             };
             topic.partitions.iter().filter(same).count() == 1
         };
 
-        assert!(topic.partitions.iter().all(once), "a partition is asked about twice");
-        let partitions = topic.partitions.iter().map(|asked| {
-            let partition = &found.partitions[usize::try_from(asked.partition_index).unwrap()];
-            let offset = match asked.timestamp {
+        assert!(topic.partitions.iter().all(is_unique), "a partition is asked about twice");
+        let partitions = topic.partitions.iter().map(|requested| {
+            let partition =
+                &fake_topic.partitions[usize::try_from(requested.partition_index).unwrap()];
+            let offset = match requested.timestamp {
                 -2 => partition.start.0,
                 -1 => partition.end.0,
                 time => records::batches(&partition.log)
@@ -474,7 +498,7 @@ fn listed(
                     .map_or(-1, |header| header.base_offset.0),
             };
             list_offsets::ListOffsetsPartitionResponse {
-                partition_index: asked.partition_index,
+                partition_index: requested.partition_index,
                 error_code: code,
                 offset,
                 ..Default::default()
@@ -486,7 +510,8 @@ fn listed(
     list_offsets::ListOffsetsResponse { topics: topics.collect(), ..Default::default() }
 }
 
-fn joined(
+/// Handles JoinGroup with the injected error `code`. Every member becomes the leader of a new generation, alone.
+fn handle_join_group(
     state: &mut State,
     request: join_group::JoinGroupRequest,
     code: i16,
@@ -515,17 +540,18 @@ fn joined(
     response
 }
 
-fn committed(
+/// Handles OffsetCommit with the injected error `code`. Stores the offsets only if `executes`.
+fn handle_offset_commit(
     state: &mut State,
     request: &offset_commit::OffsetCommitRequest,
     code: i16,
-    act: bool,
+    executes: bool,
 ) -> offset_commit::OffsetCommitResponse {
     let mut topics = Vec::new();
     for topic in &request.topics {
         let mut partitions = Vec::new();
         for partition in &topic.partitions {
-            if act {
+            if executes {
                 let key = (topic.name.to_string(), partition.partition_index);
                 state.committed.insert(key, partition.committed_offset);
             }
@@ -543,7 +569,7 @@ fn committed(
     offset_commit::OffsetCommitResponse { topics, ..Default::default() }
 }
 
-fn fetched_offsets(
+fn handle_offset_fetch(
     state: &State,
     request: offset_fetch::OffsetFetchRequest,
 ) -> offset_fetch::OffsetFetchResponse {

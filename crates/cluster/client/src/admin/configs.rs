@@ -5,11 +5,11 @@ use wire::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
 
-use super::{Admin, TargetNode, check, missing};
+use super::{Admin, TargetNode, check_error_code, missing_in_response};
 use crate::error::ClientError;
 
 /// The first version of DescribeConfigs that returns documentation.
-const DESCRIBE_WITH_DOCUMENTATION: i16 = 3;
+const DOCUMENTATION_MIN_VERSION: i16 = 3;
 
 /// The kinds of things that have settings.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -77,7 +77,8 @@ impl ConfigResource {
         ConfigResource { kind: ConfigResourceKind::Broker, name: id.to_string() }
     }
 
-    const fn number(&self) -> i8 {
+    /// Kafka's code for the type of this resource.
+    const fn resource_type(&self) -> i8 {
         match self.kind {
             ConfigResourceKind::Topic => 2,
             ConfigResourceKind::Broker => 4,
@@ -86,7 +87,8 @@ impl ConfigResource {
         }
     }
 
-    fn subject(&self) -> String {
+    /// Names this resource in an error message.
+    fn error_subject(&self) -> String {
         match self.kind {
             ConfigResourceKind::Topic => format!("topic '{}'", self.name),
             ConfigResourceKind::Broker if self.name.is_empty() => "all brokers".to_owned(),
@@ -96,7 +98,7 @@ impl ConfigResource {
         }
     }
 
-    /// The node to ask about this resource. Each broker answers for its own settings.
+    /// The node to send config requests for this resource to. Only a broker itself knows its settings. A name that is no broker id stands for all brokers, and goes to the controller.
     fn target_node(&self) -> TargetNode<'static> {
         match self.kind {
             ConfigResourceKind::Broker | ConfigResourceKind::BrokerLogger => {
@@ -108,29 +110,33 @@ impl ConfigResource {
 }
 
 impl Admin {
-    /// Reads the settings of a resource: those in `keys`, or all of them.
+    /// Reads the configs of a resource with DescribeConfigs: those in `keys`, or all if it is `None`.
     pub async fn describe_configs(
         &self,
         resource: &ConfigResource,
         keys: Option<&[&str]>,
         with_documentation: bool,
     ) -> Result<Vec<ConfigEntry>, ClientError> {
-        let make = |version| DescribeConfigsRequest {
+        let build_request = |version| DescribeConfigsRequest {
             resources: vec![DescribeConfigsResource {
-                resource_type: resource.number(),
+                resource_type: resource.resource_type(),
                 resource_name: resource.name.as_str().into(),
                 configuration_keys: keys.map(|keys| keys.iter().map(|&key| key.into()).collect()),
             }],
             include_synonyms: false,
-            include_documentation: with_documentation && version >= DESCRIBE_WITH_DOCUMENTATION,
+            include_documentation: with_documentation && version >= DOCUMENTATION_MIN_VERSION,
         };
-        self.ask(resource.target_node(), make, |response| {
+        self.send_with_retries(resource.target_node(), build_request, |response| {
             let Some(result) = response.results.into_iter().next() else {
-                return Err(missing::<DescribeConfigsRequest>(resource.subject()));
+                return Err(missing_in_response::<DescribeConfigsRequest>(
+                    resource.error_subject(),
+                ));
             };
 
             let message = result.error_message.as_deref();
-            check::<DescribeConfigsRequest>(result.error_code, message, || resource.subject())?;
+            check_error_code::<DescribeConfigsRequest>(result.error_code, message, || {
+                resource.error_subject()
+            })?;
             let entries = result.configs.into_iter().map(|config| ConfigEntry {
                 name: config.name.to_string(),
                 value: config.value.map(String::from),
@@ -144,35 +150,37 @@ impl Admin {
         .await
     }
 
-    /// Changes settings of a resource, or only validates the change.
+    /// Changes configs of a resource with IncrementalAlterConfigs, or only validates the change.
     pub async fn alter_configs(
         &self,
         resource: &ConfigResource,
         changes: &[(&str, ConfigChange)],
         validate_only: bool,
     ) -> Result<(), ClientError> {
-        let make = |_| IncrementalAlterConfigsRequest {
+        let build_request = |_| IncrementalAlterConfigsRequest {
             resources: vec![AlterConfigsResource {
-                resource_type: resource.number(),
+                resource_type: resource.resource_type(),
                 resource_name: resource.name.as_str().into(),
                 configs: changes
                     .iter()
                     .map(|(name, change)| AlterableConfig {
                         name: (*name).into(),
-                        config_operation: change.number(),
+                        config_operation: change.operation_code(),
                         value: change.value().map(Into::into),
                     })
                     .collect(),
             }],
             validate_only,
         };
-        self.ask(resource.target_node(), make, |response| {
+        self.send_with_retries(resource.target_node(), build_request, |response| {
             let Some(result) = response.responses.into_iter().next() else {
-                return Err(missing::<IncrementalAlterConfigsRequest>(resource.subject()));
+                return Err(missing_in_response::<IncrementalAlterConfigsRequest>(
+                    resource.error_subject(),
+                ));
             };
             let message = result.error_message.as_deref();
-            check::<IncrementalAlterConfigsRequest>(result.error_code, message, || {
-                resource.subject()
+            check_error_code::<IncrementalAlterConfigsRequest>(result.error_code, message, || {
+                resource.error_subject()
             })
         })
         .await
@@ -180,7 +188,8 @@ impl Admin {
 }
 
 impl ConfigChange {
-    const fn number(&self) -> i8 {
+    /// Kafka's code for this operation in IncrementalAlterConfigs.
+    const fn operation_code(&self) -> i8 {
         match self {
             ConfigChange::Set(_) => 0,
             ConfigChange::Delete => 1,

@@ -3,13 +3,13 @@
 use crate::metadata::TopicPartition;
 
 /// The protocol of a share group whose members are all RocketMQ 5 clients.
-pub(super) const GUESTS: &str = "rocketmq";
+pub(super) const ROCKETMQ_PROTOCOL: &str = "rocketmq";
 
 impl GroupDescription {
-    /// How many members track their own read positions, and so would overwrite an offset reset.
+    /// Counts the members that track their read positions themselves, and so would overwrite an offset reset. RocketMQ 5 clients of a share group track none.
     #[must_use]
     pub fn members_with_positions(&self) -> usize {
-        if self.kind == GroupKind::Share && self.protocol == GUESTS {
+        if self.kind == GroupKind::Share && self.protocol == ROCKETMQ_PROTOCOL {
             0
         } else {
             self.members.len()
@@ -43,7 +43,7 @@ impl GroupKind {
     }
 
     /// Builds the description of a group of this kind.
-    pub(super) fn group(
+    pub(super) fn description(
         self,
         id: &str,
         state: &str,
@@ -97,6 +97,7 @@ pub struct GroupMember {
     pub standby_tasks: Vec<String>,
 }
 
-pub(super) fn subject(group: &str) -> String {
+/// Names a group in an error message.
+pub(super) fn group_subject(group: &str) -> String {
     format!("group '{group}'")
 }

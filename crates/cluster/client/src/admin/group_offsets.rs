@@ -20,16 +20,17 @@ use crate::error::ClientError;
 use crate::metadata::TopicPartition;
 
 /// The last version of OffsetCommit and OffsetFetch that identifies topics by name.
-const BY_NAME: i16 = 9;
+const TOPIC_NAMES_MAX_VERSION: i16 = 9;
 /// The first version of OffsetFetch that takes several groups.
-const FETCH_GROUPS: i16 = 8;
+const MULTI_GROUP_MIN_VERSION: i16 = 8;
 /// The first version of OffsetFetch that can wait for open transactions.
-const FETCH_STABLE: i16 = 7;
+const REQUIRE_STABLE_MIN_VERSION: i16 = 7;
 
 /// An offset that a group has committed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CommittedOffset {
     /// Topic and partition.
+    #[deprecated = "RN:pub:2707158:place:topic_partition"]
     pub place: TopicPartition,
     /// The next offset to read.
     pub offset: Offset,
@@ -41,8 +42,8 @@ pub struct CommittedOffset {
 
 /// An offset to commit.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct NewOffset {
-    pub(crate) place: TopicPartition,
+pub(crate) struct OffsetToCommit {
+    pub(crate) topic_partition: TopicPartition,
     pub(crate) offset: Offset,
     pub(crate) leader_epoch: LeaderEpoch,
     pub(crate) metadata: Option<String>,
@@ -58,13 +59,22 @@ pub(crate) struct Committer {
 
 impl Committer {
     /// The identity of a caller that is not a member of the group, such as an administrator.
-    pub(crate) fn outside() -> Self {
+    pub(crate) fn non_member() -> Self {
         Committer { generation: -1, member_id: Str::EMPTY, instance_id: None }
     }
 }
 
+/// How an OffsetFetch treats offsets that an open transaction may still change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum OffsetStability {
+    /// Returns the offsets that are committed now.
+    AllowUnstable,
+    /// Waits for open transactions, as Kafka's `require_stable` does.
+    RequireStable,
+}
+
 /// Groups partitions by topic.
-fn by_topic(topic_partitions: &[TopicPartition]) -> Vec<(&str, Vec<i32>)> {
+fn group_by_topic(topic_partitions: &[TopicPartition]) -> Vec<(&str, Vec<i32>)> {
     let mut topics: Vec<(&str, Vec<i32>)> = Vec::new();
     for entry in topic_partitions {
         match topics.iter_mut().find(|(topic, _)| *topic == &*entry.topic) {
@@ -75,26 +85,25 @@ fn by_topic(topic_partitions: &[TopicPartition]) -> Vec<(&str, Vec<i32>)> {
     topics
 }
 
-/// Fetches a group's committed offsets for `places`, or for all partitions. Does not wait for open transactions.
+/// Fetches a group's committed offsets for `topic_partitions`, or for all partitions. Does not wait for open transactions.
 pub(crate) async fn fetch(
     cluster: &Cluster,
     group: &str,
-    places: Option<&[TopicPartition]>,
+    topic_partitions: Option<&[TopicPartition]>,
 ) -> Result<Vec<CommittedOffset>, ClientError> {
-    fetch_with(cluster, group, places, false).await
+    fetch_with_stability(cluster, group, topic_partitions, OffsetStability::AllowUnstable).await
 }
 
-/// Fetches a group's committed offsets, and retries retriable errors. With `is_stable`, it also retries while an open transaction
-/// may change one of them.
-pub(crate) async fn fetch_with(
+/// Fetches a group's committed offsets for `topic_partitions`, or for all partitions. After a retriable error, looks up the coordinator again and retries until the request timeout.
+pub(crate) async fn fetch_with_stability(
     cluster: &Cluster,
     group: &str,
-    places: Option<&[TopicPartition]>,
-    is_stable: bool,
+    topic_partitions: Option<&[TopicPartition]>,
+    stability: OffsetStability,
 ) -> Result<Vec<CommittedOffset>, ClientError> {
     let mut backoff = cluster.backoff();
     loop {
-        match fetch_once(cluster, group, places, is_stable).await {
+        match fetch_once(cluster, group, topic_partitions, stability).await {
             Err(error) if error.is_retriable() => {
                 cluster.forget_coordinator(CoordinatorKind::Group, group);
                 if !backoff.wait().await {
@@ -106,17 +115,17 @@ pub(crate) async fn fetch_with(
     }
 }
 
-/// Sends one OffsetFetch to the group's coordinator, in the form that the negotiated version has.
+/// Sends one OffsetFetch to the group's coordinator. Newer versions of the request take a list of groups, older ones a single group.
 async fn fetch_once(
     cluster: &Cluster,
     group: &str,
-    places: Option<&[TopicPartition]>,
-    is_stable: bool,
+    topic_partitions: Option<&[TopicPartition]>,
+    stability: OffsetStability,
 ) -> Result<Vec<CommittedOffset>, ClientError> {
     let coordinator = cluster.coordinator(CoordinatorKind::Group, group).await?;
-    let version = coordinator.version::<OffsetFetchRequest>()?.min(BY_NAME);
-    let topics = places.map(by_topic);
-    let request = if version >= FETCH_GROUPS {
+    let version = coordinator.version::<OffsetFetchRequest>()?.min(TOPIC_NAMES_MAX_VERSION);
+    let topics = topic_partitions.map(group_by_topic);
+    let request = if version >= MULTI_GROUP_MIN_VERSION {
         let topics = topics.map(|topics| {
             let topics = topics.into_iter().map(|(name, partitions)| OffsetFetchRequestTopics {
                 name: name.into(),
@@ -127,9 +136,9 @@ async fn fetch_once(
         });
 
         let group_id = group.into();
-        let asked =
+        let request_group =
             OffsetFetchRequestGroup { group_id, topics, ..OffsetFetchRequestGroup::default() };
-        OffsetFetchRequest { groups: vec![asked], ..OffsetFetchRequest::default() }
+        OffsetFetchRequest { groups: vec![request_group], ..OffsetFetchRequest::default() }
     } else {
         let topics = topics.map(|topics| {
             let topics = topics.into_iter().map(|(name, partitions)| OffsetFetchRequestTopic {
@@ -141,36 +150,36 @@ async fn fetch_once(
         OffsetFetchRequest { group_id: group.into(), topics, ..OffsetFetchRequest::default() }
     };
 
-    let request =
-        OffsetFetchRequest { require_stable: is_stable && version >= FETCH_STABLE, ..request };
-    let within = cluster.options().request_timeout;
-    let response = coordinator.send_version(&request, version, within).await?;
-    read_fetched(response, group)
+    let require_stable =
+        stability == OffsetStability::RequireStable && version >= REQUIRE_STABLE_MIN_VERSION;
+    let request = OffsetFetchRequest { require_stable, ..request };
+    let timeout = cluster.options().request_timeout;
+    let response = coordinator.send_version(&request, version, timeout).await?;
+    parse_offset_fetch(response, group)
 }
 
-/// Extracts the committed offsets from a response of any version, sorted by partition. Leaves out partitions without one, and
-/// fails on the first error.
-fn read_fetched(
+/// Extracts the committed offsets from an OffsetFetch response of any version, sorted by partition. Leaves out partitions without one, and fails on the first error.
+fn parse_offset_fetch(
     response: OffsetFetchResponse,
     group: &str,
 ) -> Result<Vec<CommittedOffset>, ClientError> {
     let api = OffsetFetchRequest::KEY.name();
-    let check = |code: i16, subject: &dyn Fn() -> String| {
+    let check_code = |code: i16, subject: &dyn Fn() -> String| {
         ErrorCode::from_wire(code)
             .ok()
             .map_err(|code| ClientError::broker(api, subject(), code, None))
     };
-    let of_group = || format!("group '{group}'");
-    check(response.error_code, &of_group)?;
+    let group_subject = || format!("group '{group}'");
+    check_code(response.error_code, &group_subject)?;
 
     let mut committed = Vec::new();
     let mut add_offset =
         |topic: &Arc<str>, partition, offset, epoch, metadata: Option<Str>, code| {
-            let place = TopicPartition { topic: topic.clone(), partition };
-            check(code, &|| format!("{place} in group '{group}'"))?;
+            let topic_partition = TopicPartition { topic: topic.clone(), partition };
+            check_code(code, &|| format!("{topic_partition} in group '{group}'"))?;
             if offset >= 0 {
                 committed.push(CommittedOffset {
-                    place,
+                    place: topic_partition,
                     offset: Offset(offset),
                     leader_epoch: Some(LeaderEpoch(epoch)).filter(|epoch| epoch.0 >= 0),
                     metadata: metadata.filter(|text| !text.is_empty()).map(String::from),
@@ -179,23 +188,38 @@ fn read_fetched(
             Ok(())
         };
 
+    // Older versions list the topics directly. Newer ones list them under each group.
     for topic in response.topics {
         let name = Arc::from(&*topic.name);
-        for p in topic.partitions {
-            let offset = p.committed_offset;
-            let epoch = p.committed_leader_epoch;
-            add_offset(&name, p.partition_index, offset, epoch, p.metadata, p.error_code)?;
+        for entry in topic.partitions {
+            let offset = entry.committed_offset;
+            let epoch = entry.committed_leader_epoch;
+            add_offset(
+                &name,
+                entry.partition_index,
+                offset,
+                epoch,
+                entry.metadata,
+                entry.error_code,
+            )?;
         }
     }
 
-    for fetched in response.groups {
-        check(fetched.error_code, &of_group)?;
-        for topic in fetched.topics {
+    for response_group in response.groups {
+        check_code(response_group.error_code, &group_subject)?;
+        for topic in response_group.topics {
             let name = Arc::from(&*topic.name);
-            for p in topic.partitions {
-                let offset = p.committed_offset;
-                let epoch = p.committed_leader_epoch;
-                add_offset(&name, p.partition_index, offset, epoch, p.metadata, p.error_code)?;
+            for entry in topic.partitions {
+                let offset = entry.committed_offset;
+                let epoch = entry.committed_leader_epoch;
+                add_offset(
+                    &name,
+                    entry.partition_index,
+                    offset,
+                    epoch,
+                    entry.metadata,
+                    entry.error_code,
+                )?;
             }
         }
     }
@@ -209,7 +233,7 @@ pub(crate) async fn commit(
     cluster: &Cluster,
     group: &str,
     committer: &Committer,
-    offsets: &[NewOffset],
+    offsets: &[OffsetToCommit],
 ) -> Result<(), ClientError> {
     let mut backoff = cluster.backoff();
     loop {
@@ -230,20 +254,20 @@ async fn commit_once(
     cluster: &Cluster,
     group: &str,
     committer: &Committer,
-    offsets: &[NewOffset],
+    offsets: &[OffsetToCommit],
 ) -> Result<(), ClientError> {
     let mut topics: Vec<OffsetCommitRequestTopic> = Vec::new();
-    for new in offsets {
+    for commit in offsets {
         let partition = OffsetCommitRequestPartition {
-            partition_index: new.place.partition,
-            committed_offset: new.offset.0,
-            committed_leader_epoch: new.leader_epoch.0,
-            committed_metadata: Some(new.metadata.as_deref().unwrap_or_default().into()),
+            partition_index: commit.topic_partition.partition,
+            committed_offset: commit.offset.0,
+            committed_leader_epoch: commit.leader_epoch.0,
+            committed_metadata: Some(commit.metadata.as_deref().unwrap_or_default().into()),
         };
-        match topics.iter_mut().find(|topic| *topic.name == *new.place.topic) {
+        match topics.iter_mut().find(|topic| *topic.name == *commit.topic_partition.topic) {
             Some(topic) => topic.partitions.push(partition),
             None => topics.push(OffsetCommitRequestTopic {
-                name: (&*new.place.topic).into(),
+                name: (&*commit.topic_partition.topic).into(),
                 partitions: vec![partition],
                 ..OffsetCommitRequestTopic::default()
             }),
@@ -260,9 +284,9 @@ async fn commit_once(
     };
 
     let coordinator = cluster.coordinator(CoordinatorKind::Group, group).await?;
-    let version = coordinator.version::<OffsetCommitRequest>()?.min(BY_NAME);
-    let within = cluster.options().request_timeout;
-    let response = coordinator.send_version(&request, version, within).await?;
+    let version = coordinator.version::<OffsetCommitRequest>()?.min(TOPIC_NAMES_MAX_VERSION);
+    let timeout = cluster.options().request_timeout;
+    let response = coordinator.send_version(&request, version, timeout).await?;
     for topic in &response.topics {
         for partition in &topic.partitions {
             ErrorCode::from_wire(partition.error_code).ok().map_err(|code| {

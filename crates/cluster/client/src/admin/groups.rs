@@ -7,10 +7,10 @@ use wire::messages::describe_groups::{DescribeGroupsRequest, DescribedGroupMembe
 use wire::messages::list_groups::ListGroupsRequest;
 use wire::{ErrorCode, Request};
 
-use super::description::{GroupDescription, GroupKind, GroupMember, subject};
+use super::description::{GroupDescription, GroupKind, GroupMember, group_subject};
 use super::group_kinds;
-use super::group_offsets::{self, CommittedOffset, Committer, NewOffset};
-use super::{Admin, TargetNode, check, missing};
+use super::group_offsets::{self, CommittedOffset, Committer, OffsetStability, OffsetToCommit};
+use super::{Admin, TargetNode, check_error_code, missing_in_response};
 use crate::error::ClientError;
 use crate::metadata::TopicPartition;
 
@@ -43,29 +43,33 @@ impl Admin {
         self.list_groups_of(false).await
     }
 
-    /// Lists the groups, sorted by name. With `every_node`, a live node that cannot be reached is an error.
+    /// Lists the groups of all brokers, sorted by name. A live broker that cannot be reached is an error with `require_all_brokers`, and is skipped without.
     #[env::boxed]
-    pub async fn list_groups_of(&self, every_node: bool) -> Result<Vec<GroupListing>, ClientError> {
+    #[deprecated = "RN:pub:3242543:list_groups_of:list_groups_on_brokers"]
+    pub async fn list_groups_of(
+        &self,
+        require_all_brokers: bool,
+    ) -> Result<Vec<GroupListing>, ClientError> {
         self.cluster.refresh().await?;
-        let nodes = if every_node {
+        let nodes = if require_all_brokers {
             Vec::from_iter(self.cluster.info().brokers.iter().map(|broker| broker.id))
         } else {
-            Vec::from_iter(self.cluster.all().await?.into_iter().map(|(id, _)| id))
+            Vec::from_iter(self.cluster.connect_to_all().await?.into_iter().map(|(id, _)| id))
         };
 
         let mut groups = Vec::new();
         for node in nodes {
-            let listed = self.ask(
+            let pending_groups = self.send_with_retries(
                 TargetNode::Node(node),
                 |_| ListGroupsRequest::default(),
                 |response| {
                     let subject = || format!("broker {node}");
-                    check::<ListGroupsRequest>(response.error_code, None, subject)?;
+                    check_error_code::<ListGroupsRequest>(response.error_code, None, subject)?;
                     Ok(response.groups)
                 },
             );
             let non_empty = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty());
-            groups.extend(listed.await?.into_iter().map(|group| GroupListing {
+            groups.extend(pending_groups.await?.into_iter().map(|group| GroupListing {
                 id: group.group_id.to_string(),
                 protocol_type: group.protocol_type.to_string(),
                 state: non_empty(&group.group_state),
@@ -78,10 +82,10 @@ impl Admin {
         Ok(groups)
     }
 
-    /// Describes a group and its members. Fails with `GroupIdNotFound` if the group does not exist.
+    /// Describes a group of any kind, by trying the describe request of each kind in turn. Fails with `GroupIdNotFound` if the group does not exist.
     #[env::boxed]
-    pub async fn describe_group(&self, id: &str) -> Result<GroupDescription, ClientError> {
-        let is_unknown = |found: &Result<_, ClientError>| match found {
+    pub async fn describe_group(&self, group_id: &str) -> Result<GroupDescription, ClientError> {
+        let is_other_kind = |result: &Result<_, ClientError>| match result {
             Ok(_) => false,
             Err(ClientError::UnsupportedApi { .. }) => true,
             Err(error) => matches!(
@@ -91,41 +95,47 @@ impl Admin {
         };
 
         // Try ConsumerGroupDescribe first, because Walser's DescribeGroups would describe a consumer group as a classic one.
-        let consumer = self.describe_consumer_group(id).await;
-        if !is_unknown(&consumer) {
+        let consumer = self.describe_consumer_group(group_id).await;
+        if !is_other_kind(&consumer) {
             return consumer;
         }
 
-        let classic = self.describe_classic_group(id).await;
-        if !is_unknown(&classic) {
+        let classic = self.describe_classic_group(group_id).await;
+        if !is_other_kind(&classic) {
             return classic;
         }
 
-        let mut found = self.describe_share_group(id).await;
-        if is_unknown(&found) {
-            found = self.describe_streams_group(id).await;
+        let mut share_or_streams = self.describe_share_group(group_id).await;
+        if is_other_kind(&share_or_streams) {
+            share_or_streams = self.describe_streams_group(group_id).await;
         }
-        if is_unknown(&found) { classic } else { found }
+        // If no kind matches, report the error of DescribeGroups, which every broker supports.
+        if is_other_kind(&share_or_streams) { classic } else { share_or_streams }
     }
 
     /// Describes a group with DescribeGroups. Fails with `GroupIdNotFound` if it does not exist, also on older brokers.
-    async fn describe_classic_group(&self, id: &str) -> Result<GroupDescription, ClientError> {
-        let make = |_| DescribeGroupsRequest {
-            groups: vec![id.into()],
+    async fn describe_classic_group(
+        &self,
+        group_id: &str,
+    ) -> Result<GroupDescription, ClientError> {
+        let build_request = |_| DescribeGroupsRequest {
+            groups: vec![group_id.into()],
             ..DescribeGroupsRequest::default()
         };
-        self.ask(TargetNode::GroupCoordinator(id), make, |response| {
+        self.send_with_retries(TargetNode::GroupCoordinator(group_id), build_request, |response| {
             let Some(group) = response.groups.into_iter().next() else {
-                return Err(missing::<DescribeGroupsRequest>(id));
+                return Err(missing_in_response::<DescribeGroupsRequest>(group_id));
             };
 
             let message = group.error_message.as_deref();
-            check::<DescribeGroupsRequest>(group.error_code, message, || subject(id))?;
+            check_error_code::<DescribeGroupsRequest>(group.error_code, message, || {
+                group_subject(group_id)
+            })?;
             if *group.group_state == *"Dead" {
                 // Older brokers report a missing group as dead.
                 let code = ErrorCode::GroupIdNotFound;
                 let api = DescribeGroupsRequest::KEY.name();
-                return Err(ClientError::broker(api, subject(id), code, None));
+                return Err(ClientError::broker(api, group_subject(group_id), code, None));
             }
 
             Ok(GroupDescription {
@@ -134,7 +144,7 @@ impl Admin {
                 state: group.group_state.to_string(),
                 protocol_type: group.protocol_type.to_string(),
                 protocol: group.protocol_data.to_string(),
-                members: group.members.iter().map(member).collect(),
+                members: group.members.iter().map(classic_member).collect(),
             })
         })
         .await
@@ -142,34 +152,41 @@ impl Admin {
 
     /// Deletes a group without members, together with its offsets.
     #[env::boxed]
-    pub async fn delete_group(&self, id: &str) -> Result<(), ClientError> {
-        let make = |_| DeleteGroupsRequest { groups_names: vec![id.into()] };
-        self.ask(TargetNode::GroupCoordinator(id), make, |response| {
+    pub async fn delete_group(&self, group_id: &str) -> Result<(), ClientError> {
+        let build_request = |_| DeleteGroupsRequest { groups_names: vec![group_id.into()] };
+        self.send_with_retries(TargetNode::GroupCoordinator(group_id), build_request, |response| {
             let Some(result) = response.results.into_iter().next() else {
-                return Err(missing::<DeleteGroupsRequest>(id));
+                return Err(missing_in_response::<DeleteGroupsRequest>(group_id));
             };
-            check::<DeleteGroupsRequest>(result.error_code, None, || subject(id))
+            check_error_code::<DeleteGroupsRequest>(result.error_code, None, || {
+                group_subject(group_id)
+            })
         })
         .await
     }
 
-    /// Committed offsets of a group, for `places` or for all partitions. Partitions without a
-    /// committed offset are left out.
+    /// Committed offsets of a group, for `topic_partitions` or for all partitions. Partitions without a committed offset are left out.
     pub async fn group_offsets(
         &self,
-        id: &str,
-        places: Option<&[TopicPartition]>,
+        group_id: &str,
+        topic_partitions: Option<&[TopicPartition]>,
     ) -> Result<Vec<CommittedOffset>, ClientError> {
-        group_offsets::fetch(&self.cluster, id, places).await
+        group_offsets::fetch(&self.cluster, group_id, topic_partitions).await
     }
 
     /// All committed offsets of a group. Waits until no open transaction may change any of them.
     #[env::boxed]
     pub async fn stable_group_offsets(
         &self,
-        id: &str,
+        group_id: &str,
     ) -> Result<Vec<CommittedOffset>, ClientError> {
-        group_offsets::fetch_with(&self.cluster, id, None, true).await
+        group_offsets::fetch_with_stability(
+            &self.cluster,
+            group_id,
+            None,
+            OffsetStability::RequireStable,
+        )
+        .await
     }
 
     /// Commits offsets that were read from another cluster, with their metadata strings. Drops their leader epochs, which mean
@@ -177,43 +194,43 @@ impl Admin {
     #[env::boxed]
     pub async fn copy_group_offsets(
         &self,
-        id: &str,
+        group_id: &str,
         offsets: &[CommittedOffset],
     ) -> Result<(), ClientError> {
-        let offsets = Vec::from_iter(offsets.iter().map(|it| NewOffset {
-            place: it.place.clone(),
-            offset: it.offset,
+        let offsets = Vec::from_iter(offsets.iter().map(|committed| OffsetToCommit {
+            topic_partition: committed.place.clone(),
+            offset: committed.offset,
             leader_epoch: LeaderEpoch::NONE,
-            metadata: it.metadata.clone(),
+            metadata: committed.metadata.clone(),
         }));
-        group_offsets::commit(&self.cluster, id, &Committer::outside(), &offsets).await
+        group_offsets::commit(&self.cluster, group_id, &Committer::non_member(), &offsets).await
     }
 
-    /// Commits offsets for a group without members.
+    /// Commits offsets from outside the group, which must have no members.
     #[env::boxed]
     pub async fn set_group_offsets(
         &self,
-        id: &str,
+        group_id: &str,
         offsets: &[(TopicPartition, Offset)],
     ) -> Result<(), ClientError> {
         let offsets: Vec<_> = offsets
             .iter()
-            .map(|(place, offset)| NewOffset {
-                place: place.clone(),
+            .map(|(topic_partition, offset)| OffsetToCommit {
+                topic_partition: topic_partition.clone(),
                 offset: *offset,
                 leader_epoch: LeaderEpoch::NONE,
                 metadata: None,
             })
             .collect();
-        group_offsets::commit(&self.cluster, id, &Committer::outside(), &offsets).await
+        group_offsets::commit(&self.cluster, group_id, &Committer::non_member(), &offsets).await
     }
 }
 
-fn member(member: &DescribedGroupMember) -> GroupMember {
-    // Only consumers have assignments in a format known here.
+/// Converts a member from a DescribeGroups response. It has no partitions if its assignment is not in the consumer protocol's format.
+fn classic_member(member: &DescribedGroupMember) -> GroupMember {
     let assignment = ConsumerProtocolAssignment::from_payload(member.member_assignment.clone());
     let assigned = assignment.map(|assignment| assignment.assigned_partitions).unwrap_or_default();
-    group_kinds::member(
+    group_kinds::build_member(
         [&member.member_id, &member.client_id, &member.client_host],
         member.group_instance_id.as_ref(),
         assigned.iter().map(|topic| (&topic.topic, &topic.partitions)),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use wire::ErrorCode;
 use wire::messages::describe_log_dirs::DescribeLogDirsRequest;
 
-use super::{Admin, TargetNode, check};
+use super::{Admin, TargetNode, check_error_code};
 use crate::error::ClientError;
 use crate::metadata::TopicPartition;
 
@@ -30,6 +30,7 @@ pub struct LogDir {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogDirReplica {
     /// Topic and partition.
+    #[deprecated = "RN:pub:8591080:place:topic_partition"]
     pub place: TopicPartition,
     /// Size in bytes.
     pub bytes: i64,
@@ -38,37 +39,40 @@ pub struct LogDirReplica {
 }
 
 impl Admin {
-    /// The log directories of all brokers.
+    /// Describes the log directories of all brokers that can be reached, with the replicas in each.
+    #[deprecated = "RN:pub:1771503:log_dirs:describe_log_dirs"]
     pub async fn log_dirs(&self) -> Result<Vec<LogDir>, ClientError> {
         let mut dirs = Vec::new();
-        for (broker, _) in self.cluster.all().await? {
-            let make = |_| DescribeLogDirsRequest { topics: None };
-            let described = self.ask(TargetNode::Node(broker), make, |response| {
-                let subject = || format!("broker {broker}");
-                check::<DescribeLogDirsRequest>(response.error_code, None, subject)?;
-                let mut dirs = Vec::with_capacity(response.results.len());
-                for dir in response.results {
-                    let mut replicas = Vec::new();
-                    for topic in &dir.topics {
-                        let name: Arc<str> = Arc::from(&*topic.name);
-                        replicas.extend(topic.partitions.iter().map(|replica| LogDirReplica {
-                            place: TopicPartition::new(name.clone(), replica.partition_index),
-                            bytes: replica.partition_size,
-                            offset_lag: replica.offset_lag,
-                        }));
+        for (broker, _) in self.cluster.connect_to_all().await? {
+            let build_request = |_| DescribeLogDirsRequest { topics: None };
+            let broker_dirs =
+                self.send_with_retries(TargetNode::Node(broker), build_request, |response| {
+                    let subject = || format!("broker {broker}");
+                    check_error_code::<DescribeLogDirsRequest>(response.error_code, None, subject)?;
+                    let mut dirs = Vec::with_capacity(response.results.len());
+                    for dir in response.results {
+                        let mut replicas = Vec::new();
+                        for topic in &dir.topics {
+                            let name: Arc<str> = Arc::from(&*topic.name);
+                            replicas.extend(topic.partitions.iter().map(|replica| LogDirReplica {
+                                place: TopicPartition::new(name.clone(), replica.partition_index),
+                                bytes: replica.partition_size,
+                                offset_lag: replica.offset_lag,
+                            }));
+                        }
+                        dirs.push(LogDir {
+                            broker,
+                            path: dir.log_dir.to_string(),
+                            error: ErrorCode::from_wire(dir.error_code).ok().err(),
+                            // Kafka reports an unknown size as -1.
+                            total_bytes: Some(dir.total_bytes).filter(|bytes| *bytes >= 0),
+                            usable_bytes: Some(dir.usable_bytes).filter(|bytes| *bytes >= 0),
+                            replicas,
+                        });
                     }
-                    dirs.push(LogDir {
-                        broker,
-                        path: dir.log_dir.to_string(),
-                        error: ErrorCode::from_wire(dir.error_code).ok().err(),
-                        total_bytes: Some(dir.total_bytes).filter(|bytes| *bytes >= 0),
-                        usable_bytes: Some(dir.usable_bytes).filter(|bytes| *bytes >= 0),
-                        replicas,
-                    });
-                }
-                Ok(dirs)
-            });
-            dirs.extend(described.await?);
+                    Ok(dirs)
+                });
+            dirs.extend(broker_dirs.await?);
         }
         Ok(dirs)
     }

@@ -6,7 +6,7 @@ use wire::messages::describe_quorum::{
 };
 use wire::messages::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 
-use super::{Admin, TargetNode, check, missing};
+use super::{Admin, TargetNode, check_error_code, missing_in_response};
 use crate::error::ClientError;
 use crate::metadata::Broker;
 
@@ -14,7 +14,7 @@ use crate::metadata::Broker;
 const METADATA_TOPIC: &str = "__cluster_metadata";
 
 /// The first version of DescribeCluster that lists brokers that are not alive.
-const FENCED_SINCE: i16 = 2;
+const FENCED_BROKERS_MIN_VERSION: i16 = 2;
 
 /// All nodes of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -37,71 +37,82 @@ pub struct QuorumMembers {
 }
 
 impl Admin {
-    /// All brokers of the cluster, alive or not.
+    /// Lists the cluster's brokers with DescribeCluster, each with whether it is alive (not fenced).
+    #[deprecated = "RN:pub:837626:nodes:describe_nodes"]
     pub async fn nodes(&self) -> Result<ClusterNodes, ClientError> {
-        let make = |version| DescribeClusterRequest {
-            include_fenced_brokers: version >= FENCED_SINCE,
+        let build_request = |version| DescribeClusterRequest {
+            include_fenced_brokers: version >= FENCED_BROKERS_MIN_VERSION,
             ..DescribeClusterRequest::default()
         };
-        let read = |response: wire::messages::describe_cluster::DescribeClusterResponse| {
-            let code = response.error_code;
-            let message = response.error_message.as_deref();
-            check::<DescribeClusterRequest>(code, message, || "the cluster".to_owned())?;
-            let mut brokers: Vec<_> = response
-                .brokers
-                .iter()
-                .map(|broker| {
-                    let shown = Broker {
-                        id: broker.broker_id,
-                        host: broker.host.to_string(),
-                        port: broker.port,
-                        rack: broker.rack.as_ref().map(ToString::to_string),
-                    };
-                    (shown, !broker.is_fenced)
-                })
-                .collect();
-            brokers.sort_by_key(|(broker, _)| broker.id);
-            Ok(ClusterNodes { cluster_id: response.cluster_id.to_string(), brokers })
-        };
-        self.ask(TargetNode::Any, make, read).await
+        let parse_response =
+            |response: wire::messages::describe_cluster::DescribeClusterResponse| {
+                let code = response.error_code;
+                let message = response.error_message.as_deref();
+                check_error_code::<DescribeClusterRequest>(code, message, || {
+                    "the cluster".to_owned()
+                })?;
+                let mut brokers: Vec<_> = response
+                    .brokers
+                    .iter()
+                    .map(|broker| {
+                        let address = Broker {
+                            id: broker.broker_id,
+                            host: broker.host.to_string(),
+                            port: broker.port,
+                            rack: broker.rack.as_ref().map(ToString::to_string),
+                        };
+                        (address, !broker.is_fenced)
+                    })
+                    .collect();
+                brokers.sort_by_key(|(broker, _)| broker.id);
+                Ok(ClusterNodes { cluster_id: response.cluster_id.to_string(), brokers })
+            };
+        self.send_with_retries(TargetNode::Any, build_request, parse_response).await
     }
 
     /// Removes a node from the cluster.
+    #[deprecated = "RN:pub:8533543:unregister:unregister_broker"]
     pub async fn unregister(&self, node: i32) -> Result<(), ClientError> {
-        let read = |response: UnregisterBrokerResponse| {
+        let parse_response = |response: UnregisterBrokerResponse| {
             let code = response.error_code;
             let message = response.error_message.as_deref();
-            check::<UnregisterBrokerRequest>(code, message, || format!("node {node}"))
+            check_error_code::<UnregisterBrokerRequest>(code, message, || format!("node {node}"))
         };
-        self.ask(TargetNode::Any, |_| UnregisterBrokerRequest { broker_id: node }, read).await
+        self.send_with_retries(
+            TargetNode::Any,
+            |_| UnregisterBrokerRequest { broker_id: node },
+            parse_response,
+        )
+        .await
     }
 
-    /// The members of the metadata quorum.
+    /// Reads the leader, voters and observers of the metadata quorum with DescribeQuorum.
+    #[deprecated = "RN:pub:9224811:quorum:describe_quorum"]
     pub async fn quorum(&self) -> Result<QuorumMembers, ClientError> {
-        let make = |_| DescribeQuorumRequest {
+        let build_request = |_| DescribeQuorumRequest {
             topics: vec![RequestTopicData {
                 topic_name: METADATA_TOPIC.into(),
                 partitions: vec![RequestPartitionData { partition_index: 0 }],
             }],
         };
-        let read = |response: wire::messages::describe_quorum::DescribeQuorumResponse| {
+        let parse_response = |response: wire::messages::describe_quorum::DescribeQuorumResponse| {
             let subject = || METADATA_TOPIC.to_owned();
             let code = response.error_code;
             let message = response.error_message.as_deref();
-            check::<DescribeQuorumRequest>(code, message, subject)?;
+            check_error_code::<DescribeQuorumRequest>(code, message, subject)?;
 
             let partition = response.topics.first().and_then(|topic| topic.partitions.first());
-            let partition =
-                partition.ok_or_else(|| missing::<DescribeQuorumRequest>(METADATA_TOPIC))?;
+            let partition = partition
+                .ok_or_else(|| missing_in_response::<DescribeQuorumRequest>(METADATA_TOPIC))?;
             let code = partition.error_code;
             let message = partition.error_message.as_deref();
-            check::<DescribeQuorumRequest>(code, message, subject)?;
+            check_error_code::<DescribeQuorumRequest>(code, message, subject)?;
             Ok(QuorumMembers {
                 leader: Some(partition.leader_id).filter(|id| *id >= 0),
                 voters: partition.current_voters.iter().map(|voter| voter.replica_id).collect(),
                 observers: partition.observers.iter().map(|node| node.replica_id).collect(),
             })
         };
-        self.ask(TargetNode::Any, make, read).await
+        self.send_with_retries(TargetNode::Any, build_request, parse_response).await
     }
 }

@@ -18,26 +18,30 @@ use wire::messages::{
 };
 use wire::{Request, Value};
 
-use super::{Admin, TargetNode, check};
+use super::{Admin, TargetNode, check_error_code};
 use crate::error::ClientError;
 
 /// Kafka's numbers for "any", and for the types of permissions.
-const ANY: i8 = 1;
+const FILTER_ANY: i8 = 1;
 const DENY: i8 = 2;
 const ALLOW: i8 = 3;
 
 impl Admin {
-    /// All users with their mechanisms.
+    /// Lists all users, each with the SCRAM hash functions for which it has a credential. A mechanism that SCRAM does not define stands for an imported password hash.
+    #[deprecated = "RN:pub:893685:users:list_users"]
     pub async fn users(&self) -> Result<BTreeMap<String, Vec<Hash>>, ClientError> {
         let response = self
-            .control(DescribeUserScramCredentialsRequest::default(), "the users", |it| {
-                it.error_message.clone()
-            })
+            .send_to_controller(
+                DescribeUserScramCredentialsRequest::default(),
+                "the users",
+                |response| response.error_message.clone(),
+            )
             .await?;
-        let users = response.results.iter().map(|it| {
+        let users = response.results.iter().map(|result| {
             (
-                it.user.to_string(),
-                it.credential_infos
+                result.user.to_string(),
+                result
+                    .credential_infos
                     .iter()
                     .map(|info| Hash::numbered(info.mechanism).unwrap_or(Hash::Imported))
                     .collect(),
@@ -46,7 +50,7 @@ impl Admin {
         Ok(users.collect())
     }
 
-    /// Sets or removes a user's password for one mechanism. The password itself is not sent.
+    /// Sets a user's SCRAM credential for the mechanism `hash`, or deletes it if `password` is `None`. The password itself is not sent.
     pub async fn set_password(
         &self,
         user: &str,
@@ -58,15 +62,15 @@ impl Admin {
             None => request
                 .deletions
                 .push(ScramCredentialDeletion { name: user.into(), mechanism: hash as i8 }),
-            Some(password) => request.upsertions.push(self.upsertion(user, hash, password)),
+            Some(password) => request.upsertions.push(self.scram_upsertion(user, hash, password)),
         }
         self.alter_user(user, request).await.map(drop)
     }
 
-    /// Sets a user's password for all mechanisms, and ends the user's current logins. Returns false if the broker has only set
-    /// the password.
+    /// Sets a user's password for all SCRAM mechanisms, and asks the broker to end the user's authenticated sessions, which is Walser's extension. Returns false if the broker has only set the password.
+    #[deprecated = "RN:pub:399780:replace_logins:reset_password_and_log_out"]
     pub async fn replace_logins(&self, user: &str, password: &Secret) -> Result<bool, ClientError> {
-        let upsertions = Hash::ALL.map(|hash| self.upsertion(user, hash, password)).into();
+        let upsertions = Hash::ALL.map(|hash| self.scram_upsertion(user, hash, password)).into();
         self.alter_user(
             user,
             AlterUserScramCredentialsRequest {
@@ -78,8 +82,13 @@ impl Admin {
         .await
     }
 
-    /// Salts and hashes a password into a SCRAM credential for the request.
-    fn upsertion(&self, user: &str, hash: Hash, password: &Secret) -> ScramCredentialUpsertion {
+    /// Salts and hashes a password into a SCRAM credential for AlterUserScramCredentials. Uses a random salt and the lowest permitted iteration count.
+    fn scram_upsertion(
+        &self,
+        user: &str,
+        hash: Hash,
+        password: &Secret,
+    ) -> ScramCredentialUpsertion {
         let salt = self.cluster.env().random.id().to_vec();
         let iterations = *ITERATIONS.start();
         ScramCredentialUpsertion {
@@ -95,7 +104,7 @@ impl Admin {
         }
     }
 
-    /// Sends a change of one user's credentials. Returns whether the broker has also ended the user's logins.
+    /// Sends a change of one user's SCRAM credentials. Returns whether the broker has also ended the user's authenticated sessions, which is Walser's extension.
     async fn alter_user(
         &self,
         user: &str,
@@ -103,22 +112,27 @@ impl Admin {
     ) -> Result<bool, ClientError> {
         let subject = format!("user '{user}'");
         Ok(self
-            .control(request, &subject, |it| it.results.first()?.error_message.clone())
+            .send_to_controller(request, &subject, |response| {
+                response.results.first()?.error_message.clone()
+            })
             .await?
             .ends_logins)
     }
 
-    /// All ACLs.
+    /// Lists all ACLs with DescribeAcls. Skips those whose resource type or operation this client does not know.
+    #[deprecated = "RN:pub:4071361:acls:list_acls"]
     pub async fn acls(&self) -> Result<Vec<Acl>, ClientError> {
         let request = DescribeAclsRequest {
-            resource_type_filter: ANY,
-            pattern_type_filter: ANY,
-            operation: ANY,
-            permission_type: ANY,
+            resource_type_filter: FILTER_ANY,
+            pattern_type_filter: FILTER_ANY,
+            operation: FILTER_ANY,
+            permission_type: FILTER_ANY,
             ..Default::default()
         };
 
-        let response = self.control(request, "the ACLs", |it| it.error_message.clone()).await?;
+        let response = self
+            .send_to_controller(request, "the ACLs", |response| response.error_message.clone())
+            .await?;
         let pairs = response
             .resources
             .iter()
@@ -139,49 +153,56 @@ impl Admin {
 
     /// Adds ACLs.
     pub async fn add_acls(&self, acls: &[Acl]) -> Result<(), ClientError> {
-        let request = CreateAclsRequest { creations: acls.iter().map(fields).collect() };
-        self.control(request, "the ACLs", |it| {
-            it.results.iter().find_map(|result| result.error_message.clone())
+        let request = CreateAclsRequest { creations: acls.iter().map(acl_to_wire).collect() };
+        self.send_to_controller(request, "the ACLs", |response| {
+            response.results.iter().find_map(|result| result.error_message.clone())
         })
         .await
         .map(drop)
     }
 
-    /// Removes exactly these ACLs.
+    /// Deletes exactly these ACLs: each becomes a DeleteAcls filter that matches nothing else.
     pub async fn remove_acls(&self, acls: &[Acl]) -> Result<(), ClientError> {
-        let filters = acls.iter().map(fields).map(|it| DeleteAclsFilter {
-            resource_type_filter: it.resource_type,
-            resource_name_filter: Some(it.resource_name),
-            pattern_type_filter: it.resource_pattern_type,
-            principal_filter: Some(it.principal),
-            host_filter: Some(it.host),
-            operation: it.operation,
-            permission_type: it.permission_type,
+        let filters = acls.iter().map(acl_to_wire).map(|creation| DeleteAclsFilter {
+            resource_type_filter: creation.resource_type,
+            resource_name_filter: Some(creation.resource_name),
+            pattern_type_filter: creation.resource_pattern_type,
+            principal_filter: Some(creation.principal),
+            host_filter: Some(creation.host),
+            operation: creation.operation,
+            permission_type: creation.permission_type,
         });
         let request = DeleteAclsRequest { filters: filters.collect() };
-        self.control(request, "the ACLs", |it| it.filter_results.first()?.error_message.clone())
-            .await
-            .map(drop)
+        self.send_to_controller(request, "the ACLs", |response| {
+            response.filter_results.first()?.error_message.clone()
+        })
+        .await
+        .map(drop)
     }
 
-    /// All quotas.
+    /// Lists all client quotas, by entity. Skips entity types and quota keys that this client does not know.
+    #[deprecated = "RN:pub:1844126:quotas:list_quotas"]
     pub async fn quotas(&self) -> Result<BTreeMap<Entity, BTreeMap<QuotaKind, f64>>, ClientError> {
         let response = self
-            .control(DescribeClientQuotasRequest::default(), "the quotas", |it| {
-                it.error_message.clone()
+            .send_to_controller(DescribeClientQuotasRequest::default(), "the quotas", |response| {
+                response.error_message.clone()
             })
             .await?;
         let entries = response.entries.iter().flatten().filter_map(|entry| {
-            let parts =
-                entry.entity.iter().map(|it| (it.entity_type.as_str(), it.entity_name.as_deref()));
-            let rates =
-                entry.values.iter().filter_map(|it| Some((QuotaKind::named(&it.key)?, it.value)));
+            let parts = entry
+                .entity
+                .iter()
+                .map(|part| (part.entity_type.as_str(), part.entity_name.as_deref()));
+            let rates = entry
+                .values
+                .iter()
+                .filter_map(|quota| Some((QuotaKind::named(&quota.key)?, quota.value)));
             Some((Entity::from_parts(parts)?, rates.collect()))
         });
         Ok(entries.collect())
     }
 
-    /// Sets quotas of an entity. `None` removes one.
+    /// Sets client quotas of an entity, such as a user or a client id. A rate of `None` removes that quota.
     pub async fn set_quotas(
         &self,
         entity: &Entity,
@@ -198,31 +219,34 @@ impl Admin {
         });
         let entries = vec![RequestEntryData { entity: parts.collect(), ops: ops.collect() }];
         let request = AlterClientQuotasRequest { entries, validate_only: false };
-        self.control(request, &entity.to_string(), |it| it.entries.first()?.error_message.clone())
-            .await
-            .map(drop)
+        self.send_to_controller(request, &entity.to_string(), |response| {
+            response.entries.first()?.error_message.clone()
+        })
+        .await
+        .map(drop)
     }
 
-    /// Sends a request to the controller, and fails if any part of the response has an error. `message` finds the broker's text
-    /// for that error.
-    async fn control<R: Request + Send + Sync>(
+    /// Sends a request to the controller, and fails if any part of the response has an error. `subject` names the request's target in that error, and `error_message` finds the broker's text for it.
+    async fn send_to_controller<R: Request + Send + Sync>(
         &self,
         request: R,
         subject: &str,
-        message: fn(&R::Response) -> Option<Str>,
+        error_message: fn(&R::Response) -> Option<Str>,
     ) -> Result<R::Response, ClientError> {
-        let read = |response: R::Response| {
-            check::<R>(response.first_error().unwrap_or(0), message(&response).as_deref(), || {
-                subject.to_owned()
-            })?;
+        let parse_response = |response: R::Response| {
+            check_error_code::<R>(
+                response.first_error().unwrap_or(0),
+                error_message(&response).as_deref(),
+                || subject.to_owned(),
+            )?;
             Ok(response)
         };
-        self.ask(TargetNode::Controller, |_| request.clone(), read).await
+        self.send_with_retries(TargetNode::Controller, |_| request.clone(), parse_response).await
     }
 }
 
 /// Converts an ACL to its fields on the wire.
-fn fields(acl: &Acl) -> AclCreation {
+fn acl_to_wire(acl: &Acl) -> AclCreation {
     AclCreation {
         resource_type: acl.kind.number(),
         resource_name: acl.name.as_str().into(),

@@ -9,12 +9,12 @@ use wire::messages::delete_records::{
 };
 use wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 
-use super::{Admin, TargetNode, check, missing};
+use super::{Admin, TargetNode, check_error_code, missing_in_response};
 use crate::error::ClientError;
 use crate::metadata::TopicPartition;
 
 /// The first version of DeleteTopics that takes names or ids.
-const DELETE_BY_STATE: i16 = 6;
+const DELETE_BY_ID_MIN_VERSION: i16 = 6;
 /// How long the cluster may take to apply a change.
 const CHANGE_TIMEOUT_MS: i32 = 30_000;
 
@@ -52,9 +52,10 @@ impl Admin {
         topic: &NewTopic,
         validate_only: bool,
     ) -> Result<CreatedTopic, ClientError> {
-        let make = |_| CreateTopicsRequest {
+        let build_request = |_| CreateTopicsRequest {
             topics: vec![CreatableTopic {
                 name: topic.name.as_str().into(),
+                // -1 asks for the broker's default.
                 num_partitions: topic.partitions.unwrap_or(-1),
                 replication_factor: topic.replication_factor.unwrap_or(-1),
                 configs: topic
@@ -71,14 +72,16 @@ impl Admin {
             validate_only,
         };
 
-        let created = self
-            .ask(TargetNode::Controller, make, |response| {
+        let outcome = self
+            .send_with_retries(TargetNode::Controller, build_request, |response| {
                 let Some(result) = response.topics.into_iter().next() else {
-                    return Err(missing::<CreateTopicsRequest>(&topic.name));
+                    return Err(missing_in_response::<CreateTopicsRequest>(&topic.name));
                 };
 
                 let message = result.error_message.as_deref();
-                check::<CreateTopicsRequest>(result.error_code, message, || subject(&topic.name))?;
+                check_error_code::<CreateTopicsRequest>(result.error_code, message, || {
+                    topic_subject(&topic.name)
+                })?;
                 Ok(CreatedTopic {
                     name: result.name.to_string(),
                     id: Some(result.topic_id).filter(|id| !id.is_nil()),
@@ -88,18 +91,18 @@ impl Admin {
             })
             .await;
         self.cluster.uncache_topic(&topic.name);
-        created
+        outcome
     }
 
     /// Deletes a topic with all its records.
     #[env::boxed]
     pub async fn delete_topic(&self, name: &str) -> Result<(), ClientError> {
-        let make = |version| {
+        let build_request = |version| {
             let mut request = DeleteTopicsRequest {
                 timeout_ms: CHANGE_TIMEOUT_MS,
                 ..DeleteTopicsRequest::default()
             };
-            if version >= DELETE_BY_STATE {
+            if version >= DELETE_BY_ID_MIN_VERSION {
                 let name = Some(name.into());
                 request.topics = vec![DeleteTopicState { name, ..DeleteTopicState::default() }];
             } else {
@@ -108,84 +111,97 @@ impl Admin {
             request
         };
 
-        let deleted = self
-            .ask(TargetNode::Controller, make, |response| {
+        let outcome = self
+            .send_with_retries(TargetNode::Controller, build_request, |response| {
                 let Some(result) = response.responses.into_iter().next() else {
-                    return Err(missing::<DeleteTopicsRequest>(name));
+                    return Err(missing_in_response::<DeleteTopicsRequest>(name));
                 };
                 // The code is retriable, but a topic that does not exist will not appear.
-                unknown_topic(result.error_code, name)?;
+                fail_if_unknown_topic(result.error_code, name)?;
                 let message = result.error_message.as_deref();
-                check::<DeleteTopicsRequest>(result.error_code, message, || subject(name))
+                check_error_code::<DeleteTopicsRequest>(result.error_code, message, || {
+                    topic_subject(name)
+                })
             })
             .await;
         self.cluster.uncache_topic(name);
-        deleted
+        outcome
     }
 
-    /// Raises the number of a topic's partitions to `total`.
+    /// Raises the number of a topic's partitions to `partition_count`, and drops the topic's cached metadata.
     #[env::boxed]
-    pub async fn create_partitions(&self, name: &str, total: i32) -> Result<(), ClientError> {
-        let make = |_| CreatePartitionsRequest {
+    pub async fn create_partitions(
+        &self,
+        name: &str,
+        partition_count: i32,
+    ) -> Result<(), ClientError> {
+        let build_request = |_| CreatePartitionsRequest {
             topics: vec![CreatePartitionsTopic {
                 name: name.into(),
-                count: total,
+                count: partition_count,
                 assignments: None,
             }],
             timeout_ms: CHANGE_TIMEOUT_MS,
             validate_only: false,
         };
 
-        let created = self
-            .ask(TargetNode::Controller, make, |response| {
+        let outcome = self
+            .send_with_retries(TargetNode::Controller, build_request, |response| {
                 let Some(result) = response.results.into_iter().next() else {
-                    return Err(missing::<CreatePartitionsRequest>(name));
+                    return Err(missing_in_response::<CreatePartitionsRequest>(name));
                 };
-                unknown_topic(result.error_code, name)?;
+                // The code is retriable, but a topic that does not exist will not appear.
+                fail_if_unknown_topic(result.error_code, name)?;
                 let message = result.error_message.as_deref();
-                check::<CreatePartitionsRequest>(result.error_code, message, || subject(name))
+                check_error_code::<CreatePartitionsRequest>(result.error_code, message, || {
+                    topic_subject(name)
+                })
             })
             .await;
         self.cluster.uncache_topic(name);
-        created
+        outcome
     }
 
-    /// Deletes the records before an offset, or all records. Returns the new log start offset.
+    /// Deletes a partition's records before the offset `before`, or all of them if it is `None`. Returns the new log start offset.
     #[env::boxed]
     pub async fn delete_records(
         &self,
-        place: &TopicPartition,
+        topic_partition: &TopicPartition,
         before: Option<Offset>,
     ) -> Result<Offset, ClientError> {
-        let leader = self.cluster.leader(&place.topic, place.partition).await?;
-        let make = |_| DeleteRecordsRequest {
+        let leader = self.cluster.leader(&topic_partition.topic, topic_partition.partition).await?;
+        let build_request = |_| DeleteRecordsRequest {
             topics: vec![DeleteRecordsTopic {
-                name: (&*place.topic).into(),
+                name: (&*topic_partition.topic).into(),
                 partitions: vec![DeleteRecordsPartition {
-                    partition_index: place.partition,
+                    partition_index: topic_partition.partition,
                     offset: before.map_or(-1, |offset| offset.0),
                 }],
             }],
             timeout_ms: CHANGE_TIMEOUT_MS,
         };
-        self.ask(TargetNode::Node(leader.node), make, |response| {
+        self.send_with_retries(TargetNode::Node(leader.node), build_request, |response| {
             let mut results = response.topics.into_iter().flat_map(|topic| topic.partitions);
             let Some(result) = results.next() else {
-                return Err(missing::<DeleteRecordsRequest>(place.to_string()));
+                return Err(missing_in_response::<DeleteRecordsRequest>(
+                    topic_partition.to_string(),
+                ));
             };
-            check::<DeleteRecordsRequest>(result.error_code, None, || place.to_string())?;
+            check_error_code::<DeleteRecordsRequest>(result.error_code, None, || {
+                topic_partition.to_string()
+            })?;
             Ok(Offset(result.low_watermark))
         })
         .await
     }
 }
 
-fn subject(topic: &str) -> String {
+fn topic_subject(topic: &str) -> String {
     format!("topic '{topic}'")
 }
 
 /// Turns the code `UnknownTopicOrPartition` into an error that is not retried. Passes every other code.
-fn unknown_topic(code: i16, name: &str) -> Result<(), ClientError> {
+fn fail_if_unknown_topic(code: i16, name: &str) -> Result<(), ClientError> {
     match wire::ErrorCode::from_wire(code) {
         wire::ErrorCode::UnknownTopicOrPartition => {
             Err(ClientError::UnknownTopic { topic: name.to_owned() })

@@ -63,7 +63,7 @@ fn a_listener_may_name_only_the_protection_that_the_client_has() {
         ("ssl://host:9093", true, false, true),
         ("SASL_PLAINTEXT://host:9093", false, true, true),
     ] {
-        let found = parse(given, ClientSecurity { has_tls, has_login });
+        let found = parse(given, ClientSecurity { has_tls, has_sasl: has_login });
         assert_eq!(found.ok(), is_taken.then(|| vec!["host:9093".to_owned()]), "{given}");
     }
 }

@@ -3,7 +3,7 @@
 use wire::ApiKey;
 
 use super::*;
-use crate::testing::{FakeBroker, Fault};
+use crate::testing::{FakeBroker, InjectedFault};
 
 async fn cluster(broker: &FakeBroker) -> Cluster {
     let options = ClientOptions {
@@ -81,7 +81,10 @@ async fn a_partition_that_does_not_exist_is_named() {
 async fn a_coordinator_is_looked_up_once_and_again_when_it_moved() {
     let broker = FakeBroker::start().await;
     let cluster = cluster(&broker).await;
-    broker.fail_next(ApiKey::FindCoordinator, Fault::Refuse(ErrorCode::CoordinatorNotAvailable));
+    broker.fail_next(
+        ApiKey::FindCoordinator,
+        InjectedFault::Reject(ErrorCode::CoordinatorNotAvailable),
+    );
     for _ in 0..2 {
         cluster.coordinator(CoordinatorKind::Group, "g").await.unwrap();
     }
@@ -96,7 +99,7 @@ async fn trying_again_ends_with_the_deadline() {
     let broker = FakeBroker::start().await;
     let cluster = cluster(&broker).await;
     for _ in 0..1000 {
-        let fault = Fault::Refuse(ErrorCode::CoordinatorNotAvailable);
+        let fault = InjectedFault::Reject(ErrorCode::CoordinatorNotAvailable);
         broker.fail_next(ApiKey::FindCoordinator, fault);
     }
     let error = cluster.coordinator(CoordinatorKind::Group, "g").await.unwrap_err();
@@ -109,7 +112,7 @@ async fn a_broken_connection_is_made_anew() {
     let broker = FakeBroker::start().await;
     broker.create_topic("t", 1);
     let cluster = cluster(&broker).await;
-    broker.fail_next(ApiKey::Metadata, Fault::LoseAnswer);
+    broker.fail_next(ApiKey::Metadata, InjectedFault::LoseResponse);
     cluster.topic("t").await.unwrap();
     assert_eq!(broker.count(ApiKey::ApiVersions), 2, "a second connection");
 }
@@ -121,18 +124,18 @@ async fn a_lost_connection_makes_the_client_look_for_new_leaders() {
     let cluster = cluster(&broker).await;
     cluster.topic("t").await.unwrap();
 
-    broker.fail_next(ApiKey::InitProducerId, Fault::LoseAnswer);
+    broker.fail_next(ApiKey::InitProducerId, InjectedFault::LoseResponse);
     cluster.new_producer().await.unwrap_err();
     cluster.node(0).await.unwrap();
-    assert_eq!(cluster.cached("t"), None);
+    assert_eq!(cluster.cached_topic("t"), None);
 }
 
 #[test]
 fn only_metadata_that_stays_stale_makes_the_client_ask_another_node() {
-    let mut rotation = Rotation::default();
+    let mut rotation = BrokerRotation::default();
     let firsts = [0, 2, 60, 65, 70, 71, 76, 81].map(|seconds| {
-        rotation.note_stale(Duration::from_secs(seconds));
-        rotation.order(vec!["a".to_owned(), "b".to_owned()]).remove(0)
+        rotation.record_stale_metadata(Duration::from_secs(seconds));
+        rotation.order_addresses(vec!["a".to_owned(), "b".to_owned()]).remove(0)
     });
     assert_eq!(firsts, ["a", "a", "a", "a", "b", "b", "b", "a"]);
 }

@@ -1,7 +1,6 @@
 //! The two tasks of a connection: one writes frames, the other reads them.
 //!
-//! The task that fails first stores the reason in `lost` and ends. The other one ends because their
-//! shared queue or the socket closes.
+//! The task that fails first stores the reason in `close_reason` and ends. The other one ends because their shared queue or the socket closes.
 
 use std::io::{self, IoSlice};
 use std::sync::{Arc, OnceLock};
@@ -21,15 +20,17 @@ const FRAMES_PER_WRITE: usize = 64;
 const SLICES_PER_WRITE: usize = 128;
 /// Largest step in which the read buffer grows, whatever length a frame declares.
 const READ_STEP: usize = 256 * 1024;
-/// Room in the buffer before each read. Most responses fit.
+/// Free bytes in the buffer before each read. Most responses fit.
 const READ_MIN: usize = 8 * 1024;
 
-/// Connects to the first address of a host that accepts.
+/// Resolves `address`, connects to the first of its IP addresses that accepts, and does the TLS handshake if `net` has TLS.
 pub(crate) async fn connect(net: &Net, address: &str) -> Result<Stream, ClientError> {
-    let resolve = |reason: String| ClientError::Resolve { address: address.to_owned(), reason };
-    let found = net.resolve(address).await.map_err(|error| resolve(error.to_string()))?;
-    let mut failure = resolve("the name has no address".to_owned());
-    for socket_address in found {
+    let resolve_error =
+        |reason: String| ClientError::Resolve { address: address.to_owned(), reason };
+    let socket_addresses =
+        net.resolve(address).await.map_err(|error| resolve_error(error.to_string()))?;
+    let mut last_error = resolve_error("the name has no address".to_owned());
+    for socket_address in socket_addresses {
         match net.connect(socket_address).await {
             Ok(stream) => {
                 return net.shake_hands(stream, address).await.map_err(|error| ClientError::Tls {
@@ -39,7 +40,7 @@ pub(crate) async fn connect(net: &Net, address: &str) -> Result<Stream, ClientEr
                 });
             }
             Err(error) => {
-                failure = ClientError::Connect {
+                last_error = ClientError::Connect {
                     address: address.to_owned(),
                     kind: error.kind(),
                     reason: error.to_string(),
@@ -47,31 +48,31 @@ pub(crate) async fn connect(net: &Net, address: &str) -> Result<Stream, ClientEr
             }
         }
     }
-    Err(failure)
+    Err(last_error)
 }
 
-/// Writes queued frames until the queue closes or the socket fails.
-pub(super) async fn write(
+/// The writer task of a connection: writes queued request frames until the queue closes or the socket fails. Passes each request's waiter to the reader task through `in_flight` first, so that no response arrives before its waiter.
+pub(super) async fn write_requests(
     mut socket: WriteHalf<Stream>,
-    mut outgoing: mpsc::Receiver<Outgoing>,
-    expect: mpsc::Sender<Waiter>,
-    lost: Arc<OnceLock<String>>,
+    mut outgoing: mpsc::Receiver<OutgoingRequest>,
+    in_flight: mpsc::Sender<Waiter>,
+    close_reason: Arc<OnceLock<String>>,
 ) {
     let mut frames = Vec::with_capacity(FRAMES_PER_WRITE);
     loop {
-        let queued = tokio::select! {
-            queued = outgoing.recv_many(&mut frames, FRAMES_PER_WRITE) => queued,
+        let frame_count = tokio::select! {
+            frame_count = outgoing.recv_many(&mut frames, FRAMES_PER_WRITE) => frame_count,
             // The reader ended and has stored the reason.
-            () = expect.closed() => return,
+            () = in_flight.closed() => return,
         };
-        if queued == 0 {
+        if frame_count == 0 {
             break;
         }
 
         let mut pieces = Vec::with_capacity(frames.len());
-        for Outgoing { frame, waiter } in frames.drain(..) {
+        for OutgoingRequest { frame, waiter } in frames.drain(..) {
             if let Some(waiter) = waiter
-                && expect.send(waiter).await.is_err()
+                && in_flight.send(waiter).await.is_err()
             {
                 // The reader ended and has stored the reason.
                 return;
@@ -84,7 +85,8 @@ pub(super) async fn write(
         }
 
         if let Err(error) = write_all(&mut socket, pieces).await {
-            let _ = lost.set(error.to_string());
+            // Only the first reason is kept.
+            let _ = close_reason.set(error.to_string());
             return;
         }
     }
@@ -114,36 +116,37 @@ async fn write_all(socket: &mut WriteHalf<Stream>, pieces: Vec<Bytes>) -> io::Re
     socket.flush().await
 }
 
-/// Reads responses and hands them out until the socket closes or the peer breaks the protocol.
-pub(super) async fn read(
+/// The reader task of a connection: passes responses to their waiters until the socket closes or the peer breaks the protocol. Then stores why in `close_reason`.
+pub(super) async fn run_reader(
     mut socket: ReadHalf<Stream>,
-    mut expected: mpsc::Receiver<Waiter>,
+    mut in_flight: mpsc::Receiver<Waiter>,
     frame_len_max: usize,
-    lost: Arc<OnceLock<String>>,
+    close_reason: Arc<OnceLock<String>>,
 ) {
-    let reason = read_answers(&mut socket, &mut expected, frame_len_max).await;
-    let _ = lost.set(reason);
-    // Dropping the queue drops its waiters. Their callers then read the reason in `lost`.
+    let reason = read_responses(&mut socket, &mut in_flight, frame_len_max).await;
+    let _ = close_reason.set(reason);
+    // Dropping the queue drops its waiters. Their callers then read `close_reason`.
 }
 
-/// Reads until the socket closes or fails. Returns the reason.
-async fn read_answers(
+/// Reads response frames and passes each to its waiter in `in_flight`, until the socket closes or fails. Returns why the connection has ended.
+async fn read_responses(
     socket: &mut ReadHalf<Stream>,
-    expected: &mut mpsc::Receiver<Waiter>,
+    in_flight: &mut mpsc::Receiver<Waiter>,
     frame_len_max: usize,
 ) -> String {
     let mut buffer = BytesMut::new();
     loop {
-        if let Err(reason) = deliver_all(&mut buffer, expected, frame_len_max) {
+        if let Err(reason) = dispatch_responses(&mut buffer, in_flight, frame_len_max) {
             return reason;
         }
 
-        let missing = match frame::peek_frame_len(&buffer, frame_len_max) {
+        let missing_bytes = match frame::peek_frame_len(&buffer, frame_len_max) {
             Ok(Some(len)) => (len + frame::LEN_SIZE).saturating_sub(buffer.len()),
             Ok(None) => READ_MIN,
             Err(error) => return error.to_string(),
         };
-        buffer.reserve(missing.clamp(READ_MIN, READ_STEP));
+        // Grow the buffer in steps, so that a declared frame length alone allocates little.
+        buffer.reserve(missing_bytes.clamp(READ_MIN, READ_STEP));
 
         match socket.read_buf(&mut buffer).await {
             Ok(0) if buffer.is_empty() => return "the node closed it".to_owned(),
@@ -154,29 +157,32 @@ async fn read_answers(
     }
 }
 
-/// Passes every complete response in `buffer` to its caller. `Err` says why the connection has to end.
-fn deliver_all(
+/// Passes every complete response in `buffer` to the caller that waits for it. `Err` says why the connection has to end.
+fn dispatch_responses(
     buffer: &mut BytesMut,
-    expected: &mut mpsc::Receiver<Waiter>,
+    in_flight: &mut mpsc::Receiver<Waiter>,
     frame_len_max: usize,
 ) -> Result<(), String> {
-    while let Some(answer) =
+    while let Some(response) =
         frame::take_frame(buffer, frame_len_max).map_err(|error| error.to_string())?
     {
-        deliver(answer, expected)?;
+        dispatch_response(response, in_flight)?;
     }
     Ok(())
 }
 
 /// Passes a response to the oldest waiting caller. Fails if their correlation ids differ, or if nobody waits.
-fn deliver(answer: Bytes, expected: &mut mpsc::Receiver<Waiter>) -> Result<(), String> {
-    let Some(correlation_id) = frame::peek_correlation_id(&answer) else {
-        return Err(format!("a response of {} bytes", answer.len()));
+fn dispatch_response(
+    response: Bytes,
+    in_flight: &mut mpsc::Receiver<Waiter>,
+) -> Result<(), String> {
+    let Some(correlation_id) = frame::peek_correlation_id(&response) else {
+        return Err(format!("a response of {} bytes", response.len()));
     };
-    match expected.try_recv() {
+    match in_flight.try_recv() {
         Ok(waiter) if waiter.correlation_id == correlation_id => {
             // The caller may have given up.
-            let _ = waiter.answer.send(answer);
+            let _ = waiter.response_sender.send(response);
             Ok(())
         }
         Ok(waiter) => Err(format!(
@@ -189,7 +195,7 @@ fn deliver(answer: Bytes, expected: &mut mpsc::Receiver<Waiter>) -> Result<(), S
 
 /// A frame to send.
 #[derive(Debug)]
-pub(super) struct Outgoing {
+pub(super) struct OutgoingRequest {
     pub(super) frame: Encoded,
     /// The caller that waits for the response. `None` if there will be no response.
     pub(super) waiter: Option<Waiter>,
@@ -199,5 +205,5 @@ pub(super) struct Outgoing {
 #[derive(Debug)]
 pub(super) struct Waiter {
     pub(super) correlation_id: i32,
-    pub(super) answer: oneshot::Sender<Bytes>,
+    pub(super) response_sender: oneshot::Sender<Bytes>,
 }

@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 use wire::{Encoded, Request, frame};
 
-use super::io::{self, Outgoing, Waiter};
+use super::io::{self, OutgoingRequest, Waiter};
 use crate::error::ClientError;
 use crate::options::ClientOptions;
 
@@ -26,15 +26,15 @@ pub(crate) struct Link {
     pub(super) address: Arc<str>,
     client_id: String,
     pub(super) request_timeout: Duration,
-    pub(super) queue: mpsc::Sender<Outgoing>,
+    pub(super) queue: mpsc::Sender<OutgoingRequest>,
     pub(super) correlation_id: AtomicI32,
     pub(super) has_tls: bool,
-    pub(super) lost: Arc<OnceLock<String>>,
+    pub(super) close_reason: Arc<OnceLock<String>>,
     tasks: [AbortHandle; 2],
 }
 
 impl Link {
-    /// Connects to `address`, or opens an in-process pipe to it, and starts the writer and the reader.
+    /// Connects to `address`, through an in-process pipe if the broker runs in this process. Starts the connection's writer and reader tasks.
     pub(super) async fn open(
         env: &Env,
         address: &str,
@@ -47,10 +47,20 @@ impl Link {
         let has_tls = matches!(stream, env::net::Stream::Layered(_));
         let (read_half, write_half) = tokio::io::split(stream);
         let (queue, outgoing) = mpsc::channel(QUEUE_LEN);
-        let (expect, expected) = mpsc::channel(IN_FLIGHT_MAX);
-        let lost = Arc::new(OnceLock::new());
-        let writer = env::spawn(io::write(write_half, outgoing, expect, lost.clone()));
-        let reader = env::spawn(io::read(read_half, expected, options.frame_len_max, lost.clone()));
+        let (in_flight_sender, in_flight_receiver) = mpsc::channel(IN_FLIGHT_MAX);
+        let close_reason = Arc::new(OnceLock::new());
+        let writer = env::spawn(io::write_requests(
+            write_half,
+            outgoing,
+            in_flight_sender,
+            close_reason.clone(),
+        ));
+        let reader = env::spawn(io::run_reader(
+            read_half,
+            in_flight_receiver,
+            options.frame_len_max,
+            close_reason.clone(),
+        ));
         Ok(Link {
             address: address.into(),
             client_id: options.client_id.clone(),
@@ -58,7 +68,7 @@ impl Link {
             queue,
             correlation_id: AtomicI32::new(0),
             has_tls,
-            lost,
+            close_reason,
             tasks: [writer.abort_handle(), reader.abort_handle()],
         })
     }
@@ -69,6 +79,7 @@ impl Link {
         request: &R,
         version: i16,
     ) -> Result<(i32, Encoded), ClientError> {
+        // The mask keeps the id from turning negative when the counter wraps.
         let correlation_id = self.correlation_id.fetch_add(1, Ordering::Relaxed) & i32::MAX;
         frame::encode_request(version, correlation_id, Some(&self.client_id), request)
             .map(|frame| (correlation_id, frame))
@@ -79,28 +90,31 @@ impl Link {
             })
     }
 
-    /// Sends a request and returns the frame of the response, without its length.
-    pub(super) async fn exchange<R: Request>(
+    /// Sends a request and returns the frame of the response, without its length. A timeout closes the connection.
+    pub(super) async fn round_trip<R: Request>(
         &self,
         request: &R,
         version: i16,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, ClientError> {
         let (correlation_id, frame) = self.encode(request, version)?;
-        let (answer, arrives) = oneshot::channel();
-        let waiter = Some(Waiter { correlation_id, answer });
+        let (response_sender, response_receiver) = oneshot::channel();
+        let waiter = Some(Waiter { correlation_id, response_sender });
         let exchange = async {
-            self.enqueue(Outgoing { frame, waiter }).await?;
-            arrives.await.map_err(|_| self.lost())
+            self.enqueue(OutgoingRequest { frame, waiter }).await?;
+            response_receiver.await.map_err(|_| self.connection_lost_error())
         };
-        if let Some(result) = env::clock::timeout(within, exchange).await {
+        if let Some(result) = env::clock::timeout(timeout, exchange).await {
             return result;
         }
 
         let api = R::KEY.name();
-        let _ = self.lost.set(format!("{api} was not answered within {} ms", within.as_millis()));
-        self.end();
-        Err(ClientError::Timeout { address: self.address.to_string(), api, after: within })
+        // A broker responds in order, so no later request on this connection could succeed.
+        let _ = self
+            .close_reason
+            .set(format!("{api} was not answered within {} ms", timeout.as_millis()));
+        self.close();
+        Err(ClientError::Timeout { address: self.address.to_string(), api, after: timeout })
     }
 
     /// Decodes the response to a request of type `R`. An error names the broker's address and the API.
@@ -119,19 +133,19 @@ impl Link {
         }
     }
 
-    pub(super) async fn enqueue(&self, outgoing: Outgoing) -> Result<(), ClientError> {
-        self.queue.send(outgoing).await.map_err(|_| self.lost())
+    pub(super) async fn enqueue(&self, outgoing: OutgoingRequest) -> Result<(), ClientError> {
+        self.queue.send(outgoing).await.map_err(|_| self.connection_lost_error())
     }
 
-    fn lost(&self) -> ClientError {
-        let reason = self.lost.get().cloned().unwrap_or_else(|| "it was closed".to_owned());
+    fn connection_lost_error(&self) -> ClientError {
+        let reason = self.close_reason.get().cloned().unwrap_or_else(|| "it was closed".to_owned());
         ClientError::ConnectionLost { address: self.address.to_string(), reason }
     }
 }
 
 impl Link {
     /// Ends both tasks, which closes the socket and fails outstanding requests.
-    pub(super) fn end(&self) {
+    pub(super) fn close(&self) {
         for task in &self.tasks {
             task.abort();
         }
@@ -140,6 +154,6 @@ impl Link {
 
 impl Drop for Link {
     fn drop(&mut self) {
-        self.end();
+        self.close();
     }
 }

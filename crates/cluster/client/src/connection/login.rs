@@ -13,11 +13,11 @@ use crate::error::ClientError;
 use crate::options::Login;
 
 /// The version of both requests. Every broker since Kafka 2.2 has it.
-const VERSION: i16 = 1;
+const SASL_API_VERSION: i16 = 1;
 
 impl Login {
-    /// Logs in. With SCRAM, returns the credential that the broker has.
-    pub(super) async fn run(
+    /// Authenticates a new connection with SASL: the handshake, then PLAIN, OAUTHBEARER or SCRAM. Returns the user's credential after SCRAM, and `None` otherwise.
+    pub(super) async fn authenticate(
         &self,
         env: &Env,
         link: &Link,
@@ -25,51 +25,64 @@ impl Login {
     ) -> Result<Option<Credential>, ClientError> {
         // Check the version first, because an older broker would close the connection without an error.
         let key = ApiKey::SaslAuthenticate;
-        if let Err(theirs @ Some(_)) = versions.common(key, &(VERSION..=VERSION)) {
+        if let Err(broker_versions @ Some(_)) =
+            versions.highest_common(key, &(SASL_API_VERSION..=SASL_API_VERSION))
+        {
             let address = link.address.to_string();
-            return Err(ClientError::UnsupportedApi { address, api: key.name(), theirs });
+            return Err(ClientError::UnsupportedApi { address, api: key.name(), broker_versions });
         }
 
         let request = SaslHandshakeRequest { mechanism: self.mechanism.name().into() };
-        let frame = link.exchange(&request, VERSION, link.request_timeout).await?;
-        let response = link.decode::<SaslHandshakeRequest>(frame, VERSION)?;
+        let frame = link.round_trip(&request, SASL_API_VERSION, link.request_timeout).await?;
+        let response = link.decode::<SaslHandshakeRequest>(frame, SASL_API_VERSION)?;
         if let Err(code) = ErrorCode::from_wire(response.error_code).ok() {
-            let offered: Vec<&str> = response.mechanisms.iter().map(|it| it.as_str()).collect();
-            return Err(self.failed(
+            let mechanisms: Vec<&str> =
+                response.mechanisms.iter().map(|name| name.as_str()).collect();
+            return Err(self.authentication_error(
                 code,
-                Some(&format!("The listener has the mechanisms [{}].", offered.join(", "))),
+                Some(&format!("The listener has the mechanisms [{}].", mechanisms.join(", "))),
             ));
         }
         let user = &self.user;
         let password = self.password.expose_text();
         let hash = match self.mechanism {
             Mechanism::Plain => {
-                return self.send(link, format!("\0{user}\0{password}")).await.map(|_| None);
+                return self
+                    .send_sasl_message(link, format!("\0{user}\0{password}"))
+                    .await
+                    .map(|_| None);
             }
-            Mechanism::OauthBearer => return self.show_token(link).await.map(|()| None),
+            Mechanism::OauthBearer => {
+                return self.authenticate_oauth_bearer(link).await.map(|()| None);
+            }
             Mechanism::Scram(hash) => hash,
         };
-        let unproven = || {
-            self.failed(
+        let bad_server_proof = || {
+            self.authentication_error(
                 ErrorCode::SaslAuthenticationFailed,
                 Some("The broker did not prove that it knows the user."),
             )
         };
-        let hello = ScramClientFirst::new(
+        let client_first = ScramClientFirst::new(
             user,
             self.is_token,
             &format!("{:x}", u128::from_le_bytes(env.random.id())),
         );
-        let challenge = self.send(link, hello.message()).await?;
-        let proof = hello
-            .prove(hash, password.as_bytes(), &String::from_utf8_lossy(&challenge))
-            .ok_or_else(unproven)?;
-        let farewell = self.send(link, proof.answer).await?;
-        if proof.farewell.matches(&farewell) { Ok(Some(proof.credential)) } else { Err(unproven()) }
+        let server_first = self.send_sasl_message(link, client_first.message()).await?;
+        let proof = client_first
+            .prove(hash, password.as_bytes(), &String::from_utf8_lossy(&server_first))
+            .ok_or_else(bad_server_proof)?;
+        let server_final = self.send_sasl_message(link, proof.answer).await?;
+        // SCRAM is mutual: the server's final message must have the signature that the client expects.
+        if proof.farewell.matches(&server_final) {
+            Ok(Some(proof.credential))
+        } else {
+            Err(bad_server_proof())
+        }
     }
 
-    /// Logs in with OAUTHBEARER: sends the bearer token and its extensions.
-    async fn show_token(&self, link: &Link) -> Result<(), ClientError> {
+    /// Authenticates with SASL/OAUTHBEARER: sends the bearer token and its extensions.
+    async fn authenticate_oauth_bearer(&self, link: &Link) -> Result<(), ClientError> {
         let token = match &self.tokens {
             Some(source) => source.token().await?,
             None => self.password.clone(),
@@ -81,28 +94,28 @@ impl Login {
             String::from_iter(extensions)
         );
 
-        // A refusal has no error code, but a reason in JSON (RFC 7628).
-        let refusal = self.send(link, message).await?;
-        if refusal.is_empty() {
+        // A rejection has no error code, but a reason in JSON (RFC 7628).
+        let rejection = self.send_sasl_message(link, message).await?;
+        if rejection.is_empty() {
             return Ok(());
         }
         let reason =
-            format!("The broker refuses the token: {:.200}", String::from_utf8_lossy(&refusal));
-        Err(self.failed(ErrorCode::SaslAuthenticationFailed, Some(&reason)))
+            format!("The broker refuses the token: {:.200}", String::from_utf8_lossy(&rejection));
+        Err(self.authentication_error(ErrorCode::SaslAuthenticationFailed, Some(&reason)))
     }
 
-    /// Sends one SASL message, and returns the broker's answer.
-    async fn send(&self, link: &Link, message: String) -> Result<Bytes, ClientError> {
+    /// Sends one SASL message in a SaslAuthenticate request, and returns the broker's SASL message.
+    async fn send_sasl_message(&self, link: &Link, message: String) -> Result<Bytes, ClientError> {
         let request = SaslAuthenticateRequest { auth_bytes: message.into() };
-        let frame = link.exchange(&request, VERSION, link.request_timeout).await?;
-        let response = link.decode::<SaslAuthenticateRequest>(frame, VERSION)?;
+        let frame = link.round_trip(&request, SASL_API_VERSION, link.request_timeout).await?;
+        let response = link.decode::<SaslAuthenticateRequest>(frame, SASL_API_VERSION)?;
         ErrorCode::from_wire(response.error_code)
             .ok()
-            .map_err(|code| self.failed(code, response.error_message.as_deref()))?;
+            .map_err(|code| self.authentication_error(code, response.error_message.as_deref()))?;
         Ok(response.auth_bytes)
     }
 
-    fn failed(&self, code: ErrorCode, message: Option<&str>) -> ClientError {
+    fn authentication_error(&self, code: ErrorCode, message: Option<&str>) -> ClientError {
         ClientError::broker("SaslAuthenticate", format!("user '{}'", self.user), code, message)
     }
 }

@@ -9,7 +9,7 @@ use wire::messages::metadata::MetadataRequest;
 use wire::{ApiKey, ErrorCode, frame};
 
 use super::*;
-use crate::testing::{FakeBroker, Fault};
+use crate::testing::{FakeBroker, InjectedFault};
 
 const SOON: Duration = Duration::from_millis(50);
 
@@ -61,7 +61,7 @@ async fn answers_reach_who_asked() {
 async fn a_deadline_ends_the_connection_and_what_waits_behind() {
     let broker = FakeBroker::start().await;
     let connection = connect(&broker).await;
-    broker.fail_next(ApiKey::Heartbeat, Fault::Ignore);
+    broker.fail_next(ApiKey::Heartbeat, InjectedFault::Ignore);
     let request = HeartbeatRequest::default();
     let (late, behind) =
         tokio::join!(connection.send_within(&request, SOON), connection.send(&request));
@@ -91,7 +91,7 @@ async fn giving_up_on_a_request_leaves_the_connection_alone() {
 async fn a_lost_connection_fails_what_is_outstanding_and_what_follows() {
     let broker = FakeBroker::start().await;
     let connection = connect(&broker).await;
-    broker.fail_next(ApiKey::Heartbeat, Fault::LoseAnswer);
+    broker.fail_next(ApiKey::Heartbeat, InjectedFault::LoseResponse);
     let request = HeartbeatRequest::default();
     let (first, second) = tokio::join!(connection.send(&request), connection.send(&request));
     for result in [first, second, connection.send(&request).await] {
@@ -157,10 +157,10 @@ async fn nobody_there_is_said_with_the_address() {
 async fn an_api_that_is_not_served_is_named() {
     let connection = connect(&FakeBroker::start().await).await;
     let versions = Versions::default();
-    assert_eq!(versions.common(ApiKey::Fetch, &(4..=18)), Err(None));
+    assert_eq!(versions.highest_common(ApiKey::Fetch, &(4..=18)), Err(None));
     let theirs = connection.versions().of(ApiKey::Fetch).unwrap();
     assert_eq!(theirs, 4..=18);
-    assert_eq!(connection.versions().common(ApiKey::Fetch, &(19..=20)), Err(Some((4, 18))));
+    assert_eq!(connection.versions().highest_common(ApiKey::Fetch, &(19..=20)), Err(Some((4, 18))));
 }
 
 #[tokio::test]

@@ -25,6 +25,7 @@ pub struct Versions {
 impl Versions {
     /// The versions of an API that the node supports.
     #[must_use]
+    #[deprecated = "RN:pub:1183192:of:range_of"]
     pub fn of(&self, key: ApiKey) -> Option<RangeInclusive<i16>> {
         self.apis.get(&key.number()).map(|&(min, max)| min..=max)
     }
@@ -35,16 +36,20 @@ impl Versions {
         self.features.get(name).copied()
     }
 
-    /// The highest version in `ours` that the node supports. `Err` has the node's own range, or `None` if it lacks the API.
-    pub(super) fn common(
+    /// The highest version in `client_versions` that the broker supports. `Err` has the broker's range, or `None` if it lacks the API.
+    pub(super) fn highest_common(
         &self,
         key: ApiKey,
-        ours: &RangeInclusive<i16>,
+        client_versions: &RangeInclusive<i16>,
     ) -> Result<i16, Option<(i16, i16)>> {
-        let theirs = self.apis.get(&key.number()).copied().ok_or(None)?;
-        let (min, max) = theirs;
-        let highest = max.min(*ours.end());
-        if highest < min || highest < *ours.start() { Err(Some(theirs)) } else { Ok(highest) }
+        let broker_versions = self.apis.get(&key.number()).copied().ok_or(None)?;
+        let (min, max) = broker_versions;
+        let highest = max.min(*client_versions.end());
+        if highest < min || highest < *client_versions.start() {
+            Err(Some(broker_versions))
+        } else {
+            Ok(highest)
+        }
     }
 
     /// Collects a broker's version range for each API, and the level of each finalized feature.
@@ -63,8 +68,8 @@ impl Versions {
     }
 }
 
-/// Asks the node for its API versions, and repeats the request in a lower version if the node refuses ours.
-pub(super) async fn negotiate(link: &Link, within: Duration) -> Result<Versions, ClientError> {
+/// Requests the broker's API versions, and repeats the request in a lower version if the broker rejects ours.
+pub(super) async fn negotiate(link: &Link, timeout: Duration) -> Result<Versions, ClientError> {
     let request = ApiVersionsRequest {
         client_software_name: Str::from_static(wire::WALSER),
         client_software_version: Str::from_static(env!("CARGO_PKG_VERSION")),
@@ -73,7 +78,7 @@ pub(super) async fn negotiate(link: &Link, within: Duration) -> Result<Versions,
     let mut version = *ApiVersionsRequest::VERSIONS.end();
     loop {
         let frame =
-            link.exchange(&request, version, within).await.map_err(|error| match error {
+            link.round_trip(&request, version, timeout).await.map_err(|error| match error {
                 // With TLS 1.3, a server judges the client's certificate after the handshake.
                 ClientError::ConnectionLost { address, reason } if link.has_tls => ClientError::Tls {
                     address,
@@ -89,13 +94,15 @@ pub(super) async fn negotiate(link: &Link, within: Duration) -> Result<Versions,
                 }
                 other => other,
             })?;
-        let response = decode(link, frame, version)?;
+        let response = decode_api_versions(link, frame, version)?;
         match ErrorCode::from_wire(response.error_code) {
             ErrorCode::None => return Ok(Versions::from_wire(&response)),
             ErrorCode::UnsupportedVersion if version > 0 => {
-                let theirs = Versions::from_wire(&response);
-                let ours = 0..=version - 1;
-                version = theirs.common(ApiKey::ApiVersions, &ours).unwrap_or(0);
+                let broker_versions = Versions::from_wire(&response);
+                let lower_versions = 0..=version - 1;
+                version = broker_versions
+                    .highest_common(ApiKey::ApiVersions, &lower_versions)
+                    .unwrap_or(0);
             }
             code => {
                 return Err(ClientError::broker("ApiVersions", &*link.address, code, None));
@@ -104,15 +111,20 @@ pub(super) async fn negotiate(link: &Link, within: Duration) -> Result<Versions,
     }
 }
 
-/// Decodes a response in `version`, or a refusal of that version, which is always in version 0.
-fn decode(link: &Link, frame: Bytes, version: i16) -> Result<ApiVersionsResponse, ClientError> {
+/// Decodes an ApiVersions response in `version`. A response with `UnsupportedVersion` is always in version 0. Bytes that cannot be decoded mean that the peer is no Kafka broker.
+fn decode_api_versions(
+    link: &Link,
+    frame: Bytes,
+    version: i16,
+) -> Result<ApiVersionsResponse, ClientError> {
     let not_kafka = |error: wire::DecodeError| ClientError::NotKafka {
         address: link.address.to_string(),
         reason: error.to_string(),
     };
     let mut body = frame;
     frame::decode_response_header(&mut body, ApiKey::ApiVersions, version).map_err(not_kafka)?;
-    let refused = body.first_chunk() == Some(&ErrorCode::UnsupportedVersion.number().to_be_bytes());
-    let version = if refused { 0 } else { version };
+    let is_unsupported =
+        body.first_chunk() == Some(&ErrorCode::UnsupportedVersion.number().to_be_bytes());
+    let version = if is_unsupported { 0 } else { version };
     ApiVersionsResponse::decode_exact(body, version).map_err(not_kafka)
 }

@@ -18,68 +18,70 @@ use crate::metadata::TopicPartition;
 use crate::offsets::Isolation;
 use crate::producer::record::RecordHeader;
 
-/// Appends the records in `bytes` and moves the position past them. After an error, the position is
-/// at the damaged batch, and the records before it have been appended.
-pub(super) fn take_batches(
+/// Decodes the fetched batches in `bytes`, appends their visible records to `records`, and moves the position past them. After an error, the position is at the damaged batch, and the records before it have been appended.
+pub(super) fn decode_batches(
     options: &ConsumerOptions,
-    place: &TopicPartition,
+    topic_partition: &TopicPartition,
     state: &mut PartitionState,
     bytes: &Bytes,
     aborted: &[AbortedTransaction],
     records: &mut Vec<ConsumedRecord>,
 ) -> Result<(), ClientError> {
     let mut filter = AbortFilter::new(options.isolation, aborted);
-    let mut decoded = 0;
+    let mut decoded_bytes = 0;
     for batch in records::batches(bytes).tolerating_partial_tail() {
-        let damaged = |reason: String| ClientError::DamagedRecords {
-            topic: place.topic.to_string(),
-            partition: place.partition,
+        let damage_error = |reason: String| ClientError::DamagedRecords {
+            topic: topic_partition.topic.to_string(),
+            partition: topic_partition.partition,
             offset: state.position.0,
             reason,
         };
 
-        let batch = batch.map_err(|error| damaged(error.to_string()))?;
+        let batch = batch.map_err(|error| damage_error(error.to_string()))?;
         if batch.header.last_offset() < state.position {
             continue;
         }
         if options.check_crcs {
-            batch.check_crc().map_err(|error| damaged(error.to_string()))?;
+            batch.check_crc().map_err(|error| damage_error(error.to_string()))?;
         }
 
-        let first = records.len();
+        let len_before = records.len();
         if filter.passes(&batch) {
-            let taken = take_batch(options, place, state.position, bytes, &batch, records);
-            decoded += taken.inspect_err(|_| records.truncate(first)).map_err(damaged)?;
+            let result =
+                decode_batch(options, topic_partition, state.position, bytes, &batch, records);
+            // Drop the records that a damaged batch has added.
+            decoded_bytes +=
+                result.inspect_err(|_| records.truncate(len_before)).map_err(damage_error)?;
         }
 
         state.position = batch.header.next_offset();
         state.leader_epoch = Some(batch.header.leader_epoch).filter(|epoch| epoch.0 >= 0);
         // Compressed batches can grow a thousandfold. The next fetch gets the rest.
-        if decoded > options.batch_bytes_max {
+        if decoded_bytes > options.batch_bytes_max {
             break;
         }
     }
     Ok(())
 }
 
-/// Appends the records of one batch from `position` on. Returns about how much memory the batch's records take.
-fn take_batch(
+/// Decodes one batch out of the fetched `bytes`, and appends its records from `position` on. Returns about how much memory the batch's records take.
+fn decode_batch(
     options: &ConsumerOptions,
-    place: &TopicPartition,
+    topic_partition: &TopicPartition,
     position: Offset,
     bytes: &Bytes,
     batch: &Batch<'_>,
     records: &mut Vec<ConsumedRecord>,
 ) -> Result<usize, String> {
-    let section = batch.uncompressed_records(options.batch_bytes_max);
+    let record_bytes = batch.uncompressed_records(options.batch_bytes_max);
     // Keys and values share the memory of the response or of the decompressed batch.
-    let section = match section.map_err(|error| error.to_string())? {
-        Cow::Borrowed(section) => bytes.slice_ref(section),
-        Cow::Owned(section) => Bytes::from(section),
+    let record_bytes = match record_bytes.map_err(|error| error.to_string())? {
+        Cow::Borrowed(record_bytes) => bytes.slice_ref(record_bytes),
+        Cow::Owned(record_bytes) => Bytes::from(record_bytes),
     };
-    let to_bytes = |slice: Option<&[u8]>| slice.map(|slice| section.slice_ref(slice));
+    let to_bytes = |slice: Option<&[u8]>| slice.map(|slice| record_bytes.slice_ref(slice));
 
-    for record in batch.records(&section) {
+    for record in batch.records(&record_bytes) {
         let record = record.map_err(|error| error.to_string())?;
         let offset = batch.header.base_offset.plus(i64::from(record.offset_delta));
         if offset < position {
@@ -91,8 +93,8 @@ fn take_batch(
             value: to_bytes(value),
         });
         records.push(ConsumedRecord {
-            topic: place.topic.clone(),
-            partition: place.partition,
+            topic: topic_partition.topic.clone(),
+            partition: topic_partition.partition,
             offset,
             timestamp: record.timestamp(&batch.header),
             timestamp_type: batch.header.attributes.timestamp_type(),
@@ -102,7 +104,7 @@ fn take_batch(
         });
     }
 
-    Ok(section.len()
+    Ok(record_bytes.len()
         + batch.header.record_count.unsigned_abs() as usize * size_of::<ConsumedRecord>())
 }
 
@@ -112,38 +114,41 @@ fn take_batch(
 /// first offset. A transaction ends at the producer's next abort marker.
 pub struct AbortFilter<'a> {
     /// Sorted by descending first offset, so that the next transaction is the last element.
-    ahead: Vec<&'a AbortedTransaction>,
-    producers: HashSet<i64>,
+    upcoming: Vec<&'a AbortedTransaction>,
+    aborted_producers: HashSet<i64>,
 }
 
 impl<'a> AbortFilter<'a> {
-    /// A filter for the batches of one response.
+    /// Creates a filter that hides the `aborted` transactions of one Fetch response. With `ReadUncommitted`, it hides none.
     #[must_use]
     pub fn new(isolation: Isolation, aborted: &'a [AbortedTransaction]) -> Self {
-        let mut ahead: Vec<_> = match isolation {
+        let mut upcoming: Vec<_> = match isolation {
             Isolation::ReadCommitted => aborted.iter().collect(),
             Isolation::ReadUncommitted => Vec::new(),
         };
-        ahead.sort_by_key(|transaction| std::cmp::Reverse(transaction.first_offset));
-        AbortFilter { ahead, producers: HashSet::new() }
+        upcoming.sort_by_key(|transaction| std::cmp::Reverse(transaction.first_offset));
+        AbortFilter { upcoming, aborted_producers: HashSet::new() }
     }
 
-    /// Whether a reader sees the batch. Call it for every batch, in order.
+    /// Whether a consumer sees the batch: false for control batches and batches of aborted transactions. Call it for every batch, in order, because it tracks where those transactions begin and end.
+    #[deprecated = "RN:pub:3096597:passes:is_visible"]
     pub fn passes(&mut self, batch: &Batch<'_>) -> bool {
-        let last = batch.header.last_offset().0;
-        while let Some(begun) = self.ahead.pop_if(|begun| begun.first_offset <= last) {
-            self.producers.insert(begun.producer_id);
+        let last_offset = batch.header.last_offset().0;
+        while let Some(transaction) =
+            self.upcoming.pop_if(|transaction| transaction.first_offset <= last_offset)
+        {
+            self.aborted_producers.insert(transaction.producer_id);
         }
 
         let producer = batch.header.producer_id.map_or(-1, |id| id.0);
         if batch.header.attributes.is_control() {
             let marker = batch.records(batch.record_section()).next();
-            let kind = marker.and_then(Result::ok).map(|r| ControlKind::parse_key(r.key));
+            let kind = marker.and_then(Result::ok).map(|record| ControlKind::parse_key(record.key));
             if matches!(kind, Some(Ok(ControlKind::Abort))) {
-                self.producers.remove(&producer);
+                self.aborted_producers.remove(&producer);
             }
             return false;
         }
-        !(batch.header.attributes.is_transactional() && self.producers.contains(&producer))
+        !(batch.header.attributes.is_transactional() && self.aborted_producers.contains(&producer))
     }
 }

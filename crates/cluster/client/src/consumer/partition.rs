@@ -42,9 +42,9 @@ pub struct PartitionState {
     /// Whether the partition is paused.
     pub paused: bool,
     /// The leader epoch in which the position was last validated.
-    pub(super) checked_in: Option<LeaderEpoch>,
+    pub(super) validated_epoch: Option<LeaderEpoch>,
     /// The last stable offset, as of the last response.
-    pub(super) stable_end: Option<Offset>,
+    pub(super) last_stable_offset: Option<Offset>,
 }
 
 impl PartitionState {
@@ -56,15 +56,16 @@ impl PartitionState {
 }
 
 impl PartitionState {
-    pub(super) fn at(position: Offset) -> Self {
+    /// The state of a newly assigned partition, before its first fetch.
+    pub(super) fn starting_at(position: Offset) -> Self {
         PartitionState {
             position,
             leader_epoch: None,
             high_watermark: None,
             log_start: None,
             paused: false,
-            checked_in: None,
-            stable_end: None,
+            validated_epoch: None,
+            last_stable_offset: None,
         }
     }
 }

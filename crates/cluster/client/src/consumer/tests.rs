@@ -7,7 +7,7 @@ use wire::messages::fetch::AbortedTransaction;
 use super::*;
 use crate::ClientOptions;
 use crate::offsets::Isolation;
-use crate::testing::{FakeBroker, Fault};
+use crate::testing::{FakeBroker, InjectedFault};
 
 const SOON: Duration = Duration::from_millis(20);
 
@@ -122,8 +122,8 @@ async fn what_cannot_be_asked_now_has_its_error_and_is_not_asked_again() {
     broker.create_topic("t", 2);
     let cluster = cluster(&broker).await;
     let wanted = [0, 1].map(|id| (TopicPartition::new("t", id), OffsetSpec::Latest));
-    let ask = || offsets::list_offsets_now(&cluster, Isolation::default(), &wanted);
-    broker.fail_next(ApiKey::ListOffsets, Fault::Refuse(ErrorCode::KafkaStorageError));
+    let ask = || offsets::try_list_offsets(&cluster, Isolation::default(), &wanted);
+    broker.fail_next(ApiKey::ListOffsets, InjectedFault::Reject(ErrorCode::KafkaStorageError));
     for answer in ask().await {
         assert_eq!(answer.unwrap_err().code(), Some(ErrorCode::KafkaStorageError));
     }
@@ -154,10 +154,10 @@ async fn faults_that_pass_lose_and_repeat_nothing() {
     broker.create_topic("t", 1);
     fill(&broker, 0, 10, Codec::None);
     for code in [ErrorCode::NotLeaderOrFollower, ErrorCode::FencedLeaderEpoch] {
-        broker.fail_next(ApiKey::Fetch, Fault::Refuse(code));
+        broker.fail_next(ApiKey::Fetch, InjectedFault::Reject(code));
     }
 
-    broker.fail_next(ApiKey::Fetch, Fault::LoseAnswer);
+    broker.fail_next(ApiKey::Fetch, InjectedFault::LoseResponse);
     let options = ConsumerOptions { partition_max_bytes: 200, ..Default::default() };
     let mut consumer = Consumer::new(&cluster(&broker).await, options);
     consumer.assign_topic("t", OffsetSpec::Earliest).await.unwrap();
@@ -172,7 +172,7 @@ async fn a_refusal_for_good_is_returned() {
     broker.create_topic("t", 1);
     let mut consumer = Consumer::new(&cluster(&broker).await, ConsumerOptions::default());
     consumer.assign_topic("t", OffsetSpec::Earliest).await.unwrap();
-    broker.fail_next(ApiKey::Fetch, Fault::Refuse(ErrorCode::TopicAuthorizationFailed));
+    broker.fail_next(ApiKey::Fetch, InjectedFault::Reject(ErrorCode::TopicAuthorizationFailed));
     let error = consumer.poll(SOON).await.unwrap_err();
     assert_eq!(error.code(), Some(ErrorCode::TopicAuthorizationFailed));
     assert!(error.to_string().contains("t-0"), "{error}");

@@ -17,7 +17,7 @@ pub struct Subscriber {
     pub topics: Vec<Arc<str>>,
 }
 
-/// The partitions of each member, by member id. Members without partitions are included.
+/// Kafka's range assignor: splits each topic's partitions into consecutive ranges over its subscribers. Returns the partitions of each member, by member id. Members without partitions are included.
 #[must_use]
 pub fn range_assignment(
     subscribers: &[Subscriber],
@@ -34,18 +34,21 @@ pub fn range_assignment(
     for (topic, &count) in partition_counts {
         let consumers: Vec<_> =
             ordered.iter().filter(|member| member.topics.contains(topic)).collect();
-        let (Some(each), Some(extra)) =
+        let (Some(per_consumer), Some(remainder)) =
             (count.checked_div(consumers.len()), count.checked_rem(consumers.len()))
         else {
+            // Nobody subscribes to this topic.
             continue;
         };
 
         let mut partitions = 0_i32..;
         for (index, member) in consumers.iter().enumerate() {
-            let len = each + usize::from(index < extra);
+            // The first `remainder` consumers get one partition more.
+            let len = per_consumer + usize::from(index < remainder);
             if let Some(assigned) = assignment.get_mut(&member.member_id) {
-                let run = partitions.by_ref().take(len);
-                assigned.extend(run.map(|partition| TopicPartition::new(topic.clone(), partition)));
+                let range = partitions.by_ref().take(len);
+                assigned
+                    .extend(range.map(|partition| TopicPartition::new(topic.clone(), partition)));
             }
         }
     }

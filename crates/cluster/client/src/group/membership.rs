@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use records::{LeaderEpoch, Offset};
 use tokio::task::AbortHandle;
 use wire::messages::consumer_protocol::{
-    ConsumerProtocolAssignment, ConsumerProtocolSubscription, TopicPartition as WirePlaces,
+    ConsumerProtocolAssignment, ConsumerProtocolSubscription, TopicPartition as WireTopicPartitions,
 };
 use wire::messages::heartbeat::HeartbeatRequest;
 use wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
@@ -30,14 +30,14 @@ use crate::metadata::TopicPartition;
 /// The protocol type of consumer groups.
 const PROTOCOL_TYPE: &str = "consumer";
 /// The assignor.
-const PROTOCOL: &str = "range";
+const ASSIGNOR_NAME: &str = "range";
 /// Version of the subscription and assignment payloads. Brokers do not read them, and old members
 /// support this version.
 const PAYLOAD_VERSION: i16 = 1;
 /// The first version of LeaveGroup that takes a list of members.
-const LEAVE_BY_LIST: i16 = 3;
+const BATCHED_LEAVE_MIN_VERSION: i16 = 3;
 /// Time the coordinator may take on top of the rebalance timeout.
-const JOIN_GRACE: Duration = Duration::from_secs(5);
+const JOIN_TIMEOUT_MARGIN: Duration = Duration::from_secs(5);
 
 /// What ended a membership.
 #[derive(Clone, Debug)]
@@ -45,23 +45,22 @@ pub(super) enum MembershipLoss {
     /// The group rebalances. This is still a member until it joins again.
     Rebalance,
     /// The group removed this member, which may join again.
-    Generation,
-    /// The coordinator refuses this member for good: another member has its instance id, or it has
-    /// no right to read in this group.
-    Refused(ClientError),
+    Evicted,
+    /// The coordinator rejects this member permanently: another member has its instance id, or it has no permission to read in this group.
+    Rejected(ClientError),
 }
 
 impl MembershipLoss {
-    /// What an error says about the membership, if anything.
-    pub(super) fn by(error: &ClientError) -> Option<MembershipLoss> {
+    /// Classifies an error from the group coordinator. `None` if it does not affect the membership.
+    pub(super) fn from_error(error: &ClientError) -> Option<MembershipLoss> {
         match error.code()? {
             ErrorCode::RebalanceInProgress => Some(MembershipLoss::Rebalance),
             ErrorCode::IllegalGeneration | ErrorCode::UnknownMemberId => {
-                Some(MembershipLoss::Generation)
+                Some(MembershipLoss::Evicted)
             }
             ErrorCode::FencedInstanceId
             | ErrorCode::GroupAuthorizationFailed
-            | ErrorCode::InvalidGroupId => Some(MembershipLoss::Refused(error.clone())),
+            | ErrorCode::InvalidGroupId => Some(MembershipLoss::Rejected(error.clone())),
             _ => None,
         }
     }
@@ -69,7 +68,7 @@ impl MembershipLoss {
 
 /// The identity of this member, shared with the heartbeat task.
 #[derive(Clone, Debug)]
-struct Identity {
+struct MemberSession {
     cluster: Cluster,
     group: String,
     instance_id: Option<Str>,
@@ -81,15 +80,16 @@ struct Identity {
 #[derive(Debug)]
 pub(super) struct Membership {
     options: GroupOptions,
-    identity: Identity,
+    session: MemberSession,
     joined: bool,
-    lost: Arc<Mutex<Option<MembershipLoss>>>,
+    loss: Arc<Mutex<Option<MembershipLoss>>>,
     heartbeat: Option<AbortHandle>,
 }
 
 impl Membership {
+    /// Creates the state of a consumer that has not joined its group yet.
     pub(super) fn new(cluster: &Cluster, options: &GroupOptions) -> Self {
-        let identity = Identity {
+        let session = MemberSession {
             // A join waits at the coordinator for other members, who may be in this process.
             cluster: cluster.with_own_connections(),
             group: options.group.clone(),
@@ -97,8 +97,8 @@ impl Membership {
             member_id: Str::EMPTY,
             generation: -1,
         };
-        let lost = Arc::default();
-        Membership { options: options.clone(), identity, joined: false, lost, heartbeat: None }
+        let loss = Arc::default();
+        Membership { options: options.clone(), session, joined: false, loss, heartbeat: None }
     }
 
     pub(super) fn is_member(&self) -> bool {
@@ -106,43 +106,43 @@ impl Membership {
     }
 
     pub(super) fn member_id(&self) -> Option<&str> {
-        Some(&*self.identity.member_id).filter(|id| !id.is_empty())
+        Some(&*self.session.member_id).filter(|id| !id.is_empty())
     }
 
     /// What ended the membership since the last join, if anything.
-    pub(super) fn lost(&self) -> Option<MembershipLoss> {
-        self.lost.lock().clone()
+    pub(super) fn loss(&self) -> Option<MembershipLoss> {
+        self.loss.lock().clone()
     }
 
-    /// Fails if the coordinator has refused this member for good.
-    pub(super) fn check(&self) -> Result<(), ClientError> {
-        match &*self.lost.lock() {
-            Some(MembershipLoss::Refused(error)) => Err(error.clone()),
+    /// Fails if the coordinator has rejected this member permanently.
+    pub(super) fn ensure_not_rejected(&self) -> Result<(), ClientError> {
+        match &*self.loss.lock() {
+            Some(MembershipLoss::Rejected(error)) => Err(error.clone()),
             _ => Ok(()),
         }
     }
 
     /// Stores what an error says about the membership.
-    fn note(&self, error: &ClientError) {
-        if let Some(lost) = MembershipLoss::by(error) {
-            *self.lost.lock() = Some(lost);
+    fn record_loss(&self, error: &ClientError) {
+        if let Some(loss) = MembershipLoss::from_error(error) {
+            *self.loss.lock() = Some(loss);
         }
     }
 
-    /// Joins the group and returns the assigned partitions.
+    /// Joins the group, starts the heartbeats, and returns the assigned partitions. Retries until the rebalance timeout has passed.
     pub(super) async fn join(
         &mut self,
         topics: &[Arc<str>],
     ) -> Result<Vec<TopicPartition>, ClientError> {
         self.stop_heartbeat();
         self.joined = false;
-        let within = self.options.rebalance_timeout + JOIN_GRACE;
-        let cluster = self.identity.cluster.clone();
-        let mut backoff = cluster.backoff_within(within);
+        let timeout = self.options.rebalance_timeout + JOIN_TIMEOUT_MARGIN;
+        let cluster = self.session.cluster.clone();
+        let mut backoff = cluster.backoff_with_timeout(timeout);
         loop {
             let error = match self.join_once(topics).await {
                 Ok(assigned) => {
-                    *self.lost.lock() = None;
+                    *self.loss.lock() = None;
                     self.joined = true;
                     self.start_heartbeat();
                     return Ok(assigned);
@@ -153,13 +153,14 @@ impl Membership {
                 // The response contained the member id to join with.
                 Some(ErrorCode::MemberIdRequired) => continue,
                 Some(ErrorCode::UnknownMemberId | ErrorCode::IllegalGeneration) => {
-                    self.identity.member_id = Str::EMPTY;
-                    self.identity.generation = -1;
+                    // The group has dropped this member, so join as a new one.
+                    self.session.member_id = Str::EMPTY;
+                    self.session.generation = -1;
                 }
                 Some(ErrorCode::RebalanceInProgress) => {}
                 _ if error.is_retriable() => {}
                 _ => {
-                    self.note(&error);
+                    self.record_loss(&error);
                     return Err(error);
                 }
             }
@@ -179,39 +180,40 @@ impl Membership {
             ClientError::Encode { address: "the coordinator".to_owned(), api: "JoinGroup", error }
         })?;
         let request = JoinGroupRequest {
-            group_id: self.identity.group.as_str().into(),
+            group_id: self.session.group.as_str().into(),
             session_timeout_ms: millis(self.options.session_timeout),
             rebalance_timeout_ms: millis(self.options.rebalance_timeout),
-            member_id: self.identity.member_id.clone(),
-            group_instance_id: self.identity.instance_id.clone(),
+            member_id: self.session.member_id.clone(),
+            group_instance_id: self.session.instance_id.clone(),
             protocol_type: Str::from_static(PROTOCOL_TYPE),
             protocols: vec![JoinGroupRequestProtocol {
-                name: Str::from_static(PROTOCOL),
+                name: Str::from_static(ASSIGNOR_NAME),
                 metadata,
             }],
             ..JoinGroupRequest::default()
         };
 
-        let within = self.options.rebalance_timeout + JOIN_GRACE;
-        let response = self.identity.ask(&request, within).await?;
+        let timeout = self.options.rebalance_timeout + JOIN_TIMEOUT_MARGIN;
+        let response = self.session.send_to_coordinator(&request, timeout).await?;
+        // Store the id before the error is checked, because `MemberIdRequired` comes with the id to retry with.
         if !response.member_id.is_empty() {
-            self.identity.member_id = response.member_id.detach();
+            self.session.member_id = response.member_id.detach();
         }
 
-        self.identity.check::<JoinGroupRequest>(response.error_code)?;
-        self.identity.generation = response.generation_id;
-        let leads = response.leader == response.member_id && !response.skip_assignment;
-        let assignments = if leads { self.assign(&response).await? } else { Vec::new() };
+        self.session.check_error_code::<JoinGroupRequest>(response.error_code)?;
+        self.session.generation = response.generation_id;
+        let is_leader = response.leader == response.member_id && !response.skip_assignment;
+        let assignments = if is_leader { self.assign(&response).await? } else { Vec::new() };
         self.sync(assignments).await
     }
 
-    /// Assigns the partitions, as the group's leader.
+    /// Computes every member's assignment with the range assignor, as the group's leader, and encodes it for SyncGroup.
     async fn assign(
         &self,
-        joined: &JoinGroupResponse,
+        join_response: &JoinGroupResponse,
     ) -> Result<Vec<SyncGroupRequestAssignment>, ClientError> {
-        let mut subscribers = Vec::with_capacity(joined.members.len());
-        for member in &joined.members {
+        let mut subscribers = Vec::with_capacity(join_response.members.len());
+        for member in &join_response.members {
             // A member with an unreadable subscription gets no partitions, and the others continue.
             let subscription = ConsumerProtocolSubscription::from_payload(member.metadata.clone())
                 .unwrap_or_default();
@@ -222,32 +224,32 @@ impl Membership {
             });
         }
 
-        let mut counts = BTreeMap::new();
+        let mut partition_counts = BTreeMap::new();
         for topic in subscribers.iter().flat_map(|member| &member.topics) {
-            if counts.contains_key(topic) {
+            if partition_counts.contains_key(topic) {
                 continue;
             }
             // The number of partitions may have changed since it was cached.
-            self.identity.cluster.uncache_topic(topic);
-            match self.identity.cluster.topic(topic).await {
-                Ok(found) => counts.insert(topic.clone(), found.partitions.len()),
+            self.session.cluster.uncache_topic(topic);
+            match self.session.cluster.topic(topic).await {
+                Ok(metadata) => partition_counts.insert(topic.clone(), metadata.partitions.len()),
                 // A topic that does not exist has no partitions yet.
-                Err(ClientError::UnknownTopic { .. }) => counts.insert(topic.clone(), 0),
+                Err(ClientError::UnknownTopic { .. }) => partition_counts.insert(topic.clone(), 0),
                 Err(error) => return Err(error),
             };
         }
 
         let mut assignments = Vec::with_capacity(subscribers.len());
-        for (member_id, places) in range_assignment(&subscribers, &counts) {
-            let mut assigned: Vec<WirePlaces> = Vec::new();
-            for place in places {
+        for (member_id, topic_partitions) in range_assignment(&subscribers, &partition_counts) {
+            let mut assigned: Vec<WireTopicPartitions> = Vec::new();
+            for topic_partition in topic_partitions {
                 match assigned.last_mut() {
-                    Some(last) if *last.topic == *place.topic => {
-                        last.partitions.push(place.partition);
+                    Some(last) if *last.topic == *topic_partition.topic => {
+                        last.partitions.push(topic_partition.partition);
                     }
-                    _ => assigned.push(WirePlaces {
-                        topic: (&*place.topic).into(),
-                        partitions: vec![place.partition],
+                    _ => assigned.push(WireTopicPartitions {
+                        topic: (&*topic_partition.topic).into(),
+                        partitions: vec![topic_partition.partition],
                     }),
                 }
             }
@@ -272,18 +274,18 @@ impl Membership {
         assignments: Vec<SyncGroupRequestAssignment>,
     ) -> Result<Vec<TopicPartition>, ClientError> {
         let request = SyncGroupRequest {
-            group_id: self.identity.group.as_str().into(),
-            generation_id: self.identity.generation,
-            member_id: self.identity.member_id.clone(),
-            group_instance_id: self.identity.instance_id.clone(),
+            group_id: self.session.group.as_str().into(),
+            generation_id: self.session.generation,
+            member_id: self.session.member_id.clone(),
+            group_instance_id: self.session.instance_id.clone(),
             protocol_type: Some(Str::from_static(PROTOCOL_TYPE)),
-            protocol_name: Some(Str::from_static(PROTOCOL)),
+            protocol_name: Some(Str::from_static(ASSIGNOR_NAME)),
             assignments,
         };
 
-        let within = self.options.rebalance_timeout + JOIN_GRACE;
-        let response = self.identity.ask(&request, within).await?;
-        self.identity.check::<SyncGroupRequest>(response.error_code)?;
+        let timeout = self.options.rebalance_timeout + JOIN_TIMEOUT_MARGIN;
+        let response = self.session.send_to_coordinator(&request, timeout).await?;
+        self.session.check_error_code::<SyncGroupRequest>(response.error_code)?;
         if response.assignment.is_empty() {
             return Ok(Vec::new());
         }
@@ -297,101 +299,102 @@ impl Membership {
                 }
             })?;
 
-        let mut places = Vec::new();
+        let mut topic_partitions = Vec::new();
         for assigned in &assignment.assigned_partitions {
             let topic: Arc<str> = Arc::from(&*assigned.topic);
-            places
+            topic_partitions
                 .extend(assigned.partitions.iter().map(|p| TopicPartition::new(topic.clone(), *p)));
         }
-        Ok(places)
+        Ok(topic_partitions)
     }
 
     /// The group's committed offsets for these partitions.
-    pub(super) async fn committed(
+    pub(super) async fn fetch_committed_offsets(
         &self,
-        places: &[TopicPartition],
+        topic_partitions: &[TopicPartition],
     ) -> Result<BTreeMap<TopicPartition, Offset>, ClientError> {
-        let identity = &self.identity;
-        let found = group_offsets::fetch(&identity.cluster, &identity.group, Some(places)).await?;
-        Ok(found.into_iter().map(|committed| (committed.place, committed.offset)).collect())
+        let session = &self.session;
+        let offsets =
+            group_offsets::fetch(&session.cluster, &session.group, Some(topic_partitions)).await?;
+        Ok(offsets.into_iter().map(|committed| (committed.place, committed.offset)).collect())
     }
 
-    /// Commits positions as this member.
+    /// Commits the positions as this member. If the error means that the member has to rejoin, records that for the next poll.
     pub(super) async fn commit(
         &self,
         positions: &[(TopicPartition, PartitionState)],
     ) -> Result<(), ClientError> {
         let offsets: Vec<_> = positions
             .iter()
-            .map(|(place, state)| group_offsets::NewOffset {
-                place: place.clone(),
+            .map(|(topic_partition, state)| group_offsets::OffsetToCommit {
+                topic_partition: topic_partition.clone(),
                 offset: state.position,
                 leader_epoch: state.leader_epoch.unwrap_or(LeaderEpoch::NONE),
                 metadata: None,
             })
             .collect();
 
-        let identity = &self.identity;
-        let member = group_offsets::Committer {
-            generation: identity.generation,
-            member_id: identity.member_id.clone(),
-            instance_id: identity.instance_id.clone(),
+        let session = &self.session;
+        let committer = group_offsets::Committer {
+            generation: session.generation,
+            member_id: session.member_id.clone(),
+            instance_id: session.instance_id.clone(),
         };
         let result =
-            group_offsets::commit(&identity.cluster, &identity.group, &member, &offsets).await;
+            group_offsets::commit(&session.cluster, &session.group, &committer, &offsets).await;
         if let Err(error) = &result {
-            self.note(error);
+            self.record_loss(error);
         }
         result
     }
 
-    /// Leaves the group, unless the member is static.
+    /// Stops the heartbeats and sends LeaveGroup. A static member sends none, so that it keeps its partitions over a restart.
     pub(super) async fn leave(&mut self) -> Result<(), ClientError> {
         self.stop_heartbeat();
         let was_member = std::mem::take(&mut self.joined);
-        if !was_member || self.identity.instance_id.is_some() {
+        if !was_member || self.session.instance_id.is_some() {
             return Ok(());
         }
 
         let coordinator =
-            self.identity.cluster.coordinator(CoordinatorKind::Group, &self.identity.group).await?;
+            self.session.cluster.coordinator(CoordinatorKind::Group, &self.session.group).await?;
         let mut request = LeaveGroupRequest {
-            group_id: self.identity.group.as_str().into(),
+            group_id: self.session.group.as_str().into(),
             ..LeaveGroupRequest::default()
         };
 
-        if coordinator.version::<LeaveGroupRequest>()? >= LEAVE_BY_LIST {
+        if coordinator.version::<LeaveGroupRequest>()? >= BATCHED_LEAVE_MIN_VERSION {
             request.members = vec![MemberIdentity {
-                member_id: self.identity.member_id.clone(),
+                member_id: self.session.member_id.clone(),
                 ..MemberIdentity::default()
             }];
         } else {
-            request.member_id = self.identity.member_id.clone();
+            request.member_id = self.session.member_id.clone();
         }
 
         let response = coordinator.send(&request).await?;
-        self.identity.check::<LeaveGroupRequest>(response.error_code)
+        self.session.check_error_code::<LeaveGroupRequest>(response.error_code)
     }
 
-    /// Starts the task that sends heartbeats. It stores in `lost` why the member has to rejoin, and ends once the member is out
-    /// of the group.
+    /// Starts the task that sends heartbeats. It stores in `loss` why the member has to rejoin, and ends once the member is out of the group.
     fn start_heartbeat(&mut self) {
-        let identity = self.identity.clone();
-        let lost = self.lost.clone();
+        let session = self.session.clone();
+        let loss = self.loss.clone();
         let interval = self.options.heartbeat_interval;
         let task = env::spawn(async move {
             loop {
                 env::clock::sleep(interval).await;
-                let Err(error) = identity.heartbeat().await else { continue };
-                let Some(reason) = MembershipLoss::by(&error) else {
+                let Err(error) = session.heartbeat().await else { continue };
+                let Some(reason) = MembershipLoss::from_error(&error) else {
                     // The coordinator moved or is unreachable. The session outlasts a missed
                     // heartbeat.
-                    tracing::debug!(group = %identity.group, %error, "heartbeat failed");
+                    tracing::debug!(group = %session.group, %error, "heartbeat failed");
                     continue;
                 };
 
+                // Heartbeats continue during a rebalance, because the consumer is a member until it rejoins.
                 let is_member = matches!(reason, MembershipLoss::Rebalance);
-                *lost.lock() = Some(reason);
+                *loss.lock() = Some(reason);
                 if !is_member {
                     return;
                 }
@@ -413,15 +416,15 @@ impl Drop for Membership {
     }
 }
 
-impl Identity {
+impl MemberSession {
     /// Sends a request to the group's coordinator. Forgets the cached coordinator if that fails.
-    async fn ask<R: Request>(
+    async fn send_to_coordinator<R: Request>(
         &self,
         request: &R,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<R::Response, ClientError> {
         let coordinator = self.cluster.coordinator(CoordinatorKind::Group, &self.group).await?;
-        let result = coordinator.send_within(request, within).await;
+        let result = coordinator.send_within(request, timeout).await;
         if result.is_err() {
             self.cluster.forget_coordinator(CoordinatorKind::Group, &self.group);
         }
@@ -430,7 +433,7 @@ impl Identity {
 
     /// Turns an error code of the response to `R` into an error. Forgets the cached coordinator if the code says that it has
     /// moved.
-    fn check<R: Request>(&self, code: i16) -> Result<(), ClientError> {
+    fn check_error_code<R: Request>(&self, code: i16) -> Result<(), ClientError> {
         let code = ErrorCode::from_wire(code);
         if matches!(code, ErrorCode::NotCoordinator | ErrorCode::CoordinatorNotAvailable) {
             self.cluster.forget_coordinator(CoordinatorKind::Group, &self.group);
@@ -446,8 +449,9 @@ impl Identity {
             member_id: self.member_id.clone(),
             group_instance_id: self.instance_id.clone(),
         };
-        let response = self.ask(&request, self.cluster.options().request_timeout).await?;
-        self.check::<HeartbeatRequest>(response.error_code)
+        let response =
+            self.send_to_coordinator(&request, self.cluster.options().request_timeout).await?;
+        self.check_error_code::<HeartbeatRequest>(response.error_code)
     }
 }
 

@@ -5,7 +5,7 @@ use wire::{ApiKey, ErrorCode};
 
 use super::*;
 use crate::ClientOptions;
-use crate::testing::{FakeBroker, Fault};
+use crate::testing::{FakeBroker, InjectedFault};
 
 const SOON: Duration = Duration::from_millis(20);
 
@@ -56,7 +56,7 @@ async fn joins_reads_commits_and_leaves() {
 async fn joins_again_when_the_group_rebalances() {
     let (broker, mut member) = started().await;
     member.poll(SOON).await.unwrap();
-    broker.fail_next(ApiKey::Heartbeat, Fault::Refuse(ErrorCode::RebalanceInProgress));
+    broker.fail_next(ApiKey::Heartbeat, InjectedFault::Reject(ErrorCode::RebalanceInProgress));
     let beats = broker.count(ApiKey::Heartbeat);
     while broker.count(ApiKey::Heartbeat) < beats + 2 {
         env::clock::sleep(SOON / 4).await;
@@ -71,8 +71,8 @@ async fn a_member_that_was_thrown_out_comes_back_under_a_new_id() {
     let (broker, mut member) = started().await;
     member.poll(SOON).await.unwrap();
     let first_id = member.member_id().unwrap().to_owned();
-    broker.fail_next(ApiKey::OffsetCommit, Fault::Refuse(ErrorCode::UnknownMemberId));
-    broker.fail_next(ApiKey::JoinGroup, Fault::Refuse(ErrorCode::UnknownMemberId));
+    broker.fail_next(ApiKey::OffsetCommit, InjectedFault::Reject(ErrorCode::UnknownMemberId));
+    broker.fail_next(ApiKey::JoinGroup, InjectedFault::Reject(ErrorCode::UnknownMemberId));
     // The commit of this poll is refused; its records are the old positions' and none are left.
     member.poll(SOON).await.unwrap();
     let again = member.poll(SOON).await.unwrap();
@@ -86,7 +86,7 @@ async fn a_commit_that_is_refused_says_so() {
     let mut member = member;
     member.options.auto_commit = false;
     member.poll(SOON).await.unwrap();
-    broker.fail_next(ApiKey::OffsetCommit, Fault::Refuse(ErrorCode::IllegalGeneration));
+    broker.fail_next(ApiKey::OffsetCommit, InjectedFault::Reject(ErrorCode::IllegalGeneration));
     let error = member.commit().await.unwrap_err();
     assert_eq!(error.code(), Some(ErrorCode::IllegalGeneration));
     assert_eq!(committed(&broker), []);
@@ -95,7 +95,7 @@ async fn a_commit_that_is_refused_says_so() {
 #[tokio::test]
 async fn a_refusal_for_good_ends_the_join() {
     let (broker, mut member) = started().await;
-    broker.fail_next(ApiKey::JoinGroup, Fault::Refuse(ErrorCode::GroupAuthorizationFailed));
+    broker.fail_next(ApiKey::JoinGroup, InjectedFault::Reject(ErrorCode::GroupAuthorizationFailed));
     let error = member.poll(SOON).await.unwrap_err();
     assert_eq!(error.code(), Some(ErrorCode::GroupAuthorizationFailed));
     assert!(error.to_string().contains("group g"), "{error}");
@@ -110,7 +110,7 @@ async fn a_member_that_is_refused_for_good_reads_no_further() {
                 member.poll(SOON).await.unwrap();
             }
 
-            broker.fail_next(api, Fault::Refuse(code));
+            broker.fail_next(api, InjectedFault::Reject(code));
             let first = env::clock::timeout(SOON * 100, async {
                 loop {
                     if let Err(error) = member.poll(SOON / 4).await {
@@ -137,7 +137,7 @@ async fn waiting_at_the_coordinator_holds_nobody_else_up() {
     let (broker, member) = started().await;
     let cluster = member.cluster().clone();
     let mut member = member;
-    broker.fail_next(ApiKey::JoinGroup, Fault::Ignore);
+    broker.fail_next(ApiKey::JoinGroup, InjectedFault::Ignore);
     let joining = tokio::spawn(async move { member.poll(SOON).await.map(drop) });
     while broker.count(ApiKey::JoinGroup) == 0 {
         env::clock::sleep(SOON / 4).await;

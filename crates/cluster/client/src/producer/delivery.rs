@@ -26,16 +26,16 @@ pub(super) type OutcomeReceiver = watch::Receiver<Option<Result<Appended, Client
 pub struct Delivery {
     pub(super) outcome: OutcomeReceiver,
     pub(super) partition: i32,
-    pub(super) index: i64,
+    pub(super) index_in_batch: i64,
 }
 
 impl Delivery {
     /// Waits until the record is acknowledged or has failed.
     pub async fn wait(mut self) -> Result<Delivered, ClientError> {
-        let outcome = outcome_of(&mut self.outcome).await?;
+        let outcome = wait_for_outcome(&mut self.outcome).await?;
         Ok(Delivered {
             partition: self.partition,
-            offset: outcome.base_offset.map(|base| base.plus(self.index)),
+            offset: outcome.base_offset.map(|base| base.plus(self.index_in_batch)),
             append_time: outcome.append_time,
         })
     }
@@ -47,7 +47,9 @@ impl Delivery {
     }
 }
 
-pub(super) async fn outcome_of(receiver: &mut OutcomeReceiver) -> Result<Appended, ClientError> {
+pub(super) async fn wait_for_outcome(
+    receiver: &mut OutcomeReceiver,
+) -> Result<Appended, ClientError> {
     match receiver.wait_for(Option::is_some).await {
         Ok(outcome) => outcome.clone().unwrap_or(Err(ClientError::Closed)),
         Err(_) => Err(ClientError::Closed),

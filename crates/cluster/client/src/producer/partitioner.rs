@@ -26,32 +26,31 @@ struct StickyPartition {
 }
 
 impl Partitioner {
-    /// Chooses one of `count` partitions for a record of `bytes`: by the hash of its key, or else the topic's current sticky
-    /// partition.
+    /// Chooses the partition of a record: by the hash of its key, or else the topic's sticky partition. That one is replaced at random once it has received a batch's worth of bytes.
     pub(super) fn choose(
         &self,
         record: &NewRecord,
-        count: usize,
-        bytes: usize,
+        partition_count: usize,
+        record_bytes: usize,
         options: &ProducerOptions,
         env: &Env,
     ) -> i32 {
         if let Some(key) = &record.key {
-            return partition_for_key(key, count);
+            return partition_for_key(key, partition_count);
         }
 
         let mut sticky = self.sticky.lock();
         if let Some(current) = sticky.get_mut(&record.topic) {
-            current.bytes += bytes;
-            let exists = usize::try_from(current.partition).is_ok_and(|p| p < count);
+            current.bytes += record_bytes;
+            let exists = usize::try_from(current.partition).is_ok_and(|p| p < partition_count);
             if exists && current.bytes <= options.batch_bytes {
                 return current.partition;
             }
         }
 
-        let count = u64::try_from(count).unwrap_or(1).max(1);
-        let partition = i32::try_from(env.random.next_u64() % count).unwrap_or(0);
-        sticky.insert(record.topic.clone(), StickyPartition { partition, bytes });
+        let partition_count = u64::try_from(partition_count).unwrap_or(1).max(1);
+        let partition = i32::try_from(env.random.next_u64() % partition_count).unwrap_or(0);
+        sticky.insert(record.topic.clone(), StickyPartition { partition, bytes: record_bytes });
         partition
     }
 }

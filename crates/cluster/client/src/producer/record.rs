@@ -67,7 +67,9 @@ impl NewRecord {
         const HEADER_FIELDS: usize = 5 + 5;
         let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
         let headers = self.headers.iter();
-        let headers = headers.map(|h| HEADER_FIELDS + h.name.len() + len(&h.value)).sum::<usize>();
+        let headers = headers
+            .map(|header| HEADER_FIELDS + header.name.len() + len(&header.value))
+            .sum::<usize>();
         FIELDS + len(&self.key) + len(&self.value) + headers
     }
 }

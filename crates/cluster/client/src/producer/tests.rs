@@ -11,7 +11,7 @@ use super::options::Acks;
 use super::record::RecordHeader;
 use super::*;
 use crate::ClientOptions;
-use crate::testing::{FakeBroker, Fault};
+use crate::testing::{FakeBroker, InjectedFault};
 
 async fn producer(broker: &FakeBroker, options: ProducerOptions) -> Producer {
     let client = ClientOptions {
@@ -76,7 +76,7 @@ async fn offsets_run_and_order_is_kept() {
 
 /// Sends one record while Produce meets `faults`. The record must then be there `times` times, and
 /// the delivery succeed if `ok`.
-async fn check_fault(faults: &[Fault], times: usize, ok: bool) {
+async fn check_fault(faults: &[InjectedFault], times: usize, ok: bool) {
     let (broker, producer) = started().await;
     producer.send(NewRecord::new("t", "before")).await.unwrap().wait().await.unwrap();
     for fault in faults {
@@ -95,26 +95,32 @@ async fn check_fault(faults: &[Fault], times: usize, ok: bool) {
 
 #[tokio::test]
 async fn retries_deliver_once() {
-    check_fault(&[Fault::Refuse(ErrorCode::NotLeaderOrFollower)], 1, true).await;
-    check_fault(&[Fault::LoseAnswer], 1, true).await;
-    check_fault(&[Fault::LoseAnswer, Fault::Refuse(ErrorCode::NotEnoughReplicas)], 1, true).await;
-    check_fault(&[Fault::Pretend(ErrorCode::NotEnoughReplicasAfterAppend)], 1, true).await;
-    check_fault(&[Fault::Pretend(ErrorCode::RequestTimedOut)], 1, true).await;
-    check_fault(&[Fault::Ignore], 1, true).await;
+    check_fault(&[InjectedFault::Reject(ErrorCode::NotLeaderOrFollower)], 1, true).await;
+    check_fault(&[InjectedFault::LoseResponse], 1, true).await;
+    check_fault(
+        &[InjectedFault::LoseResponse, InjectedFault::Reject(ErrorCode::NotEnoughReplicas)],
+        1,
+        true,
+    )
+    .await;
+    check_fault(&[InjectedFault::ExecuteAndFail(ErrorCode::NotEnoughReplicasAfterAppend)], 1, true)
+        .await;
+    check_fault(&[InjectedFault::ExecuteAndFail(ErrorCode::RequestTimedOut)], 1, true).await;
+    check_fault(&[InjectedFault::Ignore], 1, true).await;
 }
 
 #[tokio::test]
 async fn a_refusal_for_good_fails_and_the_lane_goes_on() {
-    check_fault(&[Fault::Refuse(ErrorCode::MessageTooLarge)], 0, false).await;
-    check_fault(&[Fault::Refuse(ErrorCode::TopicAuthorizationFailed)], 0, false).await;
-    check_fault(&[Fault::Pretend(ErrorCode::UnknownServerError)], 1, false).await;
+    check_fault(&[InjectedFault::Reject(ErrorCode::MessageTooLarge)], 0, false).await;
+    check_fault(&[InjectedFault::Reject(ErrorCode::TopicAuthorizationFailed)], 0, false).await;
+    check_fault(&[InjectedFault::ExecuteAndFail(ErrorCode::UnknownServerError)], 1, false).await;
 }
 
 #[tokio::test]
 async fn a_forgotten_producer_takes_a_new_id() {
-    check_fault(&[Fault::Refuse(ErrorCode::UnknownProducerId)], 1, true).await;
-    check_fault(&[Fault::Refuse(ErrorCode::OutOfOrderSequenceNumber)], 1, true).await;
-    check_fault(&[Fault::Refuse(ErrorCode::InvalidProducerEpoch); 2], 0, false).await;
+    check_fault(&[InjectedFault::Reject(ErrorCode::UnknownProducerId)], 1, true).await;
+    check_fault(&[InjectedFault::Reject(ErrorCode::OutOfOrderSequenceNumber)], 1, true).await;
+    check_fault(&[InjectedFault::Reject(ErrorCode::InvalidProducerEpoch); 2], 0, false).await;
 }
 
 #[tokio::test]
@@ -208,7 +214,7 @@ async fn weaker_acknowledgements_need_no_producer_id() {
 #[tokio::test]
 async fn dropping_a_producer_ends_what_is_under_way() {
     let (broker, producer) = started().await;
-    broker.fail_next(ApiKey::Produce, Fault::Ignore);
+    broker.fail_next(ApiKey::Produce, InjectedFault::Ignore);
     let delivery = producer.send(NewRecord::new("t", "v")).await.unwrap();
     drop(producer);
     assert!(matches!(delivery.wait().await, Err(ClientError::Closed)));
