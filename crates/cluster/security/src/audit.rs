@@ -1,9 +1,9 @@
-//! The audit log: logins, refusals and changes, one JSON object on each line.
+//! The audit log: logins, denials and changes, one JSON object on each line.
 //!
 //! Callers never wait for the disk. Lines collect in memory, and a blocking thread appends them. A line that is dropped is counted, and the
 //! next line has that count in `lost`. A loss of power may take the last lines.
 //!
-//! Lock order: `writing`, then `pending`.
+//! Lock order: `write_lock`, then `pending`.
 
 use std::io::{self, IoSlice};
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ use crate::caller::Caller;
 use crate::limits::{
     AUDIT_FILE_BYTES, AUDIT_FILES_KEPT, AUDIT_LINES_PER_SECOND, AUDIT_PENDING_BYTES_MAX,
 };
-use crate::meter::Meters;
+use crate::meter::TokenBuckets;
 
 /// Longer texts are truncated, because unauthenticated clients choose some of them.
 const TEXT_BYTES_MAX: usize = 512;
@@ -35,49 +35,48 @@ pub(crate) enum Event {
 }
 
 #[derive(Debug)]
-pub(crate) struct Audit {
+pub(crate) struct AuditLog {
     env: Env,
     path: PathBuf,
-    pending: Mutex<Pending>,
+    pending: Mutex<PendingLines>,
     /// Locked during a write. True if the last write failed.
-    writing: Mutex<bool>,
+    write_lock: Mutex<bool>,
 }
 
 #[derive(Debug, Default)]
-struct Pending {
+struct PendingLines {
     text: String,
     /// The number of lines in `text`, plus the lost events that they report.
     events: u64,
-    lost: u64,
+    dropped_events: u64,
     /// The node has created its `security` directory. Other nodes log in before that, while it waits for its cluster.
-    has_folder: bool,
-    meters: Meters<Event>,
+    has_directory: bool,
+    rate_limits: TokenBuckets<Event>,
 }
 
-impl Audit {
-    pub(crate) fn new(env: Env, path: PathBuf) -> Arc<Audit> {
-        Arc::new(Audit { env, path, pending: Mutex::default(), writing: Mutex::default() })
+impl AuditLog {
+    pub(crate) fn new(env: Env, path: PathBuf) -> Arc<AuditLog> {
+        Arc::new(AuditLog { env, path, pending: Mutex::default(), write_lock: Mutex::default() })
     }
 
-    /// Queues one line for the audit log. Drops and counts it if too much is queued, or if events of its kind exceed their rate limit.
-    /// Changes have no rate limit.
+    /// Queues one JSON line for the audit log, with the `operation`, its `subject` and its `result`. Drops and counts the line if too much is queued, or if events of its kind exceed their rate limit. Changes have no rate limit.
     pub(crate) fn record(
-        self: &Arc<Audit>,
+        self: &Arc<AuditLog>,
         event: Event,
         caller: &Caller,
-        [what, subject, result]: [&str; 3],
-        more: Option<(&str, serde_json::Value)>,
+        [operation, subject, result]: [&str; 3],
+        extra_field: Option<(&str, serde_json::Value)>,
     ) {
         let now = self.env.clock.monotonic();
         let mut pending = self.pending.lock();
-        // An event is over the limit if the meter demands any pause for it.
-        let is_flood = event != Event::Change
+        // An event is over the limit if the token bucket demands any delay for it.
+        let is_rate_limited = event != Event::Change
             && !pending
-                .meters
+                .rate_limits
                 .charge(event, 1.0, AUDIT_LINES_PER_SECOND, now, Duration::ZERO)
                 .is_zero();
-        if is_flood || pending.text.len() > AUDIT_PENDING_BYTES_MAX {
-            pending.lost += 1;
+        if is_rate_limited || pending.text.len() > AUDIT_PENDING_BYTES_MAX {
+            pending.dropped_events += 1;
             return;
         }
 
@@ -85,36 +84,37 @@ impl Audit {
         let mut line = json!({
             "time": format!("{time:.3}"),
             "event": event,
-            "principal": cut(caller.principal()),
+            "principal": truncate(caller.principal()),
             "address": caller.address(),
-            "what": what,
-            "subject": cut(subject),
-            "result": cut(result),
+            "what": operation,
+            "subject": truncate(subject),
+            "result": truncate(result),
         });
 
-        if let Some((field, value)) = more {
+        if let Some((field, value)) = extra_field {
             line[field] = value;
         }
 
-        let lost = std::mem::take(&mut pending.lost);
-        if lost > 0 {
-            line["lost"] = lost.into();
+        let dropped_events = std::mem::take(&mut pending.dropped_events);
+        if dropped_events > 0 {
+            line["lost"] = dropped_events.into();
         }
+        // The first queued line schedules a flush, which also takes the lines after it.
         if pending.text.is_empty() {
             let audit = self.clone();
             env::blocking(move || audit.flush());
         }
 
         pending.text.push_str(&forms::text::harmless_lines(&format!("{line}\n")));
-        pending.events += 1 + lost;
+        pending.events += 1 + dropped_events;
     }
 
-    /// Writes the queued lines. On a new node, they stay queued until the log's directory exists.
+    /// Writes the queued lines to the audit log. On a new node, they stay queued until the log's directory exists. The events of a failed write count as dropped.
     pub(crate) fn flush(&self) {
-        let mut has_failed = self.writing.lock();
-        let can_write = self.path.parent().is_none_or(|it| self.env.disk.exists(it));
+        let mut last_write_failed = self.write_lock.lock();
+        let can_write = self.path.parent().is_none_or(|directory| self.env.disk.exists(directory));
         let mut pending = self.pending.lock();
-        if !can_write && !pending.has_folder {
+        if !can_write && !pending.has_directory {
             return;
         }
 
@@ -125,19 +125,20 @@ impl Audit {
             return;
         }
 
-        let written = self.append(text.as_bytes());
-        if let Err(error) = &written {
-            self.pending.lock().lost += events;
-            if !*has_failed {
+        let write_result = self.append(text.as_bytes());
+        if let Err(error) = &write_result {
+            self.pending.lock().dropped_events += events;
+            // Log only the first of a series of failures.
+            if !*last_write_failed {
                 tracing::error!(path = %self.path.display(), %error, "cannot write the audit log");
             }
         }
-        *has_failed = written.is_err();
+        *last_write_failed = write_result.is_err();
     }
 
-    /// Notes that the log's directory has been created, and writes the lines that were queued until then.
-    pub(crate) fn settle(&self) {
-        self.pending.lock().has_folder = true;
+    /// Records that the log's directory has been created, and writes the lines that were queued until then.
+    pub(crate) fn on_directory_created(&self) {
+        self.pending.lock().has_directory = true;
         self.flush();
     }
 
@@ -148,17 +149,19 @@ impl Audit {
         let file = disk.open(&self.path, mode)?;
         let len = file.len()?;
         if let Err(error) = file.write_all_at(&[IoSlice::new(lines)], len) {
+            // Remove what was written in part.
             return file.set_len(len).and(Err(error));
         }
         if len < AUDIT_FILE_BYTES {
             return Ok(());
         }
 
-        let older = |number: u32| self.path.with_extension(format!("log.{number}"));
-        for number in (1..AUDIT_FILES_KEPT).rev().filter(|number| disk.exists(&older(*number))) {
-            disk.rename(&older(number), &older(number + 1))?;
+        let rotated_path = |index: u32| self.path.with_extension(format!("log.{index}"));
+        for index in (1..AUDIT_FILES_KEPT).rev().filter(|index| disk.exists(&rotated_path(*index)))
+        {
+            disk.rename(&rotated_path(index), &rotated_path(index + 1))?;
         }
-        disk.rename(&self.path, &older(1))
+        disk.rename(&self.path, &rotated_path(1))
     }
 }
 
@@ -175,7 +178,7 @@ pub struct ValueChange {
 
 /// The field `changes` of a line.
 pub(crate) fn changes_field(changes: &[ValueChange]) -> serde_json::Value {
-    let entry = |ValueChange { name, old, new }: &ValueChange| json!({ "name": cut(name), "old": old.as_deref().map(cut), "new": new.as_deref().map(cut) });
+    let entry = |ValueChange { name, old, new }: &ValueChange| json!({ "name": truncate(name), "old": old.as_deref().map(truncate), "new": new.as_deref().map(truncate) });
     changes.iter().take(CHANGES_MAX).map(entry).collect()
 }
 
@@ -183,7 +186,7 @@ pub(crate) fn changes_field(changes: &[ValueChange]) -> serde_json::Value {
 const CHANGES_MAX: usize = 500;
 
 /// Truncates a text to [`TEXT_BYTES_MAX`].
-fn cut(text: &str) -> &str {
+fn truncate(text: &str) -> &str {
     text.get(..text.floor_char_boundary(TEXT_BYTES_MAX)).unwrap_or_default()
 }
 
@@ -195,11 +198,11 @@ mod tests {
     fn lines_wait_for_the_folder_of_a_new_node() {
         let env = env::sim::Sim::new(1).env();
         let folder = PathBuf::from("/data/security");
-        let audit = Audit::new(env.clone(), folder.join("audit.log"));
+        let audit = AuditLog::new(env.clone(), folder.join("audit.log"));
         audit.pending.lock().text.push_str("login\n");
         audit.flush();
         env.disk.create_dir_all(&folder).unwrap();
-        audit.settle();
+        audit.on_directory_created();
         assert_eq!(env.disk.read(&audit.path, 100).unwrap(), b"login\n");
     }
 }

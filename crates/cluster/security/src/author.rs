@@ -9,6 +9,7 @@ use config::SecurityConfig;
 
 /// The sender of a record, with what its permission to send was checked on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:5585408:Author:RecordAuthor"]
 pub struct Author<'a> {
     /// `User:NAME`.
     pub principal: &'a str,
@@ -47,20 +48,19 @@ impl<'a> Author<'a> {
         Author { principal, user: user.unwrap_or_default(), address, destination }
     }
 
-    /// The stored form: fields that are separated by NUL. Only the last one can contain a NUL that
-    /// a client has chosen.
+    /// Encodes the producer of a delayed record for storage, as fields that are separated by NUL. Only the last one can contain a NUL that a client has chosen.
     #[must_use]
     pub fn encode(&self) -> String {
         let Author { principal, user: UserId(user), address, destination } = self;
-        let who = format!("{address}\0{principal}\0{user:x}");
+        let identity = format!("{address}\0{principal}\0{user:x}");
         match destination {
-            Destination::Topic => format!("{who}\0t"),
-            Destination::Exchange(exchange) => format!("{who}\0x\0{exchange}"),
-            Destination::Mqtt { client, name } => format!("{who}\0m\0{client}\0{name}"),
+            Destination::Topic => format!("{identity}\0t"),
+            Destination::Exchange(exchange) => format!("{identity}\0x\0{exchange}"),
+            Destination::Mqtt { client, name } => format!("{identity}\0m\0{client}\0{name}"),
         }
     }
 
-    /// The inverse of [`Author::encode`].
+    /// Parses the NUL-separated fields that [`Author::encode`] writes. `None` if they are malformed.
     #[must_use]
     pub fn decode(bytes: &'a [u8]) -> Option<Author<'a>> {
         let mut fields = str::from_utf8(bytes).ok()?.splitn(5, '\0');
@@ -78,27 +78,31 @@ impl<'a> Author<'a> {
         Some(Author { principal, user, address, destination })
     }
 
-    /// The ACL that would now deny the author to send the record, which is stored in `topic`.
+    /// The deny ACL that would now stop the author from sending the record, which is stored in `topic`. If the author's user has been deleted since, the ACLs that were kept for the deleted user apply.
     #[must_use]
+    #[deprecated = "RN:pub:7868524:denial:denying_acl"]
     pub fn denial<'p>(
         &self,
         config: &SecurityConfig,
         policy: &'p Policy,
         topic: &str,
     ) -> Option<&'p Acl> {
-        let denial_of =
-            |principal: &str| Author { principal, ..*self }.denial_in(config, policy.acls(), topic);
-        let current = policy.user_id(self.principal.strip_prefix("User:")?);
-        if current == Some(self.user) {
-            return denial_of(self.principal);
+        let denying_acl_for = |principal: &str| {
+            Author { principal, ..*self }.denying_acl_in(config, policy.acls(), topic)
+        };
+        let current_user_id = policy.user_id(self.principal.strip_prefix("User:")?);
+        if current_user_id == Some(self.user) {
+            return denying_acl_for(self.principal);
         }
 
         // Until the name has another user, a new denial can only mean the deleted one.
-        let deleted = deleted_principal(self.principal);
-        denial_of(&deleted).or_else(|| denial_of(self.principal).filter(|_| current.is_none()))
+        let deleted_name = deleted_principal(self.principal);
+        denying_acl_for(&deleted_name)
+            .or_else(|| denying_acl_for(self.principal).filter(|_| current_user_id.is_none()))
     }
 
-    fn denial_in<'p>(
+    /// The ACL in `acls` that denies this author writing to the record's destination: `topic`, an AMQP exchange or an MQTT topic. Super users are never denied.
+    fn denying_acl_in<'p>(
         &self,
         config: &SecurityConfig,
         acls: &'p Acls,

@@ -19,18 +19,19 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use self::signer::Signer;
 use crate::certificate::{self, Certificate};
-use crate::error::{SetupError, because};
-use crate::folder::{Folder, Readers, update};
+use crate::error::{SetupError, with_context};
 use crate::limits::{
     AUTHORITY_DAYS, DAY_MS, EXPIRY_NOTICE_MS, NODE_CERTIFICATE_DAYS, STORE_BYTES_MAX,
 };
-use crate::store::{self, Contents};
+use crate::security_dir::{Folder, ReadableBy, write_if_changed};
+use crate::store::{self, StoreContents};
 
 /// The common name of every node. No client gets a certificate with it.
-const NODE_NAME: &str = "walser-node";
+const NODE_COMMON_NAME: &str = "walser-node";
 
 /// A certificate authority with its key, and the other authorities that a node trusts beside it.
 #[derive(Debug)]
+#[deprecated = "RN:pub:5546855:Authority:CertificateAuthority"]
 pub struct Authority {
     key: PrivateKeyDer<'static>,
     pub(crate) certificate: CertificateDer<'static>,
@@ -38,51 +39,62 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// A new authority. Its name follows from its key, so that two authorities differ in a truststore.
+    /// Creates a self-signed CA with a new key. Its name follows from its key, so that two CAs differ in a truststore.
     pub fn create(env: &Env) -> Result<Authority, SetupError> {
-        let key = KeyPair::generate().map_err(because("cannot create a key"))?;
+        let key = KeyPair::generate().map_err(with_context("cannot create a key"))?;
         let id = key.public_key_raw().last_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes));
 
-        let mut wanted = parameters(env, &format!("Walser CA {id:08x}"), AUTHORITY_DAYS);
-        wanted.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        wanted.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let certificate = wanted.self_signed(&key).map_err(because("cannot sign"))?;
+        let mut params = certificate_params(env, &format!("Walser CA {id:08x}"), AUTHORITY_DAYS);
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let certificate = params.self_signed(&key).map_err(with_context("cannot sign"))?;
 
-        Authority::read(env, &Store::Text(Secret::new(key.serialize_pem() + &certificate.pem())))
+        Authority::from_store(
+            env,
+            &Store::Text(Secret::new(key.serialize_pem() + &certificate.pem())),
+        )
     }
 
-    /// The authority of the node that owns a folder, if it has one.
-    pub fn load(env: &Env, folder: &Folder) -> Result<Option<Authority>, SetupError> {
-        match Authority::external_location(env, folder) {
+    /// Loads a node's CA from its security directory, or from the external location that is recorded there. `None` if it has none.
+    pub fn load(env: &Env, security_dir: &Folder) -> Result<Option<Authority>, SetupError> {
+        match Authority::external_location(env, security_dir) {
             Some(path) => Authority::in_file(env, path).map(Some),
-            None => Authority::in_folder(env, folder),
+            None => Authority::from_security_dir(env, security_dir),
         }
     }
 
-    /// Where the node that owns a folder reads its authority from, if `cluster.authority.location` is set.
+    /// The value of `cluster.authority.location` at the node's last start, as recorded in its security directory.
     #[must_use]
-    pub fn external_location(env: &Env, folder: &Folder) -> Option<PathBuf> {
-        let path = env.disk.read(&folder.authority_location(), STORE_BYTES_MAX).ok()?;
+    pub fn external_location(env: &Env, security_dir: &Folder) -> Option<PathBuf> {
+        let path = env.disk.read(&security_dir.ca_location_file(), STORE_BYTES_MAX).ok()?;
         Some(String::from_utf8_lossy(&path).into_owned().into())
     }
 
-    /// The authority whose key is in the folder itself. `None` if the folder has never had an authority.
-    pub(crate) fn in_folder(env: &Env, folder: &Folder) -> Result<Option<Authority>, SetupError> {
+    /// Loads the CA whose key is in the node's security directory. `None` if the directory has never had a CA.
+    pub(crate) fn from_security_dir(
+        env: &Env,
+        security_dir: &Folder,
+    ) -> Result<Option<Authority>, SetupError> {
         // A lost key is an error, because a new authority in its place would lock out every client.
-        if !env.disk.exists(&folder.authority()) && !env.disk.exists(&folder.trusted()) {
+        if !env.disk.exists(&security_dir.ca_key_file())
+            && !env.disk.exists(&security_dir.trusted())
+        {
             return Ok(None);
         }
-        Authority::in_file(env, folder.authority()).map(Some)
+        Authority::in_file(env, security_dir.ca_key_file()).map(Some)
     }
 
     /// Reads a PEM file, or a directory with `tls.key` and `tls.crt`.
+    #[deprecated = "RN:pub:2612591:in_file:from_file"]
     pub fn in_file(env: &Env, path: PathBuf) -> Result<Authority, SetupError> {
-        Authority::read(env, &Store::File(path, Secret::default()))
+        Authority::from_store(env, &Store::File(path, Secret::default()))
     }
 
-    pub(crate) fn read(env: &Env, store: &Store) -> Result<Authority, SetupError> {
+    /// Reads a CA from a keystore: its key, its certificate, and any further trusted CAs. Fails unless all certificates are self-signed CAs, and the key can sign for the first.
+    pub(crate) fn from_store(env: &Env, store: &Store) -> Result<Authority, SetupError> {
         let name = store::name(store);
-        let Contents { key, certificates } = Contents::load(env, store, &Secret::default())?;
+        let StoreContents { key, certificates } =
+            StoreContents::load(env, store, &Secret::default())?;
         let mut certificates = certificates.into_iter();
         let (Some(key), Some(certificate)) = (key, certificates.next()) else {
             return Err(SetupError(format!("{name} has no key; copy it from another node")));
@@ -90,17 +102,18 @@ impl Authority {
         let authority = Authority { key, certificate, also_trusted: certificates.collect() };
 
         // Nodes trust every certificate in the file. With an intermediate authority's chain, its root could issue certificates of nodes.
-        let described = authority.certificates()?;
-        if let Some(unfit) = described.iter().find(|it| !it.is_authority || it.subject != it.issuer)
-        {
+        let parsed = authority.certificates()?;
+        if let Some(invalid) = parsed.iter().find(|certificate| {
+            !certificate.is_authority || certificate.subject != certificate.issuer
+        }) {
             return Err(SetupError(format!(
                 "{name} has '{}', which is no self-signed CA; for certificates from another CA, set \
                  ssl.keystore.location instead",
-                unfit.subject.escape_debug()
+                invalid.subject.escape_debug()
             )));
         }
 
-        authority.signer().map_err(because(format!("cannot use {name}")))?;
+        authority.signer().map_err(with_context(format!("cannot use {name}")))?;
         Ok(authority)
     }
 
@@ -134,6 +147,7 @@ impl Authority {
 
     /// Whether this and `other` sign with the same certificate.
     #[must_use]
+    #[deprecated = "RN:pub:487041:signs_as:has_same_certificate"]
     pub fn signs_as(&self, other: &Authority) -> bool {
         self.certificate == other.certificate
     }
@@ -146,14 +160,17 @@ impl Authority {
 
     /// A copy that also trusts all that `other` trusts.
     #[must_use]
+    #[deprecated = "RN:pub:680206:trusting:with_trust_of"]
     pub fn trusting(&self, other: &Authority) -> Authority {
-        let is_new = |der: &&CertificateDer<'static>| !self.trusted().any(|known| known == *der);
+        let is_new =
+            |der: &&CertificateDer<'static>| !self.trusted().any(|trusted| trusted == *der);
         let also_trusted = self.also_trusted.iter().chain(other.trusted().filter(is_new));
         Authority { also_trusted: also_trusted.cloned().collect(), ..self.alone() }
     }
 
     /// A copy that trusts no other authority.
     #[must_use]
+    #[deprecated = "RN:pub:59577:alone:without_other_trust"]
     pub fn alone(&self) -> Authority {
         Authority {
             key: self.key.clone_key(),
@@ -162,83 +179,105 @@ impl Authority {
         }
     }
 
-    /// A key and a certificate with which a client logs in as `user`, in PEM.
+    /// Issues a key and a certificate, valid for `days`, with which a client authenticates as `user`. Returns them in PEM.
     pub fn issue_for_client(&self, env: &Env, user: &str, days: u32) -> Result<Secret, SetupError> {
-        if user.is_empty() || user == NODE_NAME || certificate::escape(user) != user {
+        // The nodes' name would make the client a node. A name that needs escaping would differ in the certificate's subject.
+        if user.is_empty() || user == NODE_COMMON_NAME || certificate::escape(user) != user {
             return Err(SetupError(format!(
                 "'{user}' cannot be the name in a client's certificate"
             )));
         }
-        self.issue(env, parameters(env, user, days))
+        self.issue(env, certificate_params(env, user, days))
     }
 
-    /// A key and certificates for a node, in PEM.
+    /// Issues a key and a server and client certificate for a node with these `hosts`. Returns them in PEM, followed by the CA's certificate.
     pub fn issue_for_node(&self, env: &Env, hosts: &[String]) -> Result<Secret, SetupError> {
-        let mut wanted = parameters(env, NODE_NAME, NODE_CERTIFICATE_DAYS);
-        let named = CertificateParams::new(hosts)
-            .map_err(because("a host does not fit into a certificate"))?;
-        wanted.subject_alt_names = named.subject_alt_names;
-        wanted.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
-        self.issue(env, wanted)
+        let mut params = certificate_params(env, NODE_COMMON_NAME, NODE_CERTIFICATE_DAYS);
+        let host_params = CertificateParams::new(hosts)
+            .map_err(with_context("a host does not fit into a certificate"))?;
+        params.subject_alt_names = host_params.subject_alt_names;
+        params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+        self.issue(env, params)
     }
 
-    fn issue(&self, env: &Env, mut wanted: CertificateParams) -> Result<Secret, SetupError> {
-        wanted.is_ca = IsCa::ExplicitNoCa;
-        wanted.use_authority_key_identifier_extension = true;
-        wanted.key_usages.push(KeyUsagePurpose::DigitalSignature);
-        wanted.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
+    /// Generates a key, and signs a leaf certificate for it that allows client authentication. Returns the key, the certificate and the CA's certificate in PEM.
+    fn issue(&self, env: &Env, mut params: CertificateParams) -> Result<Secret, SetupError> {
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages.push(KeyUsagePurpose::DigitalSignature);
+        params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
 
-        let key = KeyPair::generate().map_err(because("cannot create a key"))?;
+        let key = KeyPair::generate().map_err(with_context("cannot create a key"))?;
         let serial = certificate::serial_number(env.clock.wall_ms(), key.public_key_raw());
-        wanted.serial_number = Some(serial.into());
+        params.serial_number = Some(serial.into());
         let issuer = Issuer::from_ca_cert_der(&self.certificate, self.signer()?)
-            .map_err(because("cannot sign"))?;
-        let certificate = wanted.signed_by(&key, &issuer).map_err(because("cannot sign"))?;
+            .map_err(with_context("cannot sign"))?;
+        let certificate = params.signed_by(&key, &issuer).map_err(with_context("cannot sign"))?;
         Ok(Secret::new(key.serialize_pem() + &certificate.pem() + &self.certificate_pem()))
     }
 
-    /// Gives the node of a folder a new key and certificate.
-    pub fn renew(&self, env: &Env, folder: &Folder, hosts: &[String]) -> Result<(), SetupError> {
-        update(env, &folder.node(), self.issue_for_node(env, hosts)?.expose(), Readers::Owner)
+    /// Writes a new key and certificate for the node to its security directory.
+    pub fn renew(
+        &self,
+        env: &Env,
+        security_dir: &Folder,
+        hosts: &[String],
+    ) -> Result<(), SetupError> {
+        write_if_changed(
+            env,
+            &security_dir.node(),
+            self.issue_for_node(env, hosts)?.expose(),
+            ReadableBy::Owner,
+        )
     }
 
-    /// Renews the node's certificate if it is missing, is from another authority, is revoked, lacks a host or expires soon.
+    /// Renews the node's certificate in its security directory if it is missing, is from another CA, is revoked, lacks one of `hosts` or expires soon.
     ///
     /// The new certificate keeps the hosts of the old one.
     pub(crate) fn renew_if_due(
         &self,
         env: &Env,
-        folder: &Folder,
+        security_dir: &Folder,
         hosts: &[String],
         is_revoked: impl Fn(&Certificate) -> bool,
     ) -> Result<(), SetupError> {
         let chain =
-            Certificate::in_file(env, &folder.node(), &Secret::default()).unwrap_or_default();
-        let [own, issuer] = chain.as_slice() else { return self.renew(env, folder, hosts) };
-        let is_from_signer = *issuer == Certificate::parse(&self.certificate)?;
+            Certificate::in_file(env, &security_dir.node(), &Secret::default()).unwrap_or_default();
+        let [leaf, issuer] = chain.as_slice() else { return self.renew(env, security_dir, hosts) };
+        let is_from_this_ca = *issuer == Certificate::parse(&self.certificate)?;
 
-        let missing: Vec<String> =
-            hosts.iter().filter(|host| !own.hosts.contains(host)).cloned().collect();
-        let lasts = own.expires_ms - env.clock.wall_ms() > EXPIRY_NOTICE_MS;
-        if is_from_signer && missing.is_empty() && lasts && !is_revoked(own) {
+        let missing_hosts: Vec<String> =
+            hosts.iter().filter(|host| !leaf.hosts.contains(host)).cloned().collect();
+        let is_far_from_expiry = leaf.expires_ms - env.clock.wall_ms() > EXPIRY_NOTICE_MS;
+        if is_from_this_ca && missing_hosts.is_empty() && is_far_from_expiry && !is_revoked(leaf) {
             return Ok(());
         }
-        self.renew(env, folder, &[missing, own.hosts.clone()].concat())
+        self.renew(env, security_dir, &[missing_hosts, leaf.hosts.clone()].concat())
     }
 
-    /// Makes this the authority of the node that owns the folder. A running node follows within seconds.
-    pub fn save(&self, env: &Env, folder: &Folder) -> Result<(), SetupError> {
-        update(env, &folder.authority(), self.secret_pem().expose(), Readers::Owner)?;
-        self.save_trusted(env, folder)
+    /// Writes this CA to a node's security directory. A running node picks it up within seconds.
+    pub fn save(&self, env: &Env, security_dir: &Folder) -> Result<(), SetupError> {
+        write_if_changed(
+            env,
+            &security_dir.ca_key_file(),
+            self.secret_pem().expose(),
+            ReadableBy::Owner,
+        )?;
+        self.save_trusted(env, security_dir)
     }
 
     /// Writes the file that clients need.
-    pub(crate) fn save_trusted(&self, env: &Env, folder: &Folder) -> Result<(), SetupError> {
-        update(env, &folder.trusted(), self.trusted_pem().as_bytes(), Readers::Everybody)
+    pub(crate) fn save_trusted(&self, env: &Env, security_dir: &Folder) -> Result<(), SetupError> {
+        write_if_changed(
+            env,
+            &security_dir.trusted(),
+            self.trusted_pem().as_bytes(),
+            ReadableBy::Everybody,
+        )
     }
 
-    /// A signature that only a holder of the key can make or check.
-    pub(crate) fn seal(&self, message: &[u8]) -> Secret {
+    /// The HMAC of `message` under the CA's private key, which only a holder of that key can make or check.
+    pub(crate) fn hmac(&self, message: &[u8]) -> Secret {
         Hash::Sha256.sign(&Secret::new(self.key.secret_der()), message)
     }
 
@@ -256,18 +295,18 @@ fn pem_block(tag: &str, der: &[u8]) -> String {
     pem::encode_config(&pem::Pem::new(tag, der), unix)
 }
 
-/// The parameters of a certificate with this common name, which is valid for so many days from now.
-fn parameters(env: &Env, name: &str, days: u32) -> CertificateParams {
+/// The parameters of a certificate with the common name `name`, which is valid for `days` from now, but no longer than a CA is.
+fn certificate_params(env: &Env, name: &str, days: u32) -> CertificateParams {
     let in_days = |days: i64| {
-        let at_ms = (env.clock.wall_ms() + days * DAY_MS).max(0);
-        rcgen::date_time_ymd(1970, 1, 1) + Duration::from_millis(at_ms.unsigned_abs())
+        let time_ms = (env.clock.wall_ms() + days * DAY_MS).max(0);
+        rcgen::date_time_ymd(1970, 1, 1) + Duration::from_millis(time_ms.unsigned_abs())
     };
-    let mut wanted = CertificateParams::default();
-    wanted.distinguished_name = DistinguishedName::new();
-    wanted.distinguished_name.push(DnType::CommonName, name);
+    let mut params = CertificateParams::default();
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, name);
 
     // The clock of a peer may be behind.
-    wanted.not_before = in_days(-1);
-    wanted.not_after = in_days(days.min(AUTHORITY_DAYS).into());
-    wanted
+    params.not_before = in_days(-1);
+    params.not_after = in_days(days.min(AUTHORITY_DAYS).into());
+    params
 }

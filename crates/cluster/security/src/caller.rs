@@ -10,23 +10,23 @@ use access::{Hash, Login, LoginEnded, Method, Policy, UserId, principal_of};
 pub struct Caller {
     pub(crate) principal: Arc<str>,
     pub(crate) address: IpAddr,
-    pub(crate) proof: Proof,
+    pub(crate) authentication: Authentication,
     pub(crate) expires_ms: Option<i64>,
 }
 
 /// How a caller proved who it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Proof {
+pub(crate) enum Authentication {
     None,
     /// It is a node of this cluster.
     Node,
-    /// It has logged in as a user. Only [`Caller::of_user`] makes this.
-    User(Arc<(Login, Detail)>),
+    /// It has logged in as a user. Only [`Caller::authenticated`] makes this.
+    User(Arc<(Login, CredentialDetail)>),
 }
 
 /// What only the node of a login needs to know about its credential.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Detail {
+pub(crate) enum CredentialDetail {
     None,
     /// The stored password, so that a later change can be detected.
     Password {
@@ -44,25 +44,26 @@ pub(crate) enum Detail {
 }
 
 impl Caller {
-    pub(crate) fn new(user: &str, address: IpAddr, proof: Proof) -> Caller {
+    /// A caller with the principal `User:<user>`, whose session does not expire.
+    pub(crate) fn new(user: &str, address: IpAddr, authentication: Authentication) -> Caller {
         Caller {
             principal: principal_of(user).into(),
             address: address.to_canonical(),
-            proof,
+            authentication,
             expires_ms: None,
         }
     }
 
-    /// The caller that a verified credential for the name `user` proves. Every login ends here.
-    pub(crate) fn of_user(
+    /// Creates the caller for `user` after its credential has been verified. Every authentication ends here. Fails if the policy has revoked such a login, for example because the user was deleted.
+    pub(crate) fn authenticated(
         policy: &Policy,
         user: &str,
         address: IpAddr,
         method: Method,
-        detail: Detail,
+        detail: CredentialDetail,
     ) -> Result<Caller, LoginEnded> {
         let login = Login::new(policy, user, method)?;
-        Ok(Caller::new(user, address, Proof::User(Arc::new((login, detail)))))
+        Ok(Caller::new(user, address, Authentication::User(Arc::new((login, detail)))))
     }
 
     /// `User:NAME`.
@@ -85,6 +86,7 @@ impl Caller {
 
     /// Its principal and its address, which ACLs are matched against.
     #[must_use]
+    #[deprecated = "RN:pub:159212:who:principal_and_address"]
     pub fn who(&self) -> (&str, IpAddr) {
         (self.principal(), self.address)
     }
@@ -92,7 +94,7 @@ impl Caller {
     /// Whether it is a node of this cluster.
     #[must_use]
     pub fn is_node(&self) -> bool {
-        self.proof == Proof::Node
+        self.authentication == Authentication::Node
     }
 
     /// Whether it may use the requests for delegation tokens. A token must not prolong itself.
@@ -111,7 +113,7 @@ impl Caller {
     /// Its login, if it has logged in as a user.
     #[must_use]
     pub fn login(&self) -> Option<&Login> {
-        let Proof::User(proof) = &self.proof else { return None };
+        let Authentication::User(proof) = &self.authentication else { return None };
         Some(&proof.0)
     }
 
@@ -121,15 +123,17 @@ impl Caller {
         self.login().map(Login::id)
     }
 
-    pub(crate) fn detail(&self) -> &Detail {
-        let Proof::User(proof) = &self.proof else { return &Detail::None };
+    pub(crate) fn credential_detail(&self) -> &CredentialDetail {
+        let Authentication::User(proof) = &self.authentication else {
+            return &CredentialDetail::None;
+        };
         &proof.1
     }
 
     /// Whether it has logged in as a user.
     #[must_use]
     pub fn is_user(&self) -> bool {
-        !matches!(self.proof, Proof::None | Proof::Node)
+        !matches!(self.authentication, Authentication::None | Authentication::Node)
     }
 
     /// Its principal, if it has logged in as a user. Per-user limits apply only to such a caller.

@@ -10,9 +10,9 @@ use env::Env;
 use ring::digest;
 use x509_parser::prelude::{AttributeTypeAndValue, GeneralName, X509Name};
 
-use crate::error::{SetupError, because};
+use crate::error::{SetupError, with_context};
 use crate::limits::DAY_MS;
-use crate::store::Contents;
+use crate::store::StoreContents;
 
 /// Marks a [`serial_number`]. Its first bit is 0, because a serial number has to be positive.
 const SERIAL_PREFIX: &[u8] = b"WALS";
@@ -33,6 +33,7 @@ pub struct Certificate {
     /// Whether its holder may show it as a server.
     pub is_for_servers: bool,
     /// When it becomes valid.
+    #[deprecated = "RN:pub:1163554:begins_ms:not_before_ms"]
     pub begins_ms: i64,
     /// When it was issued. For a certificate from another CA, this is the start of its validity.
     pub issued_ms: i64,
@@ -49,39 +50,44 @@ pub struct Certificate {
 
 impl Certificate {
     /// The certificates in a PEM or PKCS#12 file.
+    #[deprecated = "RN:pub:7991510:in_file:read_all"]
     pub fn in_file(
         env: &Env,
         path: &Path,
         password: &Secret,
     ) -> Result<Vec<Certificate>, SetupError> {
         let contents =
-            Contents::load(env, &Store::File(path.to_owned(), password.clone()), password)?;
+            StoreContents::load(env, &Store::File(path.to_owned(), password.clone()), password)?;
         contents.certificates.iter().map(|der| Certificate::parse(der)).collect()
     }
 
-    /// Parses a certificate in DER. Does not verify it.
+    /// Parses an X.509 certificate in DER. Does not verify it. A certificate without a key usage extension is good for every use.
     pub(crate) fn parse(der: &[u8]) -> Result<Certificate, SetupError> {
         let (_, parsed) = x509_parser::parse_x509_certificate(der)
-            .map_err(because("a certificate is malformed"))?;
+            .map_err(with_context("a certificate is malformed"))?;
         let names = parsed.subject_alternative_name().ok().flatten();
-        let hosts = names.iter().flat_map(|it| &it.value.general_names).filter_map(host).collect();
+        let hosts = names
+            .iter()
+            .flat_map(|extension| &extension.value.general_names)
+            .filter_map(host_of_alt_name)
+            .collect();
         Ok(Certificate {
-            subject: text(parsed.subject()),
-            issuer: text(parsed.issuer()),
+            subject: format_distinguished_name(parsed.subject()),
+            issuer: format_distinguished_name(parsed.issuer()),
             common_name: parsed
                 .subject()
                 .iter_common_name()
-                .find_map(|it| Some(it.as_str().ok()?.to_owned())),
+                .find_map(|name| Some(name.as_str().ok()?.to_owned())),
             hosts,
             is_for_clients: parsed
                 .extended_key_usage()
-                .is_ok_and(|it| it.is_none_or(|it| it.value.client_auth)),
+                .is_ok_and(|usage| usage.is_none_or(|extension| extension.value.client_auth)),
             is_for_servers: parsed
                 .extended_key_usage()
-                .is_ok_and(|it| it.is_none_or(|it| it.value.server_auth))
-                && parsed
-                    .key_usage()
-                    .is_ok_and(|it| it.is_none_or(|it| it.value.digital_signature())),
+                .is_ok_and(|usage| usage.is_none_or(|extension| extension.value.server_auth))
+                && parsed.key_usage().is_ok_and(|usage| {
+                    usage.is_none_or(|extension| extension.value.digital_signature())
+                }),
             begins_ms: parsed.validity().not_before.timestamp().saturating_mul(1000),
             issued_ms: issued_ms(parsed.raw_serial(), parsed.validity().not_before.timestamp()),
             expires_ms: parsed.validity().not_after.timestamp().saturating_mul(1000),
@@ -103,17 +109,18 @@ pub(crate) fn serial_number(issued_ms: i64, public_key: &[u8]) -> Vec<u8> {
     [SERIAL_PREFIX, &issued_ms.to_be_bytes(), &unique].concat()
 }
 
-/// The time in a [`serial_number`], or else the start of the validity.
+/// When a certificate was issued: the time that the cluster's CA has put into the [`serial_number`], or else the start of the validity.
 fn issued_ms(serial: &[u8], not_before_seconds: i64) -> i64 {
     let not_before_ms = not_before_seconds.saturating_mul(1000);
+    // The cluster's CA backdates the validity by a day. Any other time in the serial number is a coincidence.
     let plausible = not_before_ms..not_before_ms.saturating_add(DAY_MS + 60_000);
-    let stamp = serial.strip_prefix(SERIAL_PREFIX).and_then(<[u8]>::first_chunk);
-    let stamp_ms = stamp.map(|bytes| i64::from_be_bytes(*bytes));
-    stamp_ms.filter(|stamp_ms| plausible.contains(stamp_ms)).unwrap_or(not_before_ms)
+    let time_bytes = serial.strip_prefix(SERIAL_PREFIX).and_then(<[u8]>::first_chunk);
+    let time_ms = time_bytes.map(|bytes| i64::from_be_bytes(*bytes));
+    time_ms.filter(|time_ms| plausible.contains(time_ms)).unwrap_or(not_before_ms)
 }
 
 /// The DNS name or IP address in a subject alternative name. `None` for other kinds of names.
-fn host(name: &GeneralName<'_>) -> Option<String> {
+fn host_of_alt_name(name: &GeneralName<'_>) -> Option<String> {
     match *name {
         GeneralName::DNSName(name) => Some(name.to_owned()),
         GeneralName::IPAddress(&[a, b, c, d]) => Some(IpAddr::from([a, b, c, d]).to_string()),
@@ -125,17 +132,19 @@ fn host(name: &GeneralName<'_>) -> Option<String> {
 }
 
 /// Formats a distinguished name as in RFC 2253, such as `CN=shop,O=acme`.
-fn text(name: &X509Name<'_>) -> String {
-    let mut parts: Vec<_> =
-        name.iter().map(|part| part.iter().map(attribute).collect::<Vec<_>>().join("+")).collect();
+fn format_distinguished_name(name: &X509Name<'_>) -> String {
+    let mut parts: Vec<_> = name
+        .iter()
+        .map(|part| part.iter().map(format_attribute).collect::<Vec<_>>().join("+"))
+        .collect();
     parts.reverse();
     parts.join(",")
 }
 
 /// Formats one attribute of a distinguished name, such as `CN=shop`. The value is in hexadecimal if its type is unknown or it is no text.
-fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
-    let id = attribute.attr_type().to_id_string();
-    let short = match id.as_str() {
+fn format_attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
+    let oid = attribute.attr_type().to_id_string();
+    let short_name = match oid.as_str() {
         "2.5.4.3" => Some("CN"),
         "2.5.4.6" => Some("C"),
         "2.5.4.7" => Some("L"),
@@ -147,23 +156,25 @@ fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
         "0.9.2342.19200300.100.1.25" => Some("DC"),
         _ => None,
     };
-    if let (Some(short), Ok(value)) = (short, attribute.as_str()) {
-        return format!("{short}={}", escape(value));
+    if let (Some(short_name), Ok(value)) = (short_name, attribute.as_str()) {
+        return format!("{short_name}={}", escape(value));
     }
 
     let value = attribute.attr_value();
-    let name = short.unwrap_or(&id);
+    let name = short_name.unwrap_or(&oid);
     format!("{name}=#{:02x}{:02x}{}", value.tag().0, value.data.len(), hex::encode(value.data))
 }
 
 /// Escapes the value of an attribute in a subject, as RFC 2253 demands.
 pub(crate) fn escape(value: &str) -> String {
     let mut escaped = String::new();
-    for (at, next) in value.char_indices() {
-        if ",=+<>#;\"\\".contains(next) || (next == ' ' && (at == 0 || at + 1 == value.len())) {
+    for (index, character) in value.char_indices() {
+        if ",=+<>#;\"\\".contains(character)
+            || (character == ' ' && (index == 0 || index + 1 == value.len()))
+        {
             escaped.push('\\');
         }
-        escaped.push(next);
+        escaped.push(character);
     }
     escaped
 }

@@ -5,9 +5,9 @@
 #[error("{0}")]
 pub struct SetupError(pub(crate) String);
 
-/// Turns the error of a library into a [`SetupError`] that begins with `what`.
-pub(crate) fn because<E: std::fmt::Display>(
-    what: impl std::fmt::Display,
+/// Returns a function that turns the error of a library into a [`SetupError`] that begins with `context`.
+pub(crate) fn with_context<E: std::fmt::Display>(
+    context: impl std::fmt::Display,
 ) -> impl FnOnce(E) -> SetupError {
-    move |error| SetupError(format!("{what}: {error}"))
+    move |error| SetupError(format!("{context}: {error}"))
 }

@@ -1,19 +1,18 @@
 //! The guard of one node: its state, and how it starts.
 //!
-//! [`Guard::open`] writes nothing, so that a failed start changes nothing. [`Guard::settle`] writes the folder
-//! once the data directory is this node's. Until [`Guard::set_policy`], there are no users and no rules.
+//! [`Guard::open`] writes nothing, so that a failed start changes nothing. [`Guard::settle`] writes the security directory once the data directory is this node's. Until [`Guard::set_policy`], there are no users and no ACLs.
 
 pub(crate) mod admission;
 pub(crate) mod certificates;
+mod cluster_nodes;
+mod dead_letters;
 mod failures;
 pub(crate) mod front_ends;
-mod holding_table;
-mod holdings;
-mod last_pass;
-mod letters;
+mod held_resource_table;
+mod held_resources;
+mod last_check;
 pub(crate) mod login;
 pub(crate) mod logout;
-mod members;
 mod node_key;
 mod nodes;
 pub(crate) mod permissions;
@@ -24,8 +23,8 @@ mod routes;
 pub(crate) mod sasl;
 mod schemas;
 pub(crate) mod stamps;
-pub(crate) mod strangers;
 mod token_authorities;
+pub(crate) mod unauthenticated;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -39,102 +38,112 @@ use config::{BrokerConfig, ListenerSecurity, SecurityConfig};
 use env::Env;
 use parking_lot::Mutex;
 
-use self::failures::Failures;
-use self::holding_table::Holdings;
-use self::last_pass::LastPass;
-use self::members::{Members, normal};
+use self::cluster_nodes::{ClusterNodes, normalize_host};
+use self::failures::LoginFailures;
+use self::held_resource_table::HeldResources;
+use self::last_check::LastCertificateCheck;
 use self::revocations::Revocations;
-use self::strangers::{Stranger, Strangers};
-use crate::audit::{Audit, Event, ValueChange, changes_field};
+use self::unauthenticated::{Stranger, UnauthenticatedCounts};
+use crate::audit::{AuditLog, Event, ValueChange, changes_field};
 use crate::authority::Authority;
-use crate::caller::{Caller, Proof};
+use crate::caller::{Authentication, Caller};
 use crate::certificate::Certificate;
 use crate::error::SetupError;
-use crate::folder::{self, Folder, Readers};
 use crate::keyring::{Keyring, NodeDialer};
-use crate::meter::Meters;
-use crate::oauth::Issuer;
+use crate::limits::STRANGERS_PER_ADDRESS_MAX;
+use crate::meter::TokenBuckets;
+use crate::oauth::TokenIssuer;
 use crate::revoked::RevokedKeys;
+use crate::security_dir::{self, Folder, ReadableBy};
 
 /// Decides who may connect to this node, and what each caller may do.
 #[derive(Debug)]
+#[deprecated = "RN:pub:2385030:Guard:SecurityGuard"]
 pub struct Guard {
     env: Env,
     config: SecurityConfig,
-    gates: Vec<Arc<Gate>>,
-    folder: Folder,
+    listeners: Vec<Arc<ListenerState>>,
+    security_dir: Folder,
     /// `None` unless the node issues the certificate of a listener itself.
     authority: ArcSwapOption<Authority>,
     revoked_keys: Arc<RevokedKeys>,
     /// The keys of the CAs that the listeners trust.
-    trusted_authorities: ArcSwap<BTreeSet<String>>,
-    last_certificate_pass: Mutex<LastPass>,
+    trusted_ca_keys: ArcSwap<BTreeSet<String>>,
+    last_certificate_check: Mutex<LastCertificateCheck>,
     /// What the node's certificate has to name.
-    hosts: Vec<String>,
-    members: Members,
+    certificate_hosts: Vec<String>,
+    cluster_nodes: ClusterNodes,
     /// Whether other machines can reach an MQTT listener.
     has_public_mqtt: bool,
     /// For front ends that speak TLS on a node without a certificate.
-    throwaway: OnceLock<Result<Arc<rustls::ServerConfig>, SetupError>>,
+    fallback_tls_config: OnceLock<Result<Arc<rustls::ServerConfig>, SetupError>>,
     policy: ArcSwap<Policy>,
     /// The newest metadata, which tells whose topics belong to queues.
     image: ArcSwap<metadata::Image>,
     revocations: Revocations,
-    holdings: Holdings,
+    held_resources: HeldResources,
     has_quotas: AtomicBool,
-    meters: Mutex<Meters<(Entity, QuotaKind)>>,
-    failures: Mutex<Failures>,
-    strangers: Strangers,
+    quota_buckets: Mutex<TokenBuckets<(Entity, QuotaKind)>>,
+    login_failures: Mutex<LoginFailures>,
+    unauthenticated: UnauthenticatedCounts,
     /// Password checks of MQTT, AMQP, STOMP and NATS clients take at most half of the cores.
-    device_logins: tokio::sync::Semaphore,
+    password_check_permits: tokio::sync::Semaphore,
     /// Credentials for users that do not exist are derived from this.
     decoy_key: ArcSwap<Secret>,
-    audit: Option<Arc<Audit>>,
+    audit: Option<Arc<AuditLog>>,
 }
 
 /// The protection of one listener.
 #[derive(Debug)]
-struct Gate {
+struct ListenerState {
     settings: ListenerSecurity,
-    is_for_nodes: bool,
+    is_inter_broker: bool,
     advertised_host: Option<String>,
     keyring: Option<Arc<Keyring>>,
-    issuer: Option<Issuer>,
+    token_issuer: Option<TokenIssuer>,
 }
 
 impl Guard {
-    /// Reads keys and certificates. A node that needs the cluster's authority and has none fetches or creates it.
+    /// Creates a node's security state from its config: reads each listener's keys, certificates and OAuth settings. If a listener uses the cluster's CA and the node lacks it, fetches or creates that CA. Writes nothing to disk.
     #[env::boxed]
-    pub async fn open(env: &Env, broker: &BrokerConfig) -> Result<Arc<Guard>, SetupError> {
-        let config = broker.security.clone();
-        let folder = Folder::of(&broker.metadata_log_dir);
-        let revoked_keys = Arc::new(RevokedKeys::load(env, &folder));
+    pub async fn open(env: &Env, broker_config: &BrokerConfig) -> Result<Arc<Guard>, SetupError> {
+        let config = broker_config.security.clone();
+        let security_dir = Folder::of(&broker_config.metadata_log_dir);
+        let revoked_keys = Arc::new(RevokedKeys::load(env, &security_dir));
         let mut authority = None;
         if config.listeners.iter().any(ListenerSecurity::is_managed) {
-            authority = Some(find_authority(env, broker, &folder).await?);
+            authority = Some(find_authority(env, broker_config, &security_dir).await?);
         }
 
-        let mut gates = Vec::new();
+        let mut listeners = Vec::new();
         for settings in config.listeners.iter().cloned() {
             let keyring = settings.protocol.has_tls().then(|| {
-                Keyring::open(env, &settings, authority.as_ref(), &folder, revoked_keys.clone())
+                Keyring::open(
+                    env,
+                    &settings,
+                    authority.as_ref(),
+                    &security_dir,
+                    revoked_keys.clone(),
+                )
             });
-            let issuer = match &settings.oauth {
-                Some(oauth) => Some(Issuer::open(env, oauth, config.allows_insecure).await?),
+            let token_issuer = match &settings.oauth {
+                Some(oauth) => Some(TokenIssuer::open(env, oauth, config.allows_insecure).await?),
                 None => None,
             };
-            let is_for_nodes = settings.name == broker.node_listener;
-            let mut addresses = broker.advertised_listeners.iter().chain(&broker.listeners);
+            let is_inter_broker = settings.name == broker_config.node_listener;
+            let mut addresses =
+                broker_config.advertised_listeners.iter().chain(&broker_config.listeners);
             let advertised = addresses.find(|listener| listener.name == settings.name);
-            gates.push(Arc::new(Gate {
-                advertised_host: advertised.map(|listener| normal(&listener.host)),
+            listeners.push(Arc::new(ListenerState {
+                advertised_host: advertised.map(|listener| normalize_host(&listener.host)),
                 settings,
-                is_for_nodes,
+                is_inter_broker,
                 keyring: keyring.transpose()?.map(Arc::new),
-                issuer,
+                token_issuer,
             }));
         }
 
+        // The decoy key derives fake SCRAM credentials for unknown users, so that nobody can tell which users exist.
         let decoy_key = match &authority {
             Some(authority) => decoy_key(authority),
             None if config.is_enforced => Secret::new(env.random.id()),
@@ -142,37 +151,39 @@ impl Guard {
         };
         Ok(Arc::new(Guard {
             audit: (config.is_enforced && config.audits)
-                .then(|| Audit::new(env.clone(), folder.audit_log())),
+                .then(|| AuditLog::new(env.clone(), security_dir.audit_log_file())),
             env: env.clone(),
-            hosts: hosts(broker),
-            members: Members::new(broker),
-            has_public_mqtt: broker.public_addresses().iter().any(|it| it.starts_with("mqtt ")),
-            throwaway: OnceLock::new(),
+            certificate_hosts: certificate_hosts(broker_config),
+            cluster_nodes: ClusterNodes::new(broker_config),
+            has_public_mqtt: broker_config
+                .public_addresses()
+                .iter()
+                .any(|address| address.starts_with("mqtt ")),
+            fallback_tls_config: OnceLock::new(),
             policy: ArcSwap::default(),
             image: ArcSwap::default(),
             revocations: Revocations::default(),
-            holdings: Holdings::default(),
+            held_resources: HeldResources::default(),
             has_quotas: AtomicBool::new(false),
-            meters: Mutex::default(),
-            failures: Mutex::default(),
-            strangers: Strangers::default(),
-            device_logins: tokio::sync::Semaphore::new(
-                std::thread::available_parallelism().map_or(1, |it| it.get().div_ceil(2)),
+            quota_buckets: Mutex::default(),
+            login_failures: Mutex::default(),
+            unauthenticated: UnauthenticatedCounts::default(),
+            password_check_permits: tokio::sync::Semaphore::new(
+                std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2)),
             ),
             decoy_key: ArcSwap::from_pointee(decoy_key),
-            trusted_authorities: ArcSwap::from_pointee(trusted_keys(&gates)),
+            trusted_ca_keys: ArcSwap::from_pointee(trusted_ca_keys(&listeners)),
             config,
-            gates,
-            folder,
+            listeners,
+            security_dir,
             authority: ArcSwapOption::from_pointee(authority),
             revoked_keys,
-            last_certificate_pass: Mutex::default(),
+            last_certificate_check: Mutex::default(),
         }))
     }
 
-    /// Fails if this node would serve a secured cluster without logins, unless the operator has asked for that.
-    ///
-    /// Releases before 1.0.0 left no mark in the policy. Their folders have an audit log, or a certificate beside users.
+    /// Fails if this node would serve a secured cluster without authentication, unless the operator has asked for that.
+    #[deprecated = "RN:pub:2638106:check_logins_kept:check_authentication_kept"]
     pub fn check_logins_kept(&self, policy: &Policy) -> Result<(), SetupError> {
         if self.drops_logins(policy) && !self.config.may_drop_logins {
             let reason = "this cluster is secured, but this start has no authentication, so every client could read and change \
@@ -182,48 +193,63 @@ impl Guard {
         Ok(())
     }
 
-    /// Whether this node has no logins although its cluster was secured.
+    /// Whether this node requires no authentication although its cluster was secured before.
+    ///
+    /// Releases before 1.0.0 did not record that in the policy. Their security directories have an audit log, or a certificate while users exist.
     #[must_use]
+    #[deprecated = "RN:pub:4829777:drops_logins:drops_authentication"]
     pub fn drops_logins(&self, policy: &Policy) -> bool {
         let disk = &self.env.disk;
-        let had_certificate = || !policy.users().is_empty() && disk.exists(&self.folder.node());
-        let had_checks = || self.is_open() && disk.exists(&self.folder.audit_log());
+        let had_certificate =
+            || !policy.users().is_empty() && disk.exists(&self.security_dir.node());
+        let had_audit_log = || self.is_open() && disk.exists(&self.security_dir.audit_log_file());
 
-        // The options that `walser mqtt import` prints must not open what Mosquitto had closed.
+        // Passwords that were imported from Mosquitto must not end up behind a public MQTT listener without authentication.
         let opens_mosquitto = || {
             let mut imported =
                 policy.users().values().filter_map(|hashes| hashes.get(&access::Hash::Imported));
             self.has_public_mqtt && imported.any(|credential| credential.to_rabbitmq().is_none())
         };
         !self.config.has_login()
-            && (policy.is_secured() || opens_mosquitto() || had_checks() || had_certificate())
+            && (policy.is_secured() || opens_mosquitto() || had_audit_log() || had_certificate())
     }
 
-    /// Writes the node's folder. `address` is where other nodes reach this one.
+    /// Finishes the start once the data directory is known to be this node's: writes the CA, the node's certificate and its `address` to the security directory, and loads them into the listeners. `address` is where other nodes reach this one.
+    #[deprecated = "RN:pub:953987:settle:write_security_dir"]
     pub fn settle(&self, address: &str) -> Result<(), SetupError> {
         let authority = self.authority.load_full();
         if self.audit.is_some() || authority.is_some() {
-            self.folder.create(&self.env)?;
+            self.security_dir.create(&self.env)?;
         }
         if let Some(audit) = &self.audit {
-            audit.settle();
+            audit.on_directory_created();
         }
         let Some(authority) = authority else { return Ok(()) };
 
-        self.end_removal()?;
+        // Delete the keys of an earlier membership first. The marker goes last, so that a crash repeats these steps.
+        self.delete_keys_if_removed()?;
         self.store_authority(&authority)?;
-        self.folder.remove(&self.env, &self.folder.removal_note())?;
-        self.follow_authority()?;
-        self.update_folder()?;
-        folder::update(&self.env, &self.folder.address(), address.as_bytes(), Readers::Everybody)?;
+        self.security_dir.remove(&self.env, &self.security_dir.removal_marker_file())?;
+        self.reload_authority()?;
+        self.update_security_files()?;
+        security_dir::write_if_changed(
+            &self.env,
+            &self.security_dir.address(),
+            address.as_bytes(),
+            ReadableBy::Everybody,
+        )?;
 
         let authority = self.authority.load_full();
-        for gate in &self.gates {
-            if let Some(keyring) = &gate.keyring {
-                keyring.reload(&self.env, authority.as_deref(), self.audience(gate))?;
+        for listener in &self.listeners {
+            if let Some(keyring) = &listener.keyring {
+                keyring.reload(
+                    &self.env,
+                    authority.as_deref(),
+                    self.certificate_audience(listener),
+                )?;
             }
         }
-        self.review_token_authorities();
+        self.update_trusted_cas();
         Ok(())
     }
 
@@ -232,19 +258,20 @@ impl Guard {
         self.audit.iter().for_each(|audit| audit.flush());
     }
 
-    /// A copy of the machine's `Env` whose outgoing connections show this node's certificate, if nodes use TLS.
+    /// A copy of the `Env` (clock, disk and network) whose outgoing connections present this node's certificate, if the inter-broker listener uses TLS.
     #[must_use]
+    #[deprecated = "RN:pub:3732785:env_of_node:inter_broker_env"]
     pub fn env_of_node(&self) -> Env {
-        let gate = self.gates.iter().find(|gate| gate.is_for_nodes);
-        match gate.and_then(|gate| gate.keyring.clone()) {
-            Some(keyring) if keyring.current.load().for_nodes.is_some() => {
-                crate::tls::dialing_with(&self.env, NodeDialer(keyring))
+        let listener = self.listeners.iter().find(|listener| listener.is_inter_broker);
+        match listener.and_then(|listener| listener.keyring.clone()) {
+            Some(keyring) if keyring.tls_configs.load().for_nodes.is_some() => {
+                crate::tls::env_with_handshake(&self.env, NodeDialer(keyring))
             }
             _ => self.env.clone(),
         }
     }
 
-    /// Whether everybody may do everything, because no listener has a login.
+    /// Whether everybody may do everything, because no listener requires authentication.
     #[inline]
     #[must_use]
     pub fn is_open(&self) -> bool {
@@ -257,11 +284,12 @@ impl Guard {
         self.policy.load_full()
     }
 
-    /// Puts a policy in force, also for open connections.
+    /// Puts new users, ACLs, quotas and tokens in force, also for open connections. If that revokes logins, wakes their connections and releases what they hold.
     pub fn set_policy(&self, policy: &Arc<Policy>) {
-        if policy.ends_logins_of(&self.policy.swap(policy.clone())) {
-            self.revocations.raise();
-            self.release_revoked();
+        let previous = self.policy.swap(policy.clone());
+        if policy.ends_logins_of(&previous) {
+            self.revocations.announce();
+            self.release_revoked_resources();
         }
         if !Arc::ptr_eq(policy.revoked_keys(), &self.revoked_keys.0.load()) {
             self.revoked_keys.0.store(policy.revoked_keys().clone());
@@ -269,7 +297,7 @@ impl Guard {
         self.has_quotas.store(!policy.quotas().is_empty(), Ordering::Release);
     }
 
-    /// The settings that decide who can manage users. `None` if everybody may do everything.
+    /// Collects the settings that decide who can manage users: the super users, and who can authenticate without a stored credential. `None` if everybody may do everything.
     #[must_use]
     pub fn administrators(&self) -> Option<Administrators> {
         if self.is_open() {
@@ -277,12 +305,15 @@ impl Guard {
         }
 
         let listeners = &self.config.listeners;
-        let names = self.config.super_users.iter().filter_map(|user| user.strip_prefix("User:"));
-        let in_jaas = listeners.iter().flat_map(|listener| listener.plain_users.keys().cloned());
+        let super_user_names =
+            self.config.super_users.iter().filter_map(|user| user.strip_prefix("User:"));
+        let jaas_users = listeners.iter().flat_map(|listener| listener.plain_users.keys().cloned());
         let admits_anonymous = listeners.iter().any(|listener| !listener.has_login());
         Some(Administrators {
-            super_users: names.map(str::to_owned).collect(),
-            listed_users: in_jaas.chain(admits_anonymous.then(|| "ANONYMOUS".to_owned())).collect(),
+            super_users: super_user_names.map(str::to_owned).collect(),
+            listed_users: jaas_users
+                .chain(admits_anonymous.then(|| "ANONYMOUS".to_owned()))
+                .collect(),
             trusts_issuers: listeners.iter().any(|listener| {
                 listener.oauth.is_some() || (listener.has_login() && !listener.protocol.has_sasl())
             }),
@@ -293,27 +324,31 @@ impl Guard {
     /// A caller that has not logged in.
     #[must_use]
     pub fn anonymous(&self, address: IpAddr) -> Caller {
-        Caller::new("ANONYMOUS", address, Proof::None)
+        Caller::new("ANONYMOUS", address, Authentication::None)
     }
 
-    /// This node as a caller, with all rights.
+    /// This node as a caller, with all permissions.
     #[must_use]
+    #[deprecated = "RN:pub:9651697:own_node:local_node_caller"]
     pub fn own_node(&self) -> Caller {
-        Caller::new("this-node", std::net::Ipv4Addr::LOCALHOST.into(), Proof::Node)
+        Caller::new("this-node", std::net::Ipv4Addr::LOCALHOST.into(), Authentication::Node)
     }
 
-    /// Counts a new connection until its login. `None` if its address has too many of those, and it has to be closed.
+    /// Counts a new connection until it authenticates. `None` if its address has too many of those, and it has to be closed.
     #[must_use]
     pub fn count_stranger(&self, address: IpAddr) -> Option<Stranger> {
-        self.strangers.count(address, self.is_open())
+        let limit = (!self.is_open()).then_some(STRANGERS_PER_ADDRESS_MAX);
+        self.unauthenticated.track(address, limit)
     }
 
     /// Writes a change to the audit log.
-    pub fn changed(&self, caller: &Caller, what: &str, subject: &str, result: &str) {
-        self.record(Event::Change, caller, [what, subject, result]);
+    #[deprecated = "RN:pub:4883102:changed:audit_change"]
+    pub fn changed(&self, caller: &Caller, operation: &str, subject: &str, result: &str) {
+        self.audit_event(Event::Change, caller, [operation, subject, result]);
     }
 
-    /// Like [`Guard::changed`], with the old and new values. `texts` has the operation, its subject and its result.
+    /// Writes a change to the audit log, with the old and new values. `texts` has the operation, its subject and its result.
+    #[deprecated = "RN:pub:9478635:changed_values:audit_change_with_values"]
     pub fn changed_values(&self, caller: &Caller, texts: [&str; 3], changes: &[ValueChange]) {
         if let Some(audit) = &self.audit {
             let field = (!changes.is_empty()).then(|| ("changes", changes_field(changes)));
@@ -321,9 +356,10 @@ impl Guard {
         }
     }
 
-    fn record(&self, event: Event, caller: &Caller, texts: [&str; 3]) {
-        if let (Event::LoginFailed, [how, _, reason]) = (event, texts) {
-            let detail = format!("{} with {how}: {reason}", caller.principal());
+    /// Writes an event to the audit log, if there is one, and also counts a failed login in the node's drop statistics. `texts` has the operation, its subject and its result.
+    fn audit_event(&self, event: Event, caller: &Caller, texts: [&str; 3]) {
+        if let (Event::LoginFailed, [mechanism, _, reason]) = (event, texts) {
+            let detail = format!("{} with {mechanism}: {reason}", caller.principal());
             activity::drops::note("", "login_failed", 1, DropDetails::detail(&detail));
         }
         if let Some(audit) = &self.audit {
@@ -332,53 +368,53 @@ impl Guard {
     }
 
     /// Writes a login with a certificate to the audit log. The line has the key's id, which a revocation needs.
-    fn record_certificate(&self, caller: &Caller, listener: &str, shown: &Certificate) {
+    fn audit_certificate_login(&self, caller: &Caller, listener: &str, certificate: &Certificate) {
         if let Some(audit) = &self.audit {
             audit.record(
                 Event::Login,
                 caller,
                 ["TLS", listener, "accepted"],
-                Some(("key", shown.key_id.as_str().into())),
+                Some(("key", certificate.key_id.as_str().into())),
             );
         }
     }
 
-    fn gate(&self, listener: &str) -> Option<&Arc<Gate>> {
-        self.gates.iter().find(|gate| gate.settings.name == listener)
+    fn find_listener(&self, name: &str) -> Option<&Arc<ListenerState>> {
+        self.listeners.iter().find(|listener| listener.settings.name == name)
     }
 
     fn keyrings(&self) -> impl Iterator<Item = &Keyring> {
-        self.gates.iter().filter_map(|gate| gate.keyring.as_deref())
+        self.listeners.iter().filter_map(|listener| listener.keyring.as_deref())
     }
 }
 
 /// All nodes derive the same key, so that they show the same salt for a user that does not exist.
 fn decoy_key(authority: &Authority) -> Secret {
-    authority.seal(b"decoy")
+    authority.hmac(b"decoy")
 }
 
-/// Reads the cluster's authority from the setting or from the folder. A new node fetches it with its token, and the first one creates it.
+/// Reads the cluster's CA from `cluster.authority.location` or from the node's security directory. A new or removed node fetches it from another node with its join token, and the first node creates it.
 async fn find_authority(
     env: &Env,
     config: &BrokerConfig,
-    folder: &Folder,
+    security_dir: &Folder,
 ) -> Result<Authority, SetupError> {
     if let Some(path) = &config.security.authority_location {
         return Authority::in_file(env, path.clone());
     }
 
-    // A key from before the setting may still be in the folder, and may be one that has leaked.
-    if let Some(path) = Authority::external_location(env, folder) {
+    // A key from before the setting may still be in the directory, and may be one that has leaked.
+    if let Some(path) = Authority::external_location(env, security_dir) {
         return Err(SetupError(format!(
             "this node has read its CA from {}; set cluster.authority.location again, or copy that CA to {} and \
              delete {}",
             path.display(),
-            folder.authority().display(),
-            folder.authority_location().display(),
+            security_dir.ca_key_file().display(),
+            security_dir.ca_location_file().display(),
         )));
     }
 
-    if env.disk.exists(&folder.removal_note()) {
+    if env.disk.exists(&security_dir.removal_marker_file()) {
         let Some(token) = &config.security.join_token else {
             return Err(SetupError(
                 "this node was removed from its cluster, and has deleted its keys; to join again, \
@@ -389,10 +425,10 @@ async fn find_authority(
         return Authority::fetch(env, token, &config.cluster_join).await;
     }
 
-    match (Authority::in_folder(env, folder)?, &config.security.join_token) {
+    match (Authority::from_security_dir(env, security_dir)?, &config.security.join_token) {
         (Some(authority), token) => {
             // This is no error, because a member may still have the token from before its authority was replaced.
-            if token.as_ref().is_some_and(|token| !authority.knows_issuer_of(token)) {
+            if token.as_ref().is_some_and(|token| !authority.trusts_join_token(token)) {
                 tracing::warn!(
                     "the join token is ignored, because this data directory has another CA. If the node has formed a \
                      cluster of its own by mistake, stop it, move its data directory away, and start it again with the token. \
@@ -410,24 +446,27 @@ async fn find_authority(
     }
 }
 
-/// Every name by which clients may reach this node.
-fn hosts(config: &BrokerConfig) -> Vec<String> {
+/// Every host name and address by which clients may reach this node, which its certificate has to list.
+fn certificate_hosts(config: &BrokerConfig) -> Vec<String> {
     let listeners = config.advertised_listeners.iter().chain(&config.listeners);
-    let named = listeners.filter(|it| !it.is_every_address()).map(|it| it.host.as_str());
-    let further = config.security.certificate_hosts.iter().map(String::as_str);
+    let listener_hosts = listeners
+        .filter(|listener| !listener.is_every_address())
+        .map(|listener| listener.host.as_str());
+    let extra_hosts = config.security.certificate_hosts.iter().map(String::as_str);
     let loopback = ["localhost", "127.0.0.1", "::1"];
-    let mut hosts: Vec<_> = named.chain(further).chain(loopback).map(normal).collect();
+    let mut hosts: Vec<_> =
+        listener_hosts.chain(extra_hosts).chain(loopback).map(normalize_host).collect();
     hosts.sort();
     hosts.dedup();
     hosts
 }
 
 /// The keys of the CAs that any listener trusts for clients.
-fn trusted_keys(gates: &[Arc<Gate>]) -> BTreeSet<String> {
-    trusted_certificates(gates).map(|trusted| trusted.key_id).collect()
+fn trusted_ca_keys(listeners: &[Arc<ListenerState>]) -> BTreeSet<String> {
+    trusted_certificates(listeners).map(|trusted| trusted.key_id).collect()
 }
 
-fn trusted_certificates(gates: &[Arc<Gate>]) -> impl Iterator<Item = Certificate> {
-    let keyrings = gates.iter().filter_map(|gate| gate.keyring.as_ref());
-    keyrings.flat_map(|keyring| keyring.current.load().material.trusted_certificates())
+fn trusted_certificates(listeners: &[Arc<ListenerState>]) -> impl Iterator<Item = Certificate> {
+    let keyrings = listeners.iter().filter_map(|listener| listener.keyring.as_ref());
+    keyrings.flat_map(|keyring| keyring.tls_configs.load().material.trusted_certificates())
 }

@@ -17,12 +17,12 @@ use rustls::{ClientConfig, ServerConfig};
 use crate::authority::Authority;
 use crate::certificate::Certificate;
 use crate::error::SetupError;
-use crate::folder::Folder;
-use crate::mapping::Mapping;
+use crate::mapping::PrincipalMapping;
 use crate::revoked::RevokedKeys;
+use crate::security_dir::Folder;
 use crate::store;
-use crate::tls::renewal::Audience;
-use crate::tls::{self, Established, Material, Peer, PeerRole, Peers};
+use crate::tls::renewal::CertificateAudience;
+use crate::tls::{self, Peer, PeerRole, TlsConnection, TlsMaterial, TlsPeers};
 
 #[derive(Debug)]
 pub(crate) struct Keyring {
@@ -30,174 +30,180 @@ pub(crate) struct Keyring {
     client_auth: ClientAuth,
     /// Whether the cluster's own authority issues the listener's certificate.
     is_managed: bool,
-    pub(crate) mapping: Mapping,
-    pub(crate) current: ArcSwap<Loaded>,
+    pub(crate) principal_mapping: PrincipalMapping,
+    pub(crate) tls_configs: ArcSwap<TlsConfigs>,
     /// What the stores had at the last attempt to load them.
-    seen: Mutex<Vec<Option<Secret>>>,
+    last_contents: Mutex<Vec<Option<Secret>>>,
     /// Why those contents are not in use.
-    pub(crate) refusal: Mutex<Option<SetupError>>,
+    pub(crate) rejection: Mutex<Option<SetupError>>,
     revoked: Arc<RevokedKeys>,
-    peers: Peers,
+    peers: TlsPeers,
 }
 
 /// The configurations for each kind of peer.
 #[derive(Debug)]
-pub(crate) struct Loaded {
+pub(crate) struct TlsConfigs {
     pub(crate) for_clients: Arc<ServerConfig>,
     /// Asks for no certificate.
-    pub(crate) for_anyone: Arc<ServerConfig>,
+    pub(crate) without_client_auth: Arc<ServerConfig>,
     /// Asks for a certificate if the listener does, and goes on without.
     pub(crate) for_front_ends: Arc<ServerConfig>,
     /// `None` if there is no authority to check other nodes with.
     pub(crate) for_nodes: Option<NodeConfigs>,
     /// The listener's own certificates, and the authorities of clients.
-    pub(crate) material: Material,
+    pub(crate) material: TlsMaterial,
 }
 
 /// Both sides of a connection between nodes.
 #[derive(Debug)]
 pub(crate) struct NodeConfigs {
-    pub(crate) accepting: Arc<ServerConfig>,
-    dialing: Arc<ClientConfig>,
-    material: Material,
+    pub(crate) server: Arc<ServerConfig>,
+    client: Arc<ClientConfig>,
+    material: TlsMaterial,
 }
 
 impl Keyring {
-    /// A managed listener begins with a certificate in memory, because its folder may not exist yet.
+    /// Loads a TLS listener's keystore, truststore and principal mapping rules. If the cluster's CA manages the listener, it begins with a certificate in memory, because the security directory may not exist yet.
     pub(crate) fn open(
         env: &Env,
         listener: &ListenerSecurity,
         authority: Option<&Authority>,
-        folder: &Folder,
+        security_dir: &Folder,
         revoked: Arc<RevokedKeys>,
     ) -> Result<Keyring, SetupError> {
         let authority = authority.filter(|_| listener.is_managed());
         let mut settings = listener.tls.clone();
-        let mut first = listener.tls.clone();
+        let mut initial_settings = listener.tls.clone();
         if let Some(authority) = authority {
-            settings.keys = Some(Store::File(folder.node(), Secret::default()));
-            first.keys =
+            settings.keys = Some(Store::File(security_dir.node(), Secret::default()));
+            initial_settings.keys =
                 Some(Store::Text(authority.issue_for_node(env, &["localhost".to_owned()])?));
         }
 
-        let issues_all = authority.is_some() && settings.trust.is_none();
-        let default_rules = if issues_all { "RULE:CN=(.*)/$1/" } else { "DEFAULT" };
+        // If all client certificates come from the cluster's CA, their common name is the user name.
+        let trusts_only_cluster_ca = authority.is_some() && settings.trust.is_none();
+        let default_rules = if trusts_only_cluster_ca { "RULE:CN=(.*)/$1/" } else { "DEFAULT" };
         Ok(Keyring {
-            seen: Mutex::new(contents(env, &first, authority)),
-            refusal: Mutex::default(),
-            current: ArcSwap::from_pointee(Loaded::new(
+            last_contents: Mutex::new(read_store_contents(env, &initial_settings, authority)),
+            rejection: Mutex::default(),
+            tls_configs: ArcSwap::from_pointee(TlsConfigs::new(
                 env,
-                &first,
+                &initial_settings,
                 listener.client_auth,
                 authority,
                 None,
             )?),
-            mapping: Mapping::parse(listener.mapping_rules.as_deref().unwrap_or(default_rules))?,
+            principal_mapping: PrincipalMapping::parse(
+                listener.mapping_rules.as_deref().unwrap_or(default_rules),
+            )?,
             client_auth: listener.client_auth,
             is_managed: authority.is_some(),
             settings,
             revoked,
-            peers: Peers::default(),
+            peers: TlsPeers::default(),
         })
     }
 
-    /// Loads the stores if they or the authority have changed, and says whether anything new is in
-    /// use. After an error, the old keys and the old truststore stay. If only the new certificate is
-    /// refused, the new truststore takes effect, and [`Keyring::refusal`] has the reason.
+    /// Reloads the listener's keystore and truststore if they or the cluster's CA have changed, and returns whether anything new is in use. After an error, the old keys and the old truststore stay. If only the new certificate is rejected, the new truststore takes effect, and `rejection` has the reason.
     pub(crate) fn reload(
         &self,
         env: &Env,
         authority: Option<&Authority>,
-        audience: Audience<'_>,
+        audience: CertificateAudience<'_>,
     ) -> Result<bool, SetupError> {
         let authority = authority.filter(|_| self.is_managed);
-        let found = contents(env, &self.settings, authority);
-        let seen = std::mem::replace(&mut *self.seen.lock(), found.clone());
-        // Time can end a refusal: the new certificate becomes valid, or the working one expires.
-        if seen == found && self.refusal.lock().is_none() {
+        let new_contents = read_store_contents(env, &self.settings, authority);
+        let old_contents = std::mem::replace(&mut *self.last_contents.lock(), new_contents.clone());
+        // Time can end a rejection: the new certificate becomes valid, or the working one expires.
+        if old_contents == new_contents && self.rejection.lock().is_none() {
             return Ok(false);
         }
 
-        let load = |keys| Loaded::new(env, &self.settings, self.client_auth, authority, keys);
-        let loaded = load(None).inspect_err(|error| *self.refusal.lock() = Some(error.clone()))?;
-        let working = self.current.load_full();
-        // A managed node issues its certificate itself.
-        let objection = if self.is_managed {
+        let load = |keys| TlsConfigs::new(env, &self.settings, self.client_auth, authority, keys);
+        let loaded =
+            load(None).inspect_err(|error| *self.rejection.lock() = Some(error.clone()))?;
+        let in_use = self.tls_configs.load_full();
+        // A node issues the certificate of a managed listener itself, so that needs no check.
+        let defect = if self.is_managed {
             None
         } else {
-            loaded.material.objection(&working.material, audience)
+            loaded.material.renewal_defect(&in_use.material, audience)
         };
-        let Some(objection) = objection else {
-            self.current.store(Arc::new(loaded));
-            *self.refusal.lock() = None;
+        let Some(defect) = defect else {
+            self.tls_configs.store(Arc::new(loaded));
+            *self.rejection.lock() = None;
             return Ok(true);
         };
 
         let name = self.settings.keys.as_ref().map(store::name).unwrap_or_default();
-        *self.refusal.lock() =
-            Some(SetupError(format!("the new certificate in {name} {objection}")));
-        let has_new_trust = !loaded.material.has_truststore_of(&working.material);
+        *self.rejection.lock() =
+            Some(SetupError(format!("the new certificate in {name} {defect}")));
+        let has_new_trust = !loaded.material.has_same_truststore(&in_use.material);
         if has_new_trust {
-            self.current.store(Arc::new(load(Some(&working.material))?));
+            self.tls_configs.store(Arc::new(load(Some(&in_use.material))?));
         }
         Ok(has_new_trust)
     }
 
     /// Whether the operator provides the listener's certificate, and that has this key.
     pub(crate) fn depends_on_key(&self, key_id: &str) -> bool {
-        let keys = self.current.load();
-        !self.is_managed && keys.material.chain.first().is_some_and(|own| own.key_id == key_id)
+        let tls_configs = self.tls_configs.load();
+        !self.is_managed
+            && tls_configs.material.chain.first().is_some_and(|leaf| leaf.key_id == key_id)
     }
 
     /// Whether an authority that the listener trusts, or one above its own certificate, has this key.
     pub(crate) fn has_authority_with_key(&self, key_id: &str) -> bool {
-        let keys = self.current.load();
-        let mut all = keys.material.trusted_certificates();
-        all.extend(keys.material.chain.iter().cloned());
-        all.iter().any(|certificate| certificate.is_authority && certificate.key_id == key_id)
+        let tls_configs = self.tls_configs.load();
+        let mut certificates = tls_configs.material.trusted_certificates();
+        certificates.extend(tls_configs.material.chain.iter().cloned());
+        certificates
+            .iter()
+            .any(|certificate| certificate.is_authority && certificate.key_id == key_id)
     }
 
-    /// Refuses a connection whose peer has a revoked key. Otherwise it remembers the peer for [`Keyring::close_untrusted`].
+    /// Rejects a TLS connection whose peer is revoked or no longer trusted. Otherwise it remembers the peer for [`Keyring::close_untrusted`].
     ///
     /// Returns the stream, and the peer's certificate if it has shown one.
     pub(crate) fn admit(
         &self,
-        connection: Established,
+        connection: TlsConnection,
         role: PeerRole,
     ) -> io::Result<(Stream, Option<Certificate>)> {
         let chain = connection.peer_chain();
-        let Some(own) = chain.first() else { return Ok((connection.into_stream(None), None)) };
-        let shown = Certificate::parse(own).map_err(io::Error::other)?;
+        let Some(leaf) = chain.first() else { return Ok((connection.into_stream(None), None)) };
+        let certificate = Certificate::parse(leaf).map_err(io::Error::other)?;
         let peer = Arc::new(Peer {
             role,
             chain,
-            key_id: shown.key_id.clone(),
-            verified_at: self.current.load().material.now(),
+            key_id: certificate.key_id.clone(),
+            verified_at: self.tls_configs.load().material.now(),
             socket: connection.socket(),
         });
 
         // The check comes second, so that a change during the handshake is noticed here or by the next `close_untrusted`.
         self.peers.add(&peer);
-        if !self.accepts(&peer) {
+        if !self.trusts_peer(&peer) {
             let reason = format!(
                 "the certificate of '{}' with the key {} is revoked or no longer trusted",
-                shown.subject, shown.key_id
+                certificate.subject, certificate.key_id
             );
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
-        Ok((connection.into_stream(Some(peer)), Some(shown)))
+        Ok((connection.into_stream(Some(peer)), Some(certificate)))
     }
 
-    /// Closes the connections of peers that a handshake would now refuse, and returns how many those were.
+    /// Closes the connections of peers that a handshake would now reject, and returns how many those were.
     pub(crate) fn close_untrusted(&self) -> usize {
-        self.peers.close_unless(|peer| self.accepts(peer))
+        self.peers.close_unless(|peer| self.trusts_peer(peer))
     }
 
-    fn accepts(&self, peer: &Peer) -> bool {
-        let keys = self.current.load();
-        let material = match (peer.role, &keys.for_nodes) {
+    /// Whether a peer's certificate is not revoked, and the current truststore for its role trusts it.
+    fn trusts_peer(&self, peer: &Peer) -> bool {
+        let tls_configs = self.tls_configs.load();
+        let material = match (peer.role, &tls_configs.for_nodes) {
             (PeerRole::Node, Some(nodes)) => &nodes.material,
-            _ => &keys.material,
+            _ => &tls_configs.material,
         };
         !self.revoked.contains(&peer.key_id) && material.trusts(peer)
     }
@@ -208,21 +214,22 @@ impl Keyring {
 pub(crate) struct NodeDialer(pub(crate) Arc<Keyring>);
 
 impl Handshake for NodeDialer {
+    /// Runs the client's side of TLS towards another node with this node's current certificate, and checks that the peer is not revoked.
     fn run(&self, stream: Stream, host: &str) -> PendingStream {
         let keyring = self.0.clone();
         let host = host.to_owned();
         Box::pin(async move {
-            let keys = keyring.current.load_full();
-            let nodes = keys.for_nodes.as_ref().ok_or(io::ErrorKind::Unsupported)?;
-            let connection = Established::dial(nodes.dialing.clone(), host, stream).await?;
+            let tls_configs = keyring.tls_configs.load_full();
+            let node_configs = tls_configs.for_nodes.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+            let connection = TlsConnection::dial(node_configs.client.clone(), host, stream).await?;
             let (stream, _) = keyring.admit(connection, PeerRole::Node)?;
             Ok(stream)
         })
     }
 }
 
-/// The bytes of everything that [`Loaded::new`] reads, to notice a change. A store that cannot be read counts as `None`.
-fn contents(
+/// Reads the raw bytes of a listener's keystore, its truststore and the cluster's CA, to notice a change. A store that cannot be read counts as `None`.
+fn read_store_contents(
     env: &Env,
     settings: &TlsSettings,
     authority: Option<&Authority>,
@@ -232,23 +239,24 @@ fn contents(
     stores.map(|store| store::read(env, store).ok()).chain([trusted]).collect()
 }
 
-impl Loaded {
-    /// Reads the stores. With `keys`, it takes the key and the certificates from there instead.
+impl TlsConfigs {
+    /// Reads a listener's keystore and truststore, and builds its TLS configurations for each kind of peer. With `keys`, it takes the key and the certificates from there instead of the keystore. `authority` is the cluster's CA, if that manages the listener.
     fn new(
         env: &Env,
         settings: &TlsSettings,
         client_auth: ClientAuth,
         authority: Option<&Authority>,
-        keys: Option<&Material>,
-    ) -> Result<Loaded, SetupError> {
-        let own_authority = authority.map(|it| Store::Text(Secret::new(it.trusted_pem())));
-        let of_clients = TlsSettings {
-            trust: settings.trust.clone().or_else(|| own_authority.clone()),
+        keys: Option<&TlsMaterial>,
+    ) -> Result<TlsConfigs, SetupError> {
+        let cluster_ca =
+            authority.map(|authority| Store::Text(Secret::new(authority.trusted_pem())));
+        let client_settings = TlsSettings {
+            trust: settings.trust.clone().or_else(|| cluster_ca.clone()),
             ..settings.clone()
         };
 
         // Managed nodes trust their own authority alone. It issues server certificates only to nodes, so any host will do.
-        let of_nodes = match own_authority {
+        let node_settings = match cluster_ca {
             Some(trust) => {
                 TlsSettings { trust: Some(trust), ignores_host: true, ..settings.clone() }
             }
@@ -256,36 +264,37 @@ impl Loaded {
         };
 
         let material = match keys {
-            Some(keys) => Material::load_with_keys_of(env, &of_clients, keys)?,
-            None => Material::load(env, &of_clients)?,
+            Some(keys) => TlsMaterial::load_with_keys_of(env, &client_settings, keys)?,
+            None => TlsMaterial::load(env, &client_settings)?,
         };
-        Ok(Loaded {
-            for_clients: material.server(client_auth)?,
-            for_anyone: material.server(ClientAuth::None)?,
-            for_front_ends: material.server(match client_auth {
+        Ok(TlsConfigs {
+            for_clients: material.server_config(client_auth)?,
+            without_client_auth: material.server_config(ClientAuth::None)?,
+            for_front_ends: material.server_config(match client_auth {
                 ClientAuth::None => ClientAuth::None,
                 ClientAuth::Requested | ClientAuth::Required => ClientAuth::Requested,
             })?,
-            for_nodes: NodeConfigs::new(env, &of_nodes, &material)?,
+            for_nodes: NodeConfigs::new(env, &node_settings, &material)?,
             material,
         })
     }
 }
 
 impl NodeConfigs {
+    /// Builds both sides' TLS configurations for connections between nodes, with the key and certificates of `keys`. `None` without a truststore, because other nodes could not be checked.
     fn new(
         env: &Env,
         settings: &TlsSettings,
-        keys: &Material,
+        keys: &TlsMaterial,
     ) -> Result<Option<NodeConfigs>, SetupError> {
         if settings.trust.is_none() {
             return Ok(None);
         }
 
-        let material = Material::load_with_keys_of(env, settings, keys)?;
+        let material = TlsMaterial::load_with_keys_of(env, settings, keys)?;
         Ok(Some(NodeConfigs {
-            accepting: material.server_for_nodes()?,
-            dialing: material.client(Some(tls::NODE))?,
+            server: material.server_config_for_nodes()?,
+            client: material.client_config(Some(tls::ALPN_NODE))?,
             material,
         }))
     }

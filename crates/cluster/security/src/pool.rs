@@ -9,10 +9,12 @@ use crate::caller::Caller;
 
 /// Counts the use of one limited resource, in total and by user. Clones share the counts.
 #[derive(Clone, Debug, Default)]
+#[deprecated = "RN:pub:2600224:Pool:ResourcePool"]
 pub struct Pool(Arc<Mutex<Holdings>>);
 
 /// An amount taken from a pool. Dropping it returns the amount.
 #[derive(Debug)]
+#[deprecated = "RN:pub:4858188:Portion:PoolReservation"]
 pub struct Portion {
     pool: Pool,
     owner: Option<Arc<str>>,
@@ -30,11 +32,11 @@ impl Pool {
     /// Takes `amount` for `owner`. `None` if that would exceed `max` in total, or the per-user limit.
     #[must_use]
     pub fn take_for(&self, owner: Option<Arc<str>>, amount: usize, max: usize) -> Option<Portion> {
-        let mut portion = Portion { pool: self.clone(), owner, amount: 0 };
-        portion.resize(amount, max).then_some(portion)
+        let mut reservation = Portion { pool: self.clone(), owner, amount: 0 };
+        reservation.resize(amount, max).then_some(reservation)
     }
 
-    /// Like [`Pool::take_for`], but an owner that holds nothing always gets its `amount`. Use it where another limit is checked afterwards.
+    /// Reserves `amount` for the user `owner`. `None` if that would exceed `max` in total or the per-user limit, but an owner that holds nothing always succeeds. Use it where another limit is checked afterwards.
     #[must_use]
     pub fn take_at_least_once(
         &self,
@@ -42,22 +44,22 @@ impl Pool {
         amount: usize,
         max: usize,
     ) -> Option<Portion> {
-        let mut all = self.0.lock();
-        (all.of(owner) == 0 || all.admit(Some(owner), amount, max)).then(|| {
-            all.add(Some(owner), amount);
+        let mut usage = self.0.lock();
+        (usage.of(owner) == 0 || usage.admit(Some(owner), amount, max)).then(|| {
+            usage.add(Some(owner), amount);
             Portion { pool: self.clone(), owner: Some(owner.clone()), amount }
         })
     }
 }
 
 impl Portion {
-    /// Changes the portion to `amount`. Returns false, and changes nothing, if the pool's `max` or the per-user limit forbids that.
+    /// Changes the reserved amount to `amount`. Returns false, and changes nothing, if the pool's `max` or the per-user limit forbids that.
     pub fn resize(&mut self, amount: usize, max: usize) -> bool {
-        let mut all = self.pool.0.lock();
+        let mut usage = self.pool.0.lock();
         let owner = self.owner.as_deref();
         match amount.saturating_sub(self.amount) {
-            0 => all.remove(owner, self.amount - amount),
-            more if all.admit(owner, more, max) => all.add(owner, more),
+            0 => usage.remove(owner, self.amount - amount),
+            increase if usage.admit(owner, increase, max) => usage.add(owner, increase),
             _ => return false,
         }
         self.amount = amount;

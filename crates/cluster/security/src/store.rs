@@ -8,24 +8,24 @@ use env::Env;
 use p12_keystore::{KeyStore, KeyStoreEntry, Pkcs12ImportPolicy};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::error::{SetupError, because};
+use crate::error::{SetupError, with_context};
 use crate::limits::STORE_BYTES_MAX;
 
 /// The key and the certificates in a keystore or truststore.
 #[derive(Debug, Default)]
-pub(crate) struct Contents {
+pub(crate) struct StoreContents {
     pub(crate) key: Option<PrivateKeyDer<'static>>,
     /// Never empty. The key's own certificate comes first.
     pub(crate) certificates: Vec<CertificateDer<'static>>,
 }
 
-impl Contents {
-    /// Reads a store in PEM, DER or PKCS#12, and detects the format from its content. Fails if it has no certificate.
+impl StoreContents {
+    /// Reads a keystore or truststore in PEM, DER or PKCS#12, and detects the format from its content. Fails if it has no certificate.
     pub(crate) fn load(
         env: &Env,
         store: &Store,
         key_password: &Secret,
-    ) -> Result<Contents, SetupError> {
+    ) -> Result<StoreContents, SetupError> {
         let bytes = read(env, store)?;
         let contents = match (store, bytes.expose()) {
             (_, [0xfe, 0xed, 0xfe, 0xed, ..]) => Err(
@@ -33,16 +33,16 @@ impl Contents {
                     .to_owned(),
             ),
             (_, der) if x509_parser::parse_x509_certificate(der).is_ok() => {
-                Ok(Contents { key: None, certificates: vec![der.to_vec().into()] })
+                Ok(StoreContents { key: None, certificates: vec![der.to_vec().into()] })
             }
             // PKCS#12 begins with an ASN.1 sequence whose length is in the long or the indefinite form.
             (Store::File(_, password), der @ [0x30, 0x80..=0x84, ..]) => {
-                Contents::of_pkcs12(der, password)
+                StoreContents::from_pkcs12(der, password)
             }
-            (_, text) => Contents::of_pem(text, key_password),
+            (_, text) => StoreContents::from_pem(text, key_password),
         };
 
-        let contents = contents.map_err(because(format!("cannot use {}", name(store))))?;
+        let contents = contents.map_err(with_context(format!("cannot use {}", name(store))))?;
         if contents.certificates.is_empty() {
             return Err(SetupError(format!(
                 "{} has no certificate in PEM or PKCS#12",
@@ -53,16 +53,16 @@ impl Contents {
     }
 
     /// Parses the certificates and the private key in PEM text. `password` decrypts an encrypted key.
-    fn of_pem(text: &[u8], password: &Secret) -> Result<Contents, String> {
+    fn from_pem(text: &[u8], password: &Secret) -> Result<StoreContents, String> {
         // Without the zero bytes, PEM in UTF-16 is ASCII.
         let text: Vec<u8> = text.iter().copied().filter(|byte| *byte != 0).collect();
-        let mut contents = Contents::default();
+        let mut contents = StoreContents::default();
         // The library's message may quote the key.
         for block in pem::parse_many(text).map_err(|_| "its PEM text is damaged")? {
             let der = block.contents().to_vec();
             match block.tag() {
                 _ if block.headers().get("DEK-Info").is_some() => {
-                    return Err(OLD_ENCRYPTION.to_owned());
+                    return Err(OLD_ENCRYPTION_ERROR.to_owned());
                 }
                 "CERTIFICATE" => contents.certificates.push(der.into()),
                 "PRIVATE KEY" => contents.key = Some(PrivateKeyDer::Pkcs8(der.into())),
@@ -76,35 +76,36 @@ impl Contents {
     }
 
     /// Parses a PKCS#12 file. The key's certificate chain comes before the trusted certificates.
-    fn of_pkcs12(der: &[u8], password: &Secret) -> Result<Contents, String> {
+    fn from_pkcs12(der: &[u8], password: &Secret) -> Result<StoreContents, String> {
         let store = KeyStore::from_pkcs12(der, password.expose_text(), Pkcs12ImportPolicy::Relaxed)
             .map_err(|error| format!("its password is wrong, or it is damaged ({error})"))?;
-        let own = store.private_key_chain().map(|(_, chain)| chain);
+        let key_chain = store.private_key_chain().map(|(_, chain)| chain);
         let trusted = store.entries().filter_map(|(_, entry)| match entry {
             KeyStoreEntry::Certificate(certificate) => Some(certificate),
             KeyStoreEntry::PrivateKeyChain(_) | KeyStoreEntry::Secret(_) => None,
         });
-        let all = own.iter().flat_map(|chain| chain.certs()).chain(trusted);
+        let all = key_chain.iter().flat_map(|chain| chain.certs()).chain(trusted);
         let mut certificates: Vec<CertificateDer<'_>> =
-            all.map(|it| it.as_der().to_vec().into()).collect();
+            all.map(|certificate| certificate.as_der().to_vec().into()).collect();
         certificates.dedup();
-        let key = own.map(|chain| PrivateKeyDer::Pkcs8(chain.key().as_der().to_vec().into()));
-        Ok(Contents { key, certificates })
+        let key = key_chain.map(|chain| PrivateKeyDer::Pkcs8(chain.key().as_der().to_vec().into()));
+        Ok(StoreContents { key, certificates })
     }
 }
 
-const OLD_ENCRYPTION: &str =
+const OLD_ENCRYPTION_ERROR: &str =
     "its key has an old kind of encryption; convert it with openssl pkcs8 -topk8 -v2 aes256";
 
 fn decrypt(der: &[u8], password: &Secret) -> Result<PrivateKeyDer<'static>, &'static str> {
-    let encrypted = pkcs8::EncryptedPrivateKeyInfoRef::try_from(der).map_err(|_| OLD_ENCRYPTION)?;
+    let encrypted =
+        pkcs8::EncryptedPrivateKeyInfoRef::try_from(der).map_err(|_| OLD_ENCRYPTION_ERROR)?;
     let key = encrypted
         .decrypt(password.expose())
         .map_err(|_| "its key is encrypted, and ssl.key.password does not open it")?;
     Ok(PrivateKeyDer::Pkcs8(key.as_bytes().to_vec().into()))
 }
 
-/// The bytes of a store. A directory stands for its files `tls.key` and `tls.crt`, which is how Kubernetes mounts a TLS secret.
+/// Reads the bytes of a keystore or truststore. A directory stands for its files `tls.key` and `tls.crt`, which is how Kubernetes mounts a TLS secret.
 pub(crate) fn read(env: &Env, store: &Store) -> Result<Secret, SetupError> {
     match store {
         Store::Text(text) => Ok(text.clone()),
@@ -119,7 +120,7 @@ pub(crate) fn read(env: &Env, store: &Store) -> Result<Secret, SetupError> {
 
 fn read_file(env: &Env, path: &Path) -> Result<Secret, SetupError> {
     let bytes = env.disk.read(path, STORE_BYTES_MAX);
-    bytes.map(Secret::new).map_err(because(format!("cannot read {}", path.display())))
+    bytes.map(Secret::new).map_err(with_context(format!("cannot read {}", path.display())))
 }
 
 /// The store's name for messages.

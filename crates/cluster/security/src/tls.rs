@@ -26,20 +26,20 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
 
-pub(crate) use self::peers::{Peer, PeerRole, Peers};
+pub(crate) use self::peers::{Peer, PeerRole, TlsPeers};
 pub use self::stream::Secured;
-pub(crate) use self::stream::{Established, Incoming};
+pub(crate) use self::stream::{IncomingHandshake, TlsConnection};
 pub(crate) use self::verify::{FINGERPRINT_BYTES, fingerprint};
-use self::verify::{NodeVerifier, Trust, Verifier};
+use self::verify::{NodeVerifier, ServerVerifier, Trust};
 use crate::certificate::Certificate;
-use crate::error::{SetupError, because};
-use crate::store::{self, Contents};
+use crate::error::{SetupError, with_context};
+use crate::store::{self, StoreContents};
 
 /// The purpose of a connection between two nodes.
-pub(crate) const NODE: &[u8] = b"walser-node";
+pub(crate) const ALPN_NODE: &[u8] = b"walser-node";
 
 /// The purpose of a connection on which a new node shows its token.
-pub(crate) const JOIN: &[u8] = b"walser-join";
+pub(crate) const ALPN_JOIN: &[u8] = b"walser-join";
 
 /// The algorithms and the cipher suites that Walser has.
 #[expect(
@@ -52,39 +52,40 @@ pub(crate) fn provider() -> CryptoProvider {
 
 /// The keys, certificates and versions that TLS settings name, read and checked.
 #[derive(Debug)]
-pub(crate) struct Material {
+pub(crate) struct TlsMaterial {
     provider: Arc<CryptoProvider>,
     clock: Arc<WallClock>,
     versions: Vec<&'static SupportedProtocolVersion>,
-    own: Option<Arc<CertifiedKey>>,
+    certified_key: Option<Arc<CertifiedKey>>,
     roots: Option<Arc<RootCertStore>>,
     /// The certificates of the truststore, as they are.
     trusted: Vec<CertificateDer<'static>>,
     ignores_host: bool,
-    /// The own certificate and its issuers.
+    /// The local certificate and its issuers.
     pub(crate) chain: Vec<Certificate>,
 }
 
-impl Material {
+impl TlsMaterial {
     /// Reads the keystore and the truststore, and selects the enabled versions and cipher suites. An empty list enables all.
-    pub(crate) fn load(env: &Env, settings: &TlsSettings) -> Result<Material, SetupError> {
-        let is_on =
-            |list: &[String], name: &str| list.is_empty() || list.iter().any(|it| it == name);
+    pub(crate) fn load(env: &Env, settings: &TlsSettings) -> Result<TlsMaterial, SetupError> {
+        let is_enabled = |list: &[String], name: &str| {
+            list.is_empty() || list.iter().any(|enabled| enabled == name)
+        };
         let mut provider = provider();
-        provider.cipher_suites.retain(|it| {
-            is_on(&settings.suites, &format!("{:?}", it.suite()).replace("TLS13", "TLS"))
+        provider.cipher_suites.retain(|suite| {
+            is_enabled(&settings.suites, &format!("{:?}", suite.suite()).replace("TLS13", "TLS"))
         });
 
         let versions = [("TLSv1.3", &rustls::version::TLS13), ("TLSv1.2", &rustls::version::TLS12)];
-        let mut material = Material {
+        let mut material = TlsMaterial {
             provider: Arc::new(provider),
             clock: Arc::new(WallClock(env.clock.clone())),
             versions: versions
                 .into_iter()
-                .filter(|(name, _)| is_on(&settings.versions, name))
+                .filter(|(name, _)| is_enabled(&settings.versions, name))
                 .map(|(_, version)| version)
                 .collect(),
-            own: None,
+            certified_key: None,
             roots: None,
             trusted: Vec::new(),
             ignores_host: settings.ignores_host,
@@ -92,7 +93,8 @@ impl Material {
         };
 
         if let Some(keys) = &settings.keys {
-            let Contents { key, certificates } = Contents::load(env, keys, &settings.key_password)?;
+            let StoreContents { key, certificates } =
+                StoreContents::load(env, keys, &settings.key_password)?;
             let name = store::name(keys);
             let key = key.ok_or_else(|| {
                 SetupError(format!("{name} has no private key; put it beside the certificates"))
@@ -104,13 +106,14 @@ impl Material {
                     "Walser cannot use the key in {name}; it takes RSA with 2,048 to 4,096 bits, ECDSA with P-256 or P-384, and Ed25519"
                 )));
             }
-            let own = CertifiedKey::from_der(certificates, key, &material.provider)
-                .map_err(because(format!("{name} needs a certificate of version 3 that belongs to its key, before any other")))?;
-            material.own = Some(Arc::new(own));
+            let certified_key = CertifiedKey::from_der(certificates, key, &material.provider)
+                .map_err(with_context(format!("{name} needs a certificate of version 3 that belongs to its key, before any other")))?;
+            material.certified_key = Some(Arc::new(certified_key));
         }
 
         if let Some(trust) = &settings.trust {
-            material.trusted = Contents::load(env, trust, &settings.key_password)?.certificates;
+            material.trusted =
+                StoreContents::load(env, trust, &settings.key_password)?.certificates;
             let mut roots = RootCertStore::empty();
             roots.add_parsable_certificates(material.trusted.iter().cloned());
             material.roots = Some(Arc::new(roots));
@@ -118,35 +121,49 @@ impl Material {
         Ok(material)
     }
 
-    /// Like [`Material::load`], but with the key and the certificates of `other`.
+    /// Like [`TlsMaterial::load`], but with the key and the certificates of `other`.
     pub(crate) fn load_with_keys_of(
         env: &Env,
         settings: &TlsSettings,
-        other: &Material,
-    ) -> Result<Material, SetupError> {
-        let material = Material::load(env, &TlsSettings { keys: None, ..settings.clone() })?;
-        Ok(Material { own: other.own.clone(), chain: other.chain.clone(), ..material })
+        other: &TlsMaterial,
+    ) -> Result<TlsMaterial, SetupError> {
+        let material = TlsMaterial::load(env, &TlsSettings { keys: None, ..settings.clone() })?;
+        Ok(TlsMaterial {
+            certified_key: other.certified_key.clone(),
+            chain: other.chain.clone(),
+            ..material
+        })
     }
 
-    /// Builds the server's configuration for clients. `client_auth` says whether it asks for their certificates.
-    pub(crate) fn server(&self, client_auth: ClientAuth) -> Result<Arc<ServerConfig>, SetupError> {
-        let verifier =
-            WebPkiClientVerifier::builder_with_provider(self.named_roots(), self.provider.clone());
+    /// Builds the server's TLS configuration for clients. `client_auth` says whether it asks for their certificates.
+    pub(crate) fn server_config(
+        &self,
+        client_auth: ClientAuth,
+    ) -> Result<Arc<ServerConfig>, SetupError> {
+        let verifier = WebPkiClientVerifier::builder_with_provider(
+            self.truststore_roots(),
+            self.provider.clone(),
+        );
         let verifier = match client_auth {
             ClientAuth::None => Ok(WebPkiClientVerifier::no_client_auth()),
             ClientAuth::Requested => verifier.allow_unauthenticated().build(),
             ClientAuth::Required => verifier.build(),
         };
-        self.server_with(verifier.map_err(because("the truststore cannot be used"))?)
+        self.server_config_with_verifier(
+            verifier.map_err(with_context("the truststore cannot be used"))?,
+        )
     }
 
     /// Builds the server's configuration for other nodes, which have to present a certificate.
-    pub(crate) fn server_for_nodes(&self) -> Result<Arc<ServerConfig>, SetupError> {
+    pub(crate) fn server_config_for_nodes(&self) -> Result<Arc<ServerConfig>, SetupError> {
         let algorithms = self.provider.signature_verification_algorithms;
-        self.server_with(Arc::new(NodeVerifier { roots: self.named_roots(), algorithms }))
+        self.server_config_with_verifier(Arc::new(NodeVerifier {
+            roots: self.truststore_roots(),
+            algorithms,
+        }))
     }
 
-    pub(crate) fn has_truststore_of(&self, other: &Material) -> bool {
+    pub(crate) fn has_same_truststore(&self, other: &TlsMaterial) -> bool {
         self.trusted == other.trusted
     }
 
@@ -160,10 +177,10 @@ impl Material {
         self.clock.current_time().unwrap_or(UnixTime::since_unix_epoch(Duration::ZERO))
     }
 
-    /// Whether a peer's certificate comes from one of the trusted authorities, or is itself in the truststore.
+    /// Whether a peer's certificate comes from one of the trusted CAs, or is itself in the truststore. It is checked as of its handshake, so that mere expiry closes no connection.
     pub(crate) fn trusts(&self, peer: &Peer) -> bool {
-        let Some((own, issuers)) = peer.chain.split_first() else { return false };
-        let roots = self.named_roots();
+        let Some((leaf, issuers)) = peer.chain.split_first() else { return false };
+        let roots = self.truststore_roots();
         let verifier: Arc<dyn ClientCertVerifier> = match peer.role {
             PeerRole::Node => {
                 let algorithms = self.provider.signature_verification_algorithms;
@@ -178,70 +195,74 @@ impl Material {
                 }
             }
         };
-        self.trusted.contains(own)
-            || verifier.verify_client_cert(own, issuers, peer.verified_at).is_ok()
+        self.trusted.contains(leaf)
+            || verifier.verify_client_cert(leaf, issuers, peer.verified_at).is_ok()
     }
 
     /// The authorities in the truststore. Unlike a client, a server never trusts those of the operating system.
-    fn named_roots(&self) -> Arc<RootCertStore> {
+    fn truststore_roots(&self) -> Arc<RootCertStore> {
         self.roots.clone().unwrap_or_else(|| Arc::new(RootCertStore::empty()))
     }
 
     /// Builds a server's configuration that checks client certificates with `verifier`, and never resumes a session.
-    fn server_with(
+    fn server_config_with_verifier(
         &self,
         verifier: Arc<dyn ClientCertVerifier>,
     ) -> Result<Arc<ServerConfig>, SetupError> {
-        let own = self
-            .own
+        let certified_key = self
+            .certified_key
             .clone()
             .ok_or_else(|| SetupError("a listener with TLS needs a key".to_owned()))?;
         let mut config =
             ServerConfig::builder_with_details(self.provider.clone(), self.clock.clone())
                 .with_protocol_versions(&self.versions)
-                .map_err(because(NOTHING_LEFT))?
+                .map_err(with_context(NO_USABLE_CIPHER_ERROR))?
                 .with_client_cert_verifier(verifier)
-                .with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
+                .with_cert_resolver(Arc::new(SingleCertAndKey::from(certified_key)));
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok(Arc::new(config))
     }
 
-    /// Builds the client's configuration, which offers `purpose` by ALPN. Without a truststore it trusts the authorities of the operating
-    /// system.
-    pub(crate) fn client(&self, purpose: Option<&[u8]>) -> Result<Arc<ClientConfig>, SetupError> {
+    /// Builds the client's TLS configuration, which offers the protocol `alpn`. Without a truststore it trusts the CAs of the operating system.
+    pub(crate) fn client_config(
+        &self,
+        alpn: Option<&[u8]>,
+    ) -> Result<Arc<ClientConfig>, SetupError> {
         let roots = self.roots.clone().unwrap_or_else(|| Arc::new(system_roots()));
-        self.client_that(Trust::Roots(roots), purpose)
+        self.client_config_with_trust(Trust::Roots(roots), alpn)
     }
 
-    /// Builds a client's configuration that checks servers against `trust`, and offers `purpose` by ALPN.
-    fn client_that(
+    /// Builds a client's TLS configuration that checks servers against `trust`, and offers the protocol `alpn`.
+    fn client_config_with_trust(
         &self,
         trust: Trust,
-        purpose: Option<&[u8]>,
+        alpn: Option<&[u8]>,
     ) -> Result<Arc<ClientConfig>, SetupError> {
         let algorithms = self.provider.signature_verification_algorithms;
         let builder = ClientConfig::builder_with_details(self.provider.clone(), self.clock.clone())
             .with_protocol_versions(&self.versions)
-            .map_err(because(NOTHING_LEFT))?
+            .map_err(with_context(NO_USABLE_CIPHER_ERROR))?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Verifier {
+            .with_custom_certificate_verifier(Arc::new(ServerVerifier {
                 trust,
                 trusted: self.trusted.clone(),
                 ignores_host: self.ignores_host,
                 algorithms,
             }));
 
-        let mut config = match self.own.clone() {
-            Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own))),
+        let mut config = match self.certified_key.clone() {
+            Some(certified_key) => {
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified_key)))
+            }
             None => builder.with_no_client_auth(),
         };
-        config.alpn_protocols.extend(purpose.map(<[u8]>::to_vec));
+        config.alpn_protocols.extend(alpn.map(<[u8]>::to_vec));
         Ok(Arc::new(config))
     }
 }
 
-const NOTHING_LEFT: &str =
+const NO_USABLE_CIPHER_ERROR: &str =
     "ssl.enabled.protocols and ssl.cipher.suites leave nothing that Walser has";
 
 #[derive(Debug)]
@@ -259,13 +280,13 @@ struct Dialer(Arc<ClientConfig>);
 
 impl Handshake for Dialer {
     fn run(&self, stream: Stream, host: &str) -> PendingStream {
-        let dialing = Established::dial(self.0.clone(), host.to_owned(), stream);
+        let dialing = TlsConnection::dial(self.0.clone(), host.to_owned(), stream);
         Box::pin(async move { Ok(dialing.await?.into_stream(None)) })
     }
 }
 
 /// A copy of `env` whose outgoing connections begin with this handshake.
-pub(crate) fn dialing_with(env: &Env, handshake: impl Handshake + 'static) -> Env {
+pub(crate) fn env_with_handshake(env: &Env, handshake: impl Handshake + 'static) -> Env {
     Env { net: Net::Layered(Arc::new(env.net.clone()), Arc::new(handshake)), ..env.clone() }
 }
 
@@ -276,18 +297,18 @@ pub struct Connector(Arc<ClientConfig>);
 impl Connector {
     /// Reads the files of the settings.
     pub fn new(env: &Env, settings: &TlsSettings) -> Result<Connector, SetupError> {
-        Ok(Connector(Material::load(env, settings)?.client(None)?))
+        Ok(Connector(TlsMaterial::load(env, settings)?.client_config(None)?))
     }
 
     /// Shakes hands with the server that has this name or address.
     pub async fn secure(self, stream: Stream, host: String) -> io::Result<Secured> {
-        Ok(Established::dial(self.0, host, stream).await?.into())
+        Ok(TlsConnection::dial(self.0, host, stream).await?.into())
     }
 }
 
 /// A copy of `env` that uses TLS on all outgoing connections.
 pub fn dial_with_tls(env: &Env, settings: &TlsSettings) -> Result<Env, SetupError> {
-    Ok(dialing_with(env, Dialer(Material::load(env, settings)?.client(None)?)))
+    Ok(env_with_handshake(env, Dialer(TlsMaterial::load(env, settings)?.client_config(None)?)))
 }
 
 /// A copy of `env` that dials with TLS. It trusts the authorities in this file, or else those of the operating system.
@@ -298,16 +319,22 @@ pub fn dial_trusting(env: &Env, authorities: Option<&Path>) -> Result<Env, Setup
 
 /// A copy of `env` that presents its certificate as a node's. A node that waits for its cluster answers only such peers.
 pub fn dial_as_node(env: &Env, settings: &TlsSettings) -> Result<Env, SetupError> {
-    Ok(dialing_with(env, Dialer(Material::load(env, settings)?.client(Some(NODE))?)))
+    Ok(env_with_handshake(
+        env,
+        Dialer(TlsMaterial::load(env, settings)?.client_config(Some(ALPN_NODE))?),
+    ))
 }
 
-/// A copy of `env` that dials only nodes of the authority with this fingerprint.
+/// A copy of `env` for joining a cluster. Its outgoing TLS connections trust only the CA with this fingerprint, and check no host name.
 pub(crate) fn dial_to_join(env: &Env, fingerprint: &[u8]) -> Result<Env, SetupError> {
     let material =
-        Material::load(env, &TlsSettings { ignores_host: true, ..TlsSettings::default() })?;
-    Ok(dialing_with(
+        TlsMaterial::load(env, &TlsSettings { ignores_host: true, ..TlsSettings::default() })?;
+    Ok(env_with_handshake(
         env,
-        Dialer(material.client_that(Trust::Pinned(fingerprint.to_vec()), Some(JOIN))?),
+        Dialer(
+            material
+                .client_config_with_trust(Trust::Pinned(fingerprint.to_vec()), Some(ALPN_JOIN))?,
+        ),
     ))
 }
 
@@ -317,16 +344,16 @@ pub async fn connect(env: &Env, host_and_port: &str) -> io::Result<Stream> {
     env.net.shake_hands(connect_plain(env, host_and_port).await?, host_and_port).await
 }
 
-/// Like [`connect`], but without the handshake of `env`.
+/// Connects to the first address of a host that accepts, without the TLS handshake that `env` may have.
 pub(crate) async fn connect_plain(env: &Env, host_and_port: &str) -> io::Result<Stream> {
-    let mut failure = io::ErrorKind::NotFound.into();
+    let mut last_error = io::ErrorKind::NotFound.into();
     for address in env.net.resolve(host_and_port).await? {
         match env.net.connect(address).await {
             Ok(stream) => return Ok(stream),
-            Err(error) => failure = error,
+            Err(error) => last_error = error,
         }
     }
-    Err(failure)
+    Err(last_error)
 }
 
 /// The authorities of the operating system. A system without any, such as the container image, gets those of Mozilla.
@@ -334,9 +361,11 @@ fn system_roots() -> RootCertStore {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
 
-    let is_chosen =
-        ["SSL_CERT_FILE", "SSL_CERT_DIR"].iter().any(|it| std::env::var_os(it).is_some());
-    if roots.is_empty() && !is_chosen {
+    // An operator who names the CAs gets no others, even if there are none.
+    let has_explicit_roots = ["SSL_CERT_FILE", "SSL_CERT_DIR"]
+        .iter()
+        .any(|variable| std::env::var_os(variable).is_some());
+    if roots.is_empty() && !has_explicit_roots {
         roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
     }
     roots

@@ -19,10 +19,11 @@ use hyper_util::rt::TokioIo;
 use self::proxy::Proxy;
 use crate::tls;
 
-/// Why a request has no answer. The text holds no part of the request.
+/// Why a request has no response. The text holds no part of the request.
+#[deprecated = "RN:pub:1512573:Failure:HttpError"]
 pub type Failure = Box<dyn Error + Send + Sync>;
 
-/// The most memory that the head of an answer can make us reserve.
+/// The most memory that the head of a response can make us reserve.
 const RESERVED_BYTES_MAX: usize = 8 << 20;
 
 /// The `host:port` of an `http` or `https` URL.
@@ -41,11 +42,11 @@ pub fn address(url: &Uri) -> Option<String> {
 pub struct Connection {
     sender: SendRequest<Full<Bytes>>,
     socket: Option<Arc<Socket>>,
-    _running: JoinSet<hyper::Result<()>>,
+    _connection_task: JoinSet<hyper::Result<()>>,
 }
 
 impl Connection {
-    /// Connects to the server of `url`, and sends no request yet.
+    /// Opens an HTTP/1.1 connection to the server of `url`, through the proxy in `HTTPS_PROXY` if that applies. Sends no request yet.
     #[env::boxed]
     pub async fn open(env: &Env, url: &Uri) -> Result<Connection, Failure> {
         let address = address(url).ok_or("the URL is neither http nor https")?;
@@ -56,9 +57,9 @@ impl Connection {
 
         let socket = stream.socket();
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        let mut running = JoinSet::new();
-        running.spawn(connection);
-        Ok(Connection { sender, socket, _running: running })
+        let mut connection_task = JoinSet::new();
+        connection_task.spawn(connection);
+        Ok(Connection { sender, socket, _connection_task: connection_task })
     }
 
     /// The TCP connection below it, which counts its traffic.
@@ -73,7 +74,7 @@ impl Connection {
         self.sender.is_closed()
     }
 
-    /// Sends a request, and waits for the head of the answer.
+    /// Sends an HTTP request, and waits for the head of the response.
     #[env::boxed]
     pub async fn send(
         &mut self,
@@ -89,7 +90,7 @@ impl Connection {
         let mut request = Request::builder()
             .method(method)
             .uri(target)
-            .header("host", url.authority().map_or("", |it| it.as_str()))
+            .header("host", url.authority().map_or("", |authority| authority.as_str()))
             .header("user-agent", "walser");
         for (name, value) in headers {
             request = request.header(*name, *value);
@@ -101,14 +102,15 @@ impl Connection {
     }
 }
 
-/// Reads the body of an answer. Fails if it has more than `bytes_max`.
+/// Reads the body of an HTTP response. Fails if it has more than `bytes_max`.
+#[deprecated = "RN:pub:5403934:body:read_body"]
 pub async fn body(response: Response<Incoming>, bytes_max: usize) -> Result<Bytes, Failure> {
     let mut body = Limited::new(response.into_body(), bytes_max);
-    let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
+    let declared_len = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
     // Each part is copied while it is in the processor's cache, and the connection can reuse its buffer.
-    let mut all = Vec::with_capacity(announced.min(RESERVED_BYTES_MAX));
+    let mut bytes = Vec::with_capacity(declared_len.min(RESERVED_BYTES_MAX));
     while let Some(frame) = body.frame().await {
-        all.extend_from_slice(frame?.data_ref().map_or(&[], |it| it));
+        bytes.extend_from_slice(frame?.data_ref().map_or(&[], |data| data));
     }
-    Ok(all.into())
+    Ok(bytes.into())
 }

@@ -4,7 +4,7 @@ use rcgen::{PublicKeyData, SignatureAlgorithm, SigningKey};
 use rustls::SignatureScheme;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::error::{SetupError, because};
+use crate::error::{SetupError, with_context};
 use crate::tls;
 
 /// The schemes of rustls, each with the same algorithm in rcgen.
@@ -23,22 +23,23 @@ pub(super) struct Signer {
 }
 
 impl Signer {
-    /// Fails unless the certificate belongs to the key, and may sign certificates for any name.
+    /// Prepares a CA's key for signing. Fails unless the certificate belongs to the key, and may sign certificates for any name.
     pub(super) fn new(
         key: PrivateKeyDer<'static>,
         certificate: &CertificateDer<'_>,
     ) -> Result<Signer, SetupError> {
         let key = tls::provider().key_provider.load_private_key(key);
-        let key = key.map_err(because("its key is unusable"))?;
+        let key = key.map_err(with_context("its key is unusable"))?;
         let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
-            .map_err(because("a certificate is malformed"))?;
+            .map_err(with_context("a certificate is malformed"))?;
         if key.public_key().as_deref() != Some(parsed.public_key().raw) {
             return Err(SetupError("its first certificate does not belong to its key".to_owned()));
         }
 
         // rustls would accept what such an authority issues, but OpenSSL and Java would not.
-        let may_sign =
-            parsed.key_usage().is_ok_and(|usage| usage.is_none_or(|it| it.value.key_cert_sign()));
+        let may_sign = parsed
+            .key_usage()
+            .is_ok_and(|usage| usage.is_none_or(|extension| extension.value.key_cert_sign()));
         if !may_sign {
             return Err(SetupError("its key usage lacks keyCertSign".to_owned()));
         }
@@ -93,7 +94,7 @@ mod tests {
     fn an_authority_has_to_sign_for_any_name() {
         assert_eq!(refusal(|_| {}), None);
 
-        let unfit = refusal(|it| it.key_usages = vec![KeyUsagePurpose::DigitalSignature]);
+        let unfit = refusal(|params| params.key_usages = vec![KeyUsagePurpose::DigitalSignature]);
         assert!(unfit.unwrap().contains("keyCertSign"));
 
         let constraints = NameConstraints {
@@ -101,7 +102,9 @@ mod tests {
             excluded_subtrees: Vec::new(),
         };
         assert!(
-            refusal(|it| it.name_constraints = Some(constraints)).unwrap().contains("constraints")
+            refusal(|params| params.name_constraints = Some(constraints))
+                .unwrap()
+                .contains("constraints")
         );
     }
 }

@@ -1,20 +1,21 @@
 //! The node's certificates over time: a new authority, revocations, reloads, renewals and warnings.
 //!
-//! A pass over the files runs every few seconds, on a blocking thread. It holds the lock of [`LastPass`], so two never overlap.
+//! A check of the files runs every few seconds, on a blocking thread. It holds the lock of [`LastCertificateCheck`], so two never overlap.
 
 use std::sync::Arc;
 
-use super::last_pass::LastPass;
-use super::{Gate, Guard};
+use super::last_check::LastCertificateCheck;
+use super::{Guard, ListenerState};
 use crate::authority::Authority;
 use crate::certificate::Certificate;
 use crate::error::SetupError;
-use crate::folder::{Readers, update};
 use crate::limits::{DAY_MS, EXPIRY_NOTICE_MS, RELOAD_EVERY};
-use crate::tls::renewal::Audience;
+use crate::security_dir::{ReadableBy, write_if_changed};
+use crate::tls::renewal::CertificateAudience;
 
 /// A listener that keeps its old certificate, because its new files cannot work.
 #[derive(Clone, Debug)]
+#[deprecated = "RN:pub:8755993:RefusedCertificate:RejectedCertificate"]
 pub struct RefusedCertificate {
     /// The listener's name.
     pub listener: String,
@@ -29,28 +30,32 @@ impl Guard {
         self.keyrings().next().is_some()
     }
 
-    /// The certificates that this node shows. The first one expires first.
+    /// The certificates that this node's listeners present, with their issuers, sorted by expiry.
     #[must_use]
     pub fn certificates(&self) -> Vec<Certificate> {
-        let mut all: Vec<_> =
-            self.keyrings().flat_map(|it| it.current.load().material.chain.clone()).collect();
-        all.sort_by_key(|it| it.expires_ms);
-        all.dedup();
-        all
+        let mut certificates: Vec<_> = self
+            .keyrings()
+            .flat_map(|keyring| keyring.tls_configs.load().material.chain.clone())
+            .collect();
+        certificates.sort_by_key(|certificate| certificate.expires_ms);
+        certificates.dedup();
+        certificates
     }
 
-    /// The listeners whose files this node has not loaded.
+    /// The listeners that still use their old certificate because the new files were rejected, each with the reason.
     #[must_use]
+    #[deprecated = "RN:pub:3900772:refused_certificates:rejected_certificates"]
     pub fn refused_certificates(&self) -> Vec<RefusedCertificate> {
-        let refused = self.gates.iter().filter_map(|gate| {
-            let reason = gate.keyring.as_ref()?.refusal.lock().clone()?;
-            Some(RefusedCertificate { listener: gate.settings.name.clone(), reason })
+        let rejected = self.listeners.iter().filter_map(|listener| {
+            let reason = listener.keyring.as_ref()?.rejection.lock().clone()?;
+            Some(RefusedCertificate { listener: listener.settings.name.clone(), reason })
         });
-        refused.collect()
+        rejected.collect()
     }
 
-    /// Returns the reason to refuse a revocation: the key is an authority's, or this node needs it and cannot replace it.
+    /// Says why the key `key_id` must not be revoked: it is a CA's, or this node needs it and cannot replace it. `None` if it may be.
     #[must_use]
+    #[deprecated = "RN:pub:7198678:objection_to_revoking:reason_not_to_revoke"]
     pub fn objection_to_revoking(&self, key_id: &str) -> Option<&'static str> {
         if self.keyrings().any(|keyring| keyring.has_authority_with_key(key_id)) {
             return Some(
@@ -65,24 +70,27 @@ impl Guard {
     /// The principals that a certificate with this subject logs in as. Each listener has its own mapping rules.
     #[must_use]
     pub fn principals_of_subject(&self, subject: &str) -> Vec<String> {
-        let users = self.keyrings().filter_map(|keyring| keyring.mapping.user(subject));
+        let users =
+            self.keyrings().filter_map(|keyring| keyring.principal_mapping.user_of(subject));
         users.map(|user| access::principal_of(&user)).collect()
     }
 
-    /// Issues this node a new key, if the cluster has issued the one with `key_id` to it. Blocks.
+    /// Issues this node a new key and certificate, if `key_id` is its current key and the cluster's CA has certified it. Blocks.
     pub fn replace_key(&self, key_id: &str) {
         let Some(authority) = self.authority.load_full() else { return };
         if self.managed_key_id().as_deref() != Some(key_id) {
             return;
         }
-        let pass = self.last_certificate_pass.lock();
-        // After a failure, the revocation makes the next pass try again, and report it.
-        let _ = authority.renew_if_due(&self.env, &self.folder, &self.hosts, |_| true);
-        drop(pass);
+        let check_lock = self.last_certificate_check.lock();
+        // After a failure, the revocation makes the next periodic check try again, and report it.
+        let _ =
+            authority
+                .renew_if_due(&self.env, &self.security_dir, &self.certificate_hosts, |_| true);
+        drop(check_lock);
         self.check_certificates();
     }
 
-    /// Keeps the certificates up to date until the future is dropped. Returns at once if no listener has TLS.
+    /// Checks the certificate files periodically, until the future is dropped. Returns at once if no listener has TLS.
     #[env::boxed]
     pub async fn watch_certificates(self: Arc<Guard>) {
         while self.has_certificate() {
@@ -92,30 +100,33 @@ impl Guard {
         }
     }
 
-    /// One pass: takes over changed files, renews what is due, and closes the connections of peers that no longer count.
+    /// One periodic check: loads changed CA and certificate files, renews the node's certificate if it is due, closes the connections of peers that are no longer trusted, and warns of expiry.
     fn check_certificates(&self) {
-        let mut last = self.last_certificate_pass.lock();
+        let mut last_check = self.last_certificate_check.lock();
         let day = Some(self.env.clock.wall_ms() / DAY_MS);
-        let is_new_day = day != last.day;
+        let is_new_day = day != last_check.day;
         let revoked = self.revoked_keys.0.load_full();
-        let has_revocations = !Arc::ptr_eq(&revoked, &last.revoked);
+        let has_new_revocations = !Arc::ptr_eq(&revoked, &last_check.revoked);
 
-        let followed = self.follow_authority();
-        let is_due =
-            followed == Ok(true) || is_new_day || has_revocations || last.failure.is_some();
-        let written = if is_due { self.update_folder() } else { Ok(()) };
-        let failure = followed.and(written).err();
+        let ca_changed = self.reload_authority();
+        let should_write = ca_changed == Ok(true)
+            || is_new_day
+            || has_new_revocations
+            || last_check.failure.is_some();
+        let write_result = if should_write { self.update_security_files() } else { Ok(()) };
+        let failure = ca_changed.and(write_result).err();
+        // Log an error only once, because this check repeats every few seconds.
         if let Some(error) = &failure
-            && failure != last.failure
+            && failure != last_check.failure
         {
             tracing::error!(%error, "cannot update the certificates; the old ones stay in use");
         }
 
         let is_reloaded = self.reload_keyrings();
         if is_reloaded {
-            self.review_token_authorities();
+            self.update_trusted_cas();
         }
-        if is_reloaded || has_revocations {
+        if is_reloaded || has_new_revocations {
             let closed: usize = self.keyrings().map(|keyring| keyring.close_untrusted()).sum();
             if closed > 0 {
                 tracing::info!(closed, "closed connections whose certificates no longer count");
@@ -125,64 +136,83 @@ impl Guard {
         if is_reloaded || is_new_day {
             self.warn_of_expiry();
         }
-        *last = LastPass { day, revoked, failure };
+        *last_check = LastCertificateCheck { day, revoked, failure };
     }
 
-    /// Reads the authority's file again. Returns whether the operator has changed it.
-    pub(super) fn follow_authority(&self) -> Result<bool, SetupError> {
+    /// Reads the cluster's CA from its file again, and puts it in force if the operator has changed it. Returns whether it has changed.
+    pub(super) fn reload_authority(&self) -> Result<bool, SetupError> {
         let Some(current) = self.authority.load_full() else { return Ok(false) };
         let path = self.config.authority_location.clone();
-        let found = Authority::in_file(&self.env, path.unwrap_or_else(|| self.folder.authority()))?;
-        if found.trusted_pem() == current.trusted_pem() {
+        let on_disk =
+            Authority::in_file(&self.env, path.unwrap_or_else(|| self.security_dir.ca_key_file()))?;
+        if on_disk.trusted_pem() == current.trusted_pem() {
             return Ok(false);
         }
 
-        let subjects: Vec<_> = found.certificates()?.into_iter().map(|it| it.subject).collect();
+        let subjects: Vec<_> =
+            on_disk.certificates()?.into_iter().map(|certificate| certificate.subject).collect();
         let subjects = subjects.join("; ");
         tracing::info!(authorities = subjects, "the cluster's CA has changed");
         self.changed(&self.own_node(), "ChangeAuthority", &subjects, "done");
 
-        self.decoy_key.store(Arc::new(super::decoy_key(&found)));
-        self.authority.store(Some(Arc::new(found)));
+        // The key for the fake credentials of unknown users is derived from the CA.
+        self.decoy_key.store(Arc::new(super::decoy_key(&on_disk)));
+        self.authority.store(Some(Arc::new(on_disk)));
         Ok(true)
     }
 
-    /// Writes the files that follow from the authority and from the revoked keys. That renews the node's certificate if it is due.
-    pub(super) fn update_folder(&self) -> Result<(), SetupError> {
+    /// Writes the trusted CAs and the revoked keys to the node's security directory, and renews the node's certificate there if it is due.
+    pub(super) fn update_security_files(&self) -> Result<(), SetupError> {
         if let Some(authority) = self.authority.load_full() {
-            let is_revoked = |own: &Certificate| self.revoked_keys.contains(&own.key_id);
-            authority.save_trusted(&self.env, &self.folder)?;
-            authority.renew_if_due(&self.env, &self.folder, &self.hosts, is_revoked)?;
+            let is_revoked =
+                |certificate: &Certificate| self.revoked_keys.contains(&certificate.key_id);
+            authority.save_trusted(&self.env, &self.security_dir)?;
+            authority.renew_if_due(
+                &self.env,
+                &self.security_dir,
+                &self.certificate_hosts,
+                is_revoked,
+            )?;
         }
-        self.revoked_keys.save(&self.env, &self.folder)
+        self.revoked_keys.save(&self.env, &self.security_dir)
     }
 
-    /// Stores a new authority's key in the folder, or notes there that a setting names its place.
+    /// Stores the CA with its key in the node's security directory, unless one is there. If `cluster.authority.location` is set, stores only that path.
     pub(super) fn store_authority(&self, authority: &Authority) -> Result<(), SetupError> {
-        let note = self.folder.authority_location();
+        let location_file = self.security_dir.ca_location_file();
         if let Some(path) = &self.config.authority_location {
             let path = std::path::absolute(path).unwrap_or_else(|_| path.clone());
-            return update(&self.env, &note, path.to_string_lossy().as_bytes(), Readers::Everybody);
+            return write_if_changed(
+                &self.env,
+                &location_file,
+                path.to_string_lossy().as_bytes(),
+                ReadableBy::Everybody,
+            );
         }
 
-        if self.env.disk.exists(&self.folder.authority()) {
+        if self.env.disk.exists(&self.security_dir.ca_key_file()) {
             return Ok(());
         }
-        authority.save(&self.env, &self.folder)
+        authority.save(&self.env, &self.security_dir)
     }
 
-    /// Returns whether any listener has new certificates.
+    /// Reloads the keystore and truststore of each TLS listener. Logs each reason for rejecting new files once. Returns whether any listener has new certificates.
     fn reload_keyrings(&self) -> bool {
         let authority = self.authority.load_full();
         let mut is_reloaded = false;
-        for gate in &self.gates {
-            let Some(keyring) = &gate.keyring else { continue };
-            let logged = keyring.refusal.lock().clone();
-            is_reloaded |=
-                keyring.reload(&self.env, authority.as_deref(), self.audience(gate)) == Ok(true);
+        for listener in &self.listeners {
+            let Some(keyring) = &listener.keyring else { continue };
+            let previous_rejection = keyring.rejection.lock().clone();
+            is_reloaded |= keyring.reload(
+                &self.env,
+                authority.as_deref(),
+                self.certificate_audience(listener),
+            ) == Ok(true);
 
-            let refusal = keyring.refusal.lock().clone();
-            if let Some(error) = refusal.filter(|error| Some(error) != logged.as_ref()) {
+            let rejection = keyring.rejection.lock().clone();
+            if let Some(error) =
+                rejection.filter(|error| Some(error) != previous_rejection.as_ref())
+            {
                 tracing::warn!(%error, "cannot load new certificates; the old ones stay in use");
             }
         }
@@ -193,20 +223,25 @@ impl Guard {
         is_reloaded
     }
 
-    pub(super) fn audience<'a>(&self, gate: &'a Gate) -> Audience<'a> {
-        Audience {
-            host: gate.advertised_host.as_deref(),
-            has_nodes: gate.is_for_nodes && !self.members.is_alone(),
+    /// Says who checks this listener's certificate: clients of its advertised host, and possibly other nodes.
+    pub(super) fn certificate_audience<'a>(
+        &self,
+        listener: &'a ListenerState,
+    ) -> CertificateAudience<'a> {
+        CertificateAudience {
+            host: listener.advertised_host.as_deref(),
+            has_nodes: listener.is_inter_broker && !self.cluster_nodes.is_alone(),
         }
     }
 
+    /// Logs an error for each of this node's certificates that has expired, and a warning for each that expires soon.
     fn warn_of_expiry(&self) {
         for Certificate { subject, expires_ms, .. } in self.certificates() {
             match expires_ms - self.env.clock.wall_ms() {
                 ..=0 => tracing::error!(subject, "a certificate has expired; replace it"),
-                left @ ..EXPIRY_NOTICE_MS => tracing::warn!(
+                remaining_ms @ ..EXPIRY_NOTICE_MS => tracing::warn!(
                     subject,
-                    days = left / DAY_MS,
+                    days = remaining_ms / DAY_MS,
                     "a certificate expires soon; replace it"
                 ),
                 _ => {}

@@ -8,16 +8,17 @@ use crate::limits::{FAILURES_REMEMBERED, METERED_MAX};
 
 /// The recent failures of each address: how many, and the time of the last.
 #[derive(Debug, Default)]
-pub(super) struct Failures {
+pub(super) struct LoginFailures {
     by_address: HashMap<IpAddr, (u32, Duration)>,
     swept_at: Duration,
 }
 
-impl Failures {
-    /// Counts a failed login. Returns the number of earlier recent ones from that address, or `u32::MAX` if the table is full.
-    pub(super) fn count(&mut self, address: IpAddr, now: Duration) -> u32 {
+impl LoginFailures {
+    /// Counts a failed login. Returns the number of earlier recent ones from that address. If the table is full, returns `u32::MAX`, which gives the longest delay.
+    pub(super) fn record_failure(&mut self, address: IpAddr, now: Duration) -> u32 {
         if now.saturating_sub(self.swept_at) > FAILURES_REMEMBERED / 10 {
-            self.by_address.retain(|_, (_, at)| now.saturating_sub(*at) < FAILURES_REMEMBERED);
+            self.by_address
+                .retain(|_, (_, failed_at)| now.saturating_sub(*failed_at) < FAILURES_REMEMBERED);
             self.swept_at = now;
         }
         if self.by_address.len() >= METERED_MAX {

@@ -14,7 +14,7 @@ use crate::caller::Caller;
 use crate::certificate::Certificate;
 use crate::error::SetupError;
 use crate::keyring::Keyring;
-use crate::tls::{Incoming, Material, PeerRole};
+use crate::tls::{IncomingHandshake, PeerRole, TlsMaterial};
 
 /// How a client has reached a front end.
 #[derive(Clone, Copy, Debug)]
@@ -35,130 +35,142 @@ impl Entrance {
 
 /// A login is weaker than the Kafka listeners require. The text tells the client what is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("This broker demands {lacks}.{}", setting.map(|it| format!(" Its operator can lift that with {it}=true.")).unwrap_or_default())]
+#[error("This broker demands {requirement}.{}", setting.map(|name| format!(" Its operator can lift that with {name}=true.")).unwrap_or_default())]
+#[deprecated = "RN:pub:8666658:TooWeak:AuthenticationTooWeak"]
 pub struct TooWeak {
-    lacks: &'static str,
+    requirement: &'static str,
     setting: Option<&'static str>,
 }
 
 impl Guard {
-    /// Runs the server's side of TLS, and notes a valid client certificate in `entrance`. The server presents the certificate of the
-    /// listener that demands client certificates, else that of the first listener with TLS, else a throwaway one that no client trusts. The
-    /// calling code must apply a timeout.
+    /// Runs the server's side of TLS for a protocol other than Kafka (a front end), and records a valid client certificate in `connection_info`. The server presents the certificate of the Kafka listener that requires client certificates, else that of the first listener with TLS, else a temporary one that no client trusts. The calling code must apply a timeout.
     #[env::boxed]
     pub async fn accept_tls(
         &self,
         stream: Stream,
         alpn: &[&[u8]],
-        entrance: &mut Entrance,
+        connection_info: &mut Entrance,
     ) -> io::Result<Stream> {
-        let demands = &self.config.demands;
-        let is_exempt = demands.exempt.contains(&entrance.front_end);
-        let demanding = if is_exempt { None } else { demands.certificate.as_ref() };
-        let demanding = demanding.and_then(|name| self.gate(name)?.keyring.as_deref());
-        let (stream, _) = self.shake_hands(demanding, stream, alpn, entrance).await?;
+        let requirements = &self.config.demands;
+        let is_exempt = requirements.exempt.contains(&connection_info.front_end);
+        let mtls_listener = if is_exempt { None } else { requirements.certificate.as_ref() };
+        let mtls_keyring =
+            mtls_listener.and_then(|name| self.find_listener(name)?.keyring.as_deref());
+        let (stream, _) = self.tls_handshake(mtls_keyring, stream, alpn, connection_info).await?;
         Ok(stream)
     }
 
-    /// Like [`Guard::accept_tls`]. Where a certificate alone logs a Kafka client in, it also returns that caller.
+    /// Runs the server's side of TLS for a protocol other than Kafka. If a Kafka listener authenticates clients by certificate alone, this does the same, and also returns the caller.
     #[env::boxed]
     pub async fn accept_tls_with_login(
         &self,
         stream: Stream,
         alpn: &[&[u8]],
-        entrance: &mut Entrance,
+        connection_info: &mut Entrance,
     ) -> io::Result<(Stream, Option<Caller>)> {
         let listener = self.config.demands.certificate_login.as_ref();
-        let Some(keyring) = listener.and_then(|name| self.gate(name)?.keyring.as_deref()) else {
-            return Ok((self.accept_tls(stream, alpn, entrance).await?, None));
+        let Some(keyring) = listener.and_then(|name| self.find_listener(name)?.keyring.as_deref())
+        else {
+            return Ok((self.accept_tls(stream, alpn, connection_info).await?, None));
         };
-        let (stream, certificate) = self.shake_hands(Some(keyring), stream, alpn, entrance).await?;
+        let (stream, certificate) =
+            self.tls_handshake(Some(keyring), stream, alpn, connection_info).await?;
         let Some(certificate) = certificate else { return Ok((stream, None)) };
 
-        let Some(user) = keyring.mapping.user(&certificate.subject) else {
+        let Some(user) = keyring.principal_mapping.user_of(&certificate.subject) else {
             return Ok((stream, None));
         };
 
         // Only delegation tokens need the issuers, and only Kafka's listeners create those.
-        match self.check_certificate(&user, &certificate, Vec::new(), entrance.address) {
+        match self.authenticate_certificate(
+            &user,
+            &certificate,
+            Vec::new(),
+            connection_info.address,
+        ) {
             Ok(caller) => {
-                self.record_certificate(&caller, "", &certificate);
+                self.audit_certificate_login(&caller, "", &certificate);
                 Ok((stream, Some(caller)))
             }
             Err(error) => {
-                let stranger = self.anonymous(entrance.address);
-                self.record(Event::LoginFailed, &stranger, ["TLS", "", &error.to_string()]);
+                let anonymous = self.anonymous(connection_info.address);
+                self.audit_event(Event::LoginFailed, &anonymous, ["TLS", "", &error.to_string()]);
                 Err(error)
             }
         }
     }
 
-    /// Runs the server's side of TLS, and returns the client's certificate if there is one. `demanding` has the keys of the listener that
-    /// checks client certificates. Without it, the client is not asked for one.
-    async fn shake_hands(
+    /// Runs the server's side of TLS for a protocol other than Kafka, and returns the client's certificate if there is one. `mtls_keyring` belongs to the Kafka listener that checks client certificates. Without it, the client is not asked for one.
+    async fn tls_handshake(
         &self,
-        demanding: Option<&Keyring>,
+        mtls_keyring: Option<&Keyring>,
         stream: Stream,
         alpn: &[&[u8]],
-        entrance: &mut Entrance,
+        connection_info: &mut Entrance,
     ) -> io::Result<(Stream, Option<Certificate>)> {
-        let config = match (demanding, self.keyrings().next()) {
-            (Some(keyring), _) => keyring.current.load().for_front_ends.clone(),
-            (None, Some(keyring)) => keyring.current.load().for_anyone.clone(),
+        let config = match (mtls_keyring, self.keyrings().next()) {
+            (Some(keyring), _) => keyring.tls_configs.load().for_front_ends.clone(),
+            (None, Some(keyring)) => keyring.tls_configs.load().without_client_auth.clone(),
             (None, None) => self
-                .throwaway
-                .get_or_init(|| self.make_throwaway())
+                .fallback_tls_config
+                .get_or_init(|| self.create_fallback_tls_config())
                 .clone()
                 .map_err(io::Error::other)?,
         };
 
         let mut config = Arc::unwrap_or_clone(config);
-        config.alpn_protocols = alpn.iter().map(|it| it.to_vec()).collect();
+        config.alpn_protocols = alpn.iter().map(|protocol| protocol.to_vec()).collect();
         let handshake = async {
-            let connection = Incoming::read(stream).await?.accept(Arc::new(config)).await?;
-            match demanding {
+            let connection =
+                IncomingHandshake::read(stream).await?.accept(Arc::new(config)).await?;
+            match mtls_keyring {
                 Some(keyring) => keyring.admit(connection, PeerRole::Client),
                 None => Ok((connection.into_stream(None), None)),
             }
         };
         let (stream, certificate) = Box::pin(handshake).await?;
-        entrance.has_certificate = certificate.is_some();
+        connection_info.has_certificate = certificate.is_some();
         Ok((stream, certificate))
     }
 
     /// Fails if the connection lacks a required client certificate. Call it before any login is used, including a cached one.
-    pub fn check_entrance(&self, entrance: Entrance) -> Result<(), TooWeak> {
+    #[deprecated = "RN:pub:6148581:check_entrance:check_client_certificate"]
+    pub fn check_entrance(&self, connection_info: Entrance) -> Result<(), TooWeak> {
         let lacks_certificate =
-            self.config.demands.certificate.is_some() && !entrance.has_certificate;
-        self.refuse_if(lacks_certificate, entrance, "TLS with a client certificate")
+            self.config.demands.certificate.is_some() && !connection_info.has_certificate;
+        if lacks_certificate {
+            return self.reject_unless_exempt(connection_info, "TLS with a client certificate");
+        }
+        Ok(())
     }
 
-    /// Like [`Guard::check_entrance`], and also fails if the broker demands bearer tokens. Call it before a login with a password, or with
-    /// a key derived from one.
-    pub(super) fn check_entrance_with_password(&self, entrance: Entrance) -> Result<(), TooWeak> {
-        self.check_entrance(entrance)?;
-        self.refuse_if(self.config.demands.token, entrance, "a bearer token")
+    /// Fails if the connection lacks a required client certificate, or if the broker requires bearer tokens. Call it before a login with a password, or with a key derived from one.
+    pub(super) fn check_password_allowed(&self, connection_info: Entrance) -> Result<(), TooWeak> {
+        self.check_entrance(connection_info)?;
+        if self.config.demands.token {
+            return self.reject_unless_exempt(connection_info, "a bearer token");
+        }
+        Ok(())
     }
 
-    /// Fails if a requirement `is_missing`, unless the operator has exempted the front end. `lacks` names the requirement.
-    fn refuse_if(
+    /// Rejects a connection that misses `requirement`, unless the operator has exempted its protocol (front end).
+    fn reject_unless_exempt(
         &self,
-        is_missing: bool,
-        entrance: Entrance,
-        lacks: &'static str,
+        connection_info: Entrance,
+        requirement: &'static str,
     ) -> Result<(), TooWeak> {
-        if is_missing && !self.config.demands.exempt.contains(&entrance.front_end) {
-            return Err(TooWeak { lacks, setting: entrance.front_end.exemption() });
+        if !self.config.demands.exempt.contains(&connection_info.front_end) {
+            return Err(TooWeak { requirement, setting: connection_info.front_end.exemption() });
         }
         Ok(())
     }
 
     /// Builds a TLS configuration with a certificate from a new, temporary authority, for a node that has no listener with TLS.
-    fn make_throwaway(&self) -> Result<Arc<rustls::ServerConfig>, SetupError> {
+    fn create_fallback_tls_config(&self) -> Result<Arc<rustls::ServerConfig>, SetupError> {
         let keys = Some(Store::Text(
-            Authority::create(&self.env)?.issue_for_node(&self.env, &self.hosts)?,
+            Authority::create(&self.env)?.issue_for_node(&self.env, &self.certificate_hosts)?,
         ));
-        Material::load(&self.env, &TlsSettings { keys, ..TlsSettings::default() })?
-            .server(ClientAuth::None)
+        TlsMaterial::load(&self.env, &TlsSettings { keys, ..TlsSettings::default() })?
+            .server_config(ClientAuth::None)
     }
 }

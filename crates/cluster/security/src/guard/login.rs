@@ -13,9 +13,10 @@ use access::{Credential, Hash, Method, Secret};
 use ring::hmac;
 
 use super::front_ends::{Entrance, TooWeak};
-use super::{Gate, Guard};
+use super::quotas::DefaultRateLimit;
+use super::{Guard, ListenerState};
 use crate::audit::Event;
-use crate::caller::{Caller, Detail, Proof};
+use crate::caller::{Authentication, Caller, CredentialDetail};
 use crate::certificate::Certificate;
 use crate::limits::FAILED_LOGIN_DELAY_MAX;
 use crate::oauth::Claims;
@@ -25,8 +26,9 @@ use crate::oauth::Claims;
 #[error("Authentication failed: the credentials are not valid.")]
 pub struct LoginFailed;
 
-/// Why a protocol other than Kafka refuses a login.
+/// Why a protocol other than Kafka rejects a login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[deprecated = "RN:pub:7379786:TurnedAway:LoginError"]
 pub enum TurnedAway {
     /// The connection or the kind of login is too weak. The credentials were not checked.
     #[error(transparent)]
@@ -38,82 +40,86 @@ pub enum TurnedAway {
 
 /// The user that a client claimed to be, and why the login failed.
 #[derive(Debug)]
-pub(super) struct Refused(String, String);
+pub(super) struct LoginRejection(String, String);
 
-impl Refused {
-    pub(super) fn new(user: &str, reason: impl std::fmt::Display) -> Refused {
-        Refused(user.to_owned(), reason.to_string())
+impl LoginRejection {
+    pub(super) fn new(user: &str, reason: impl std::fmt::Display) -> LoginRejection {
+        LoginRejection(user.to_owned(), reason.to_string())
     }
 }
 
 impl Guard {
-    /// Logs in with a password. Each attempt counts as a new connection of its address, which limits guessing.
+    /// Authenticates a client of a protocol other than Kafka by password. Each attempt counts as a new connection of its address, which limits guessing.
     #[env::boxed]
     pub async fn log_in(
         &self,
         user: &str,
         password: &str,
-        entrance @ Entrance { address, .. }: Entrance,
+        connection_info @ Entrance { address, .. }: Entrance,
     ) -> Result<Caller, TurnedAway> {
-        self.check_entrance_with_password(entrance)?;
+        self.check_password_allowed(connection_info)?;
 
-        // Where clients log in, a remote address without a quota of its own gets a default rate limit.
-        let has_login = true;
-        let checked = if self.wait_for_turn(has_login, address).await {
+        let result = if self.throttle_connection(DefaultRateLimit::RemoteAddresses, address).await {
             // Clients of MQTT, AMQP, NATS and added protocols are often devices, which reconnect by the thousand. Each password check
             // takes a core for about a millisecond, so only a few of theirs run at once.
             let may_come_in_bursts =
-                !matches!(entrance.front_end, FrontEnd::Http | FrontEnd::RocketMq);
-            let _permit =
-                if may_come_in_bursts { self.device_logins.acquire().await.ok() } else { None };
+                !matches!(connection_info.front_end, FrontEnd::Http | FrontEnd::RocketMq);
+            let _permit = if may_come_in_bursts {
+                self.password_check_permits.acquire().await.ok()
+            } else {
+                None
+            };
             self.check_password(None, user, password, address).await
         } else {
-            Err(Refused::new(user, "too many attempts in a second"))
+            Err(LoginRejection::new(user, "too many attempts in a second"))
         };
-        Ok(self.conclude("password", "", address, checked).await?)
+        Ok(self.finish_login("password", "", address, result).await?)
     }
 
-    /// Logs in with a token of the issuer that a Kafka listener for clients trusts.
+    /// Authenticates a client of a protocol other than Kafka by an OAuth bearer token, with the issuer that a Kafka listener for clients trusts.
     #[env::boxed]
     pub async fn log_in_bearer(
         &self,
         token: &str,
-        entrance @ Entrance { address, .. }: Entrance,
+        connection_info @ Entrance { address, .. }: Entrance,
     ) -> Result<Caller, TurnedAway> {
-        self.check_entrance(entrance)?;
-        let demands = &self.config.demands;
-        let is_exempt = demands.exempt.contains(&entrance.front_end);
-        let mut issuing = self.gates.iter().filter(|gate| gate.issuer.is_some());
-        // An exempt front end may fall back to the issuer of any listener.
-        let fallback = if is_exempt { issuing.clone().next() } else { None };
-        let gate =
-            issuing.find(|it| demands.issuer.as_ref() == Some(&it.settings.name)).or(fallback);
-        let checked = self.check_bearer(gate.map(Arc::as_ref), token, address).await;
-        Ok(self.conclude("bearer token", "", address, checked).await?)
+        self.check_entrance(connection_info)?;
+        let requirements = &self.config.demands;
+        let is_exempt = requirements.exempt.contains(&connection_info.front_end);
+        let mut oauth_listeners =
+            self.listeners.iter().filter(|listener| listener.token_issuer.is_some());
+        // A protocol that the operator has exempted may fall back to the issuer of any listener.
+        let fallback = if is_exempt { oauth_listeners.clone().next() } else { None };
+        let listener = oauth_listeners
+            .find(|listener| requirements.issuer.as_ref() == Some(&listener.settings.name))
+            .or(fallback);
+        let result = self.check_bearer(listener.map(Arc::as_ref), token, address).await;
+        Ok(self.finish_login("bearer token", "", address, result).await?)
     }
 
-    /// Logs in with the HMAC-SHA1 of a message, made with the user's [`Credential::signing_key`].
+    /// Authenticates a request by the HMAC-SHA1 `signature` of `message`, made with the user's [`Credential::signing_key`].
     #[env::boxed]
     pub async fn log_in_signed(
         &self,
         user: &str,
         message: &[u8],
         signature: &[u8],
-        entrance @ Entrance { address, .. }: Entrance,
+        connection_info @ Entrance { address, .. }: Entrance,
     ) -> Result<Caller, TurnedAway> {
-        self.check_entrance_with_password(entrance)?;
-        let (credential, caller) = self.look_up(user, Hash::Sha512, address);
+        self.check_password_allowed(connection_info)?;
+        let (credential, caller) = self.look_up_credential(user, Hash::Sha512, address);
         let key = hmac::Key::new(
             hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY,
             credential.signing_key().as_bytes(),
         );
-        let checked = judge(user, caller, hmac::verify(&key, message, signature).is_ok());
+        let result =
+            password_check_result(user, caller, hmac::verify(&key, message, signature).is_ok());
 
         // Such clients sign every request, so only failures go to the audit log.
-        if let Ok(caller) = checked {
+        if let Ok(caller) = result {
             return Ok(caller);
         }
-        Ok(self.conclude("signature", "", address, checked).await?)
+        Ok(self.finish_login("signature", "", address, result).await?)
     }
 
     /// The secret of the delegation token with this id. `None` if tokens are off.
@@ -124,79 +130,92 @@ impl Guard {
 
     /// Returns a user's credential, and the caller that a correct password proves. An unknown user gets a decoy credential and no caller,
     /// so that the login takes the same course.
-    pub(super) fn look_up(
+    pub(super) fn look_up_credential(
         &self,
         user: &str,
         hash: Hash,
         address: IpAddr,
     ) -> (Credential, Option<Caller>) {
-        let decoy = self.decoy(user, hash);
+        let decoy = self.decoy_credential(user, hash);
         let policy = self.policy.load();
-        let Some(found) = policy.users().get(user).and_then(|all| all.get(&hash)) else {
+        let Some(credential) =
+            policy.users().get(user).and_then(|credentials| credentials.get(&hash))
+        else {
             return (decoy, None);
         };
         let method = Method::Password(policy.incarnation(user).unwrap_or_default());
-        let detail = Detail::Password { hash, salt: found.salt.clone() };
-        (found.clone(), Caller::of_user(&policy, user, address, method, detail).ok())
+        let detail = CredentialDetail::Password { hash, salt: credential.salt.clone() };
+        (credential.clone(), Caller::authenticated(&policy, user, address, method, detail).ok())
     }
 
     /// Makes up a credential for an unknown user. Its salt is the same at each attempt, like that of a real one.
-    pub(super) fn decoy(&self, user: &str, hash: Hash) -> Credential {
+    pub(super) fn decoy_credential(&self, user: &str, hash: Hash) -> Credential {
         let key = self.decoy_key.load();
         let salt = Hash::Sha256.sign(&key, user.as_bytes());
         Credential::new(hash, &key, &salt.expose()[..16], *ITERATIONS.start())
     }
 
-    /// Checks a password against the users in the settings of the listener `gate`, and then against the user's strongest stored credential.
+    /// Checks a password against the JAAS users of `listener`, and then against the user's strongest stored credential.
     pub(super) async fn check_password(
         &self,
-        gate: Option<&Gate>,
+        listener: Option<&ListenerState>,
         user: &str,
         password: &str,
         address: IpAddr,
-    ) -> Result<Caller, Refused> {
-        let in_settings = gate.and_then(|gate| gate.settings.plain_users.get(user));
-        let mut ended_entry = None;
-        if in_settings.is_some_and(|known| known.matches(password.as_bytes())) {
-            match Caller::of_user(&self.policy.load(), user, address, Method::Jaas, Detail::None) {
+    ) -> Result<Caller, LoginRejection> {
+        let jaas_password = listener.and_then(|listener| listener.settings.plain_users.get(user));
+        let mut jaas_rejection = None;
+        if jaas_password.is_some_and(|expected| expected.matches(password.as_bytes())) {
+            match Caller::authenticated(
+                &self.policy.load(),
+                user,
+                address,
+                Method::Jaas,
+                CredentialDetail::None,
+            ) {
                 Ok(caller) => return Ok(caller),
-                // A new user with this name may have the same password.
-                Err(ended) => ended_entry = Some(Refused::new(user, ended)),
+                // The JAAS entry is revoked, but a new user with this name may have the same password.
+                Err(revocation) => jaas_rejection = Some(LoginRejection::new(user, revocation)),
             }
         }
 
-        let strongest =
-            self.policy.load().users().get(user).and_then(|all| all.keys().max().copied());
+        let strongest = self
+            .policy
+            .load()
+            .users()
+            .get(user)
+            .and_then(|credentials| credentials.keys().max().copied());
         let hash = strongest.unwrap_or(Hash::Sha512);
-        let (credential, caller) = self.look_up(user, hash, address);
+        let (credential, caller) = self.look_up_credential(user, hash, address);
         let password = Secret::new(password);
-        let is_right = env::blocking(move || credential.accepts(hash, password.expose())).await;
-        judge(user, caller, is_right.unwrap_or(false)).map_err(|why| ended_entry.unwrap_or(why))
+        let password_matches =
+            env::blocking(move || credential.accepts(hash, password.expose())).await;
+        password_check_result(user, caller, password_matches.unwrap_or(false))
+            .map_err(|rejection| jaas_rejection.unwrap_or(rejection))
     }
 
-    /// Checks a bearer token with the issuer of the listener `gate`. The returned caller expires
-    /// with the token.
+    /// Checks an OAuth bearer token with the issuer that `listener` trusts. The returned caller expires with the token.
     pub(super) async fn check_bearer(
         &self,
-        gate: Option<&Gate>,
+        listener: Option<&ListenerState>,
         token: &str,
         address: IpAddr,
-    ) -> Result<Caller, Refused> {
-        let issuer = gate.and_then(|gate| gate.issuer.as_ref());
-        let issuer = issuer.ok_or_else(|| Refused::new("", "OAUTHBEARER is off"))?;
+    ) -> Result<Caller, LoginRejection> {
+        let issuer = listener.and_then(|listener| listener.token_issuer.as_ref());
+        let issuer = issuer.ok_or_else(|| LoginRejection::new("", "OAUTHBEARER is off"))?;
         let Claims { user, issued_ms, expires_ms } =
-            issuer.check(token).await.map_err(|why| Refused::new("", why))?;
+            issuer.check(token).await.map_err(|reason| LoginRejection::new("", reason))?;
 
-        let (method, detail) = (Method::Bearer { issued_ms }, Detail::Bearer { expires_ms });
-        let mut caller = Caller::of_user(&self.policy.load(), &user, address, method, detail)
-            .map_err(|ended| Refused::new(&user, ended))?;
+        let (method, detail) =
+            (Method::Bearer { issued_ms }, CredentialDetail::Bearer { expires_ms });
+        let mut caller = Caller::authenticated(&self.policy.load(), &user, address, method, detail)
+            .map_err(|revocation| LoginRejection::new(&user, revocation))?;
         caller.expires_ms = Some(expires_ms);
         Ok(caller)
     }
 
-    /// The caller that a verified certificate with the name `user` proves. `issuers` has the issuer
-    /// of each certificate in its chain.
-    pub(super) fn check_certificate(
+    /// Creates the caller for a verified client certificate that maps to `user`. Fails if the policy has revoked that login. `issuers` has the issuer of each certificate in its chain.
+    pub(super) fn authenticate_certificate(
         &self,
         user: &str,
         certificate: &Certificate,
@@ -205,38 +224,46 @@ impl Guard {
     ) -> io::Result<Caller> {
         let key_id = certificate.key_id.clone();
         let method = Method::Certificate { key_id, issued_ms: certificate.issued_ms };
-        let detail = Detail::Certificate { issuers };
-        Caller::of_user(&self.policy.load(), user, address, method, detail).map_err(|ended| {
-            let reason =
-                format!("the certificate of '{}' is refused: {ended}", certificate.subject);
-            io::Error::new(io::ErrorKind::InvalidData, reason)
-        })
+        let detail = CredentialDetail::Certificate { issuers };
+        Caller::authenticated(&self.policy.load(), user, address, method, detail).map_err(
+            |revocation| {
+                let reason = format!(
+                    "the certificate of '{}' is refused: {revocation}",
+                    certificate.subject
+                );
+                io::Error::new(io::ErrorKind::InvalidData, reason)
+            },
+        )
     }
 
     /// Writes the outcome of a login to the audit log. Delays a failure, twice as long for each recent failure from that address.
-    pub(super) async fn conclude(
+    pub(super) async fn finish_login(
         &self,
-        how: &str,
+        mechanism: &str,
         listener: &str,
         address: IpAddr,
-        checked: Result<Caller, Refused>,
+        result: Result<Caller, LoginRejection>,
     ) -> Result<Caller, LoginFailed> {
-        match checked {
+        match result {
             Ok(caller) => {
-                self.record(Event::Login, &caller, [how, listener, "accepted"]);
+                self.audit_event(Event::Login, &caller, [mechanism, listener, "accepted"]);
                 Ok(caller)
             }
-            Err(Refused(user, reason)) => {
-                self.record(
+            Err(LoginRejection(user, reason)) => {
+                self.audit_event(
                     Event::LoginFailed,
-                    &Caller::new(&user, address, Proof::None),
-                    [how, listener, &reason],
+                    &Caller::new(&user, address, Authentication::None),
+                    [mechanism, listener, &reason],
                 );
 
-                let earlier =
-                    self.failures.lock().count(address.to_canonical(), self.env.clock.monotonic());
-                let delay =
-                    self.config.failed_login_delay.saturating_mul(2_u32.saturating_pow(earlier));
+                let earlier_failures = self
+                    .login_failures
+                    .lock()
+                    .record_failure(address.to_canonical(), self.env.clock.monotonic());
+                let delay = self
+                    .config
+                    .failed_login_delay
+                    .saturating_mul(2_u32.saturating_pow(earlier_failures));
                 env::clock::sleep(delay.min(FAILED_LOGIN_DELAY_MAX)).await;
                 Err(LoginFailed)
             }
@@ -244,8 +271,12 @@ impl Guard {
     }
 }
 
-/// The outcome of a password check. `caller` is `None` for an unknown user, and `is_right` says that the password matched.
-pub(super) fn judge(user: &str, caller: Option<Caller>, is_right: bool) -> Result<Caller, Refused> {
-    let caller = caller.ok_or_else(|| Refused::new(user, "no such user or token"))?;
-    is_right.then_some(caller).ok_or_else(|| Refused::new(user, "wrong password"))
+/// Turns a password check into the authenticated caller, or into the reason for the audit log. `caller` is `None` for an unknown user.
+pub(super) fn password_check_result(
+    user: &str,
+    caller: Option<Caller>,
+    password_matches: bool,
+) -> Result<Caller, LoginRejection> {
+    let caller = caller.ok_or_else(|| LoginRejection::new(user, "no such user or token"))?;
+    password_matches.then_some(caller).ok_or_else(|| LoginRejection::new(user, "wrong password"))
 }

@@ -1,52 +1,59 @@
 //! The key that makes this node a member of its cluster, and the end of that membership.
 //!
-//! A removed node writes a note first, and then deletes its keys. A start that finds the note
-//! ignores whatever a crash has left of them.
+//! A removed node writes a marker file first, and then deletes its keys. A start that finds the marker ignores whatever a crash has left of them.
 
 use super::Guard;
 use crate::error::SetupError;
-use crate::folder::{Readers, update};
+use crate::security_dir::{ReadableBy, write_if_changed};
 
 impl Guard {
     /// Whether the cluster's own CA certifies the key that this node shows to other nodes.
     #[must_use]
     pub fn has_managed_key(&self) -> bool {
-        self.gates.iter().any(|gate| gate.is_for_nodes && gate.settings.is_managed())
+        self.listeners
+            .iter()
+            .any(|listener| listener.is_inter_broker && listener.settings.is_managed())
     }
 
-    /// The id of that key. `None` if the operator provides it: other nodes and services may then
-    /// have the same key, so only the operator can withdraw it.
+    /// The id of the key that this node presents to other nodes, if the cluster's own CA certifies it. `None` if the operator provides it: other nodes and services may then have the same key, so only the operator can withdraw it.
     #[must_use]
     pub fn managed_key_id(&self) -> Option<String> {
-        let gate =
-            self.gates.iter().find(|gate| gate.is_for_nodes && gate.settings.is_managed())?;
-        let keys = gate.keyring.as_ref()?.current.load();
-        keys.material.chain.first().map(|own| own.key_id.clone())
+        let listener = self
+            .listeners
+            .iter()
+            .find(|listener| listener.is_inter_broker && listener.settings.is_managed())?;
+        let tls_configs = listener.keyring.as_ref()?.tls_configs.load();
+        tls_configs.material.chain.first().map(|leaf| leaf.key_id.clone())
     }
 
-    /// Deletes the node's key and the CA's key from the folder, after the node has left its
-    /// cluster. The file in `cluster.authority.location` belongs to the operator, and stays.
+    /// Deletes the node's key and the CA's key from the security directory, after the node has left its cluster. The file in `cluster.authority.location` belongs to the operator, and stays.
     pub fn delete_keys(&self) -> Result<(), SetupError> {
-        // A pass over the certificates would issue a new key.
-        let _no_pass = self.last_certificate_pass.lock();
+        // The periodic certificate check would issue a new key.
+        let _check_lock = self.last_certificate_check.lock();
         if self.authority.swap(None).is_none() {
             return Ok(());
         }
 
-        update(&self.env, &self.folder.removal_note(), b"removed\n", Readers::Everybody)?;
-        self.end_removal()
+        // The marker comes first, so that a start after a crash finishes the deletion.
+        write_if_changed(
+            &self.env,
+            &self.security_dir.removal_marker_file(),
+            b"removed\n",
+            ReadableBy::Everybody,
+        )?;
+        self.delete_keys_if_removed()
     }
 
-    /// Deletes the keys that a removal has left in the folder.
-    pub(super) fn end_removal(&self) -> Result<(), SetupError> {
-        if !self.env.disk.exists(&self.folder.removal_note()) {
+    /// Deletes the node's key and the CA's key from the security directory, if the marker file says that the node was removed from its cluster.
+    pub(super) fn delete_keys_if_removed(&self) -> Result<(), SetupError> {
+        if !self.env.disk.exists(&self.security_dir.removal_marker_file()) {
             return Ok(());
         }
 
-        // The setting may name the file in the folder.
+        // With `cluster.authority.location`, the CA's file is the operator's, even if it is in this directory.
         if self.config.authority_location.is_none() {
-            self.folder.remove(&self.env, &self.folder.authority())?;
+            self.security_dir.remove(&self.env, &self.security_dir.ca_key_file())?;
         }
-        self.folder.remove(&self.env, &self.folder.node())
+        self.security_dir.remove(&self.env, &self.security_dir.node())
     }
 }

@@ -11,107 +11,129 @@
 
 use access::principal_of;
 
-use super::members::normal;
-use super::{Gate, Guard};
+use super::cluster_nodes::normalize_host;
+use super::{Guard, ListenerState};
 use crate::certificate::Certificate;
 use crate::error::SetupError;
 use crate::keyring::Keyring;
 
 /// Names that the certificates of many services have.
-const EVERYBODYS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+const LOOPBACK_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 impl Guard {
     /// The guard calls `addresses` to get the `host:port` of the other members.
+    #[deprecated = "RN:pub:102280:know_members:set_peer_addresses"]
     pub fn know_members(&self, addresses: impl Fn() -> Vec<String> + Send + Sync + 'static) {
-        let _ = self.members.known.set(Box::new(addresses));
+        let _ = self.cluster_nodes.peer_addresses.set(Box::new(addresses));
     }
 
     /// Checks that a peer's certificate is that of a node. Otherwise returns the reason, and logs it unless it is a repetition.
     pub(super) fn admit_node(
         &self,
-        gate: &Gate,
+        listener: &ListenerState,
         keyring: &Keyring,
         peer: &Certificate,
     ) -> Result<(), String> {
-        if self.is_node(gate, keyring, peer) {
+        if self.is_node_certificate(listener, keyring, peer) {
             return Ok(());
         }
 
         let subject = peer.subject.escape_debug();
         let hosts = peer.hosts.join(",");
-        let refusal = if gate.settings.is_managed() {
+        let rejection = if listener.settings.is_managed() {
             format!("{subject} is not a node")
         } else {
             format!(
                 "'{subject}' for {hosts:?} is not a node; if it should be, cover its host with cluster.node.hosts on every node"
             )
         };
-        if std::mem::replace(&mut *self.members.told.lock(), refusal.clone()) != refusal {
-            tracing::warn!("the certificate of {refusal}");
+        let last_logged = std::mem::replace(
+            &mut *self.cluster_nodes.last_logged_rejection.lock(),
+            rejection.clone(),
+        );
+        if last_logged != rejection {
+            tracing::warn!("the certificate of {rejection}");
         }
-        Err(refusal)
+        Err(rejection)
     }
 
-    /// Fails if this node would not accept its own certificate as a node's. Nodes share their settings, so the others would refuse it too.
+    /// Fails if this node would not accept its own certificate as a node's. Nodes share their settings, so the others would reject it too.
     pub(super) fn check_own_certificate(
         &self,
-        gate: &Gate,
+        listener: &ListenerState,
         keyring: &Keyring,
     ) -> Result<(), SetupError> {
-        let keys = keyring.current.load();
-        let Some(own) = keys.material.chain.first().filter(|it| !self.is_node(gate, keyring, it))
+        let tls_configs = keyring.tls_configs.load();
+        let Some(local_certificate) = tls_configs
+            .material
+            .chain
+            .first()
+            .filter(|leaf| !self.is_node_certificate(listener, keyring, leaf))
         else {
             return Ok(());
         };
         Err(SetupError(format!(
             "nothing tells this node's certificate from those of other services; set cluster.node.hosts to the hosts \
              that only the certificates of nodes name{}",
-            example(own)
+            node_hosts_suggestion(local_certificate)
         )))
     }
 
-    /// Whether a verified certificate belongs to a node of this cluster, by the rules at the top of this file.
-    fn is_node(&self, gate: &Gate, keyring: &Keyring, peer: &Certificate) -> bool {
-        let keys = keyring.current.load();
-        let Some(own) = keys.material.chain.first() else { return false };
-        if gate.settings.is_managed() {
-            return peer.subject == own.subject;
+    /// Whether a verified certificate belongs to a node of this cluster.
+    ///
+    /// The cluster's own CA gives the nodes' subject to nobody else. Another CA may give one subject to many services, so the certificate must then match `cluster.node.hosts`. Without that setting, it must be a super user's, or have this node's subject and the host of a node.
+    fn is_node_certificate(
+        &self,
+        listener: &ListenerState,
+        keyring: &Keyring,
+        peer: &Certificate,
+    ) -> bool {
+        let tls_configs = keyring.tls_configs.load();
+        let Some(local) = tls_configs.material.chain.first() else { return false };
+        if listener.settings.is_managed() {
+            return peer.subject == local.subject;
         }
         if !self.config.node_hosts.is_empty() {
-            return is_listed(peer, &self.config.node_hosts);
+            return has_matching_host(peer, &self.config.node_hosts);
         }
 
-        let user = keyring.mapping.user(&peer.subject).unwrap_or_else(|| peer.subject.clone());
-        let is_login = !gate.settings.protocol.has_sasl() || peer.subject != own.subject;
-        (is_login && peer.is_for_clients && self.is_super_user(&principal_of(&user)))
-            || is_member(peer, own, &self.members.hosts())
+        let user = keyring
+            .principal_mapping
+            .user_of(&peer.subject)
+            .unwrap_or_else(|| peer.subject.clone());
+        // On a SASL listener, a certificate does not authenticate, so this node's subject must not pass as a super user.
+        let may_pass_as_user =
+            !listener.settings.protocol.has_sasl() || peer.subject != local.subject;
+        (may_pass_as_user && peer.is_for_clients && self.is_super_user(&principal_of(&user)))
+            || names_cluster_node(peer, local, &self.cluster_nodes.hosts())
     }
 }
 
 /// Whether the certificate names a host that matches one of `patterns`. A leading `*.` matches one label.
-fn is_listed(peer: &Certificate, patterns: &[String]) -> bool {
+fn has_matching_host(peer: &Certificate, patterns: &[String]) -> bool {
     let covers = |pattern: &str, host: &str| match pattern.strip_prefix("*.") {
         Some(domain) => host.split_once('.').is_some_and(|(_, rest)| rest == domain),
         None => pattern == host,
     };
-    hosts_of(peer).iter().any(|host| patterns.iter().any(|pattern| covers(&normal(pattern), host)))
+    hosts_of(peer)
+        .iter()
+        .any(|host| patterns.iter().any(|pattern| covers(&normalize_host(pattern), host)))
 }
 
-/// Whether the certificate has this node's subject and names the host of a member. A host such as `localhost` counts only if the
-/// certificate has the same hosts as this node's `own`.
-fn is_member(peer: &Certificate, own: &Certificate, members: &[String]) -> bool {
+/// Whether the `peer` certificate has the subject of this node's `local` one, and names one of `node_hosts`. A host such as `localhost` counts only if both certificates have the same hosts.
+fn names_cluster_node(peer: &Certificate, local: &Certificate, node_hosts: &[String]) -> bool {
     let hosts = hosts_of(peer);
     let is_specific =
-        |host: &String| !EVERYBODYS.contains(&host.as_str()) || hosts == hosts_of(own);
-    peer.subject == own.subject
-        && hosts.iter().any(|host| members.contains(host) && is_specific(host))
+        |host: &String| !LOOPBACK_HOSTS.contains(&host.as_str()) || hosts == hosts_of(local);
+    peer.subject == local.subject
+        && hosts.iter().any(|host| node_hosts.contains(host) && is_specific(host))
 }
 
 /// The end of the error message that suggests a value for `cluster.node.hosts`. Leaves out wildcards and names such as `localhost`, which
 /// would also match other services.
-fn example(own: &Certificate) -> String {
-    let mut hosts = hosts_of(own);
-    hosts.retain(|it| !it.contains('*') && !EVERYBODYS.contains(&it.as_str()));
+fn node_hosts_suggestion(certificate: &Certificate) -> String {
+    let mut hosts = hosts_of(certificate);
+    hosts.retain(|host| !host.contains('*') && !LOOPBACK_HOSTS.contains(&host.as_str()));
     if hosts.is_empty() {
         ". This one has no host of its own, so give each node a certificate for its name".to_owned()
     } else {
@@ -122,7 +144,7 @@ fn example(own: &Certificate) -> String {
 /// The normalized hosts of a certificate. Leaves out the common name, because the name constraints of an intermediate authority do not
 /// apply to it.
 fn hosts_of(certificate: &Certificate) -> Vec<String> {
-    certificate.hosts.iter().map(|host| normal(host)).collect()
+    certificate.hosts.iter().map(|host| normalize_host(host)).collect()
 }
 
 #[cfg(test)]
@@ -164,7 +186,7 @@ mod tests {
             ("CN=shop", "b.example", false),
         ] {
             assert_eq!(
-                is_member(&certificate(subject, hosts), &own, &members),
+                names_cluster_node(&certificate(subject, hosts), &own, &members),
                 expected,
                 "{subject} {hosts}"
             );
@@ -173,8 +195,14 @@ mod tests {
 
     #[test]
     fn no_shared_name_is_suggested() {
-        assert_eq!(example(&certificate("", "*.corp a.corp localhost")), ", such as a.corp");
-        assert!(example(&certificate("", "*.corp localhost")).contains("no host of its own"));
+        assert_eq!(
+            node_hosts_suggestion(&certificate("", "*.corp a.corp localhost")),
+            ", such as a.corp"
+        );
+        assert!(
+            node_hosts_suggestion(&certificate("", "*.corp localhost"))
+                .contains("no host of its own")
+        );
     }
 
     #[test]
@@ -189,7 +217,7 @@ mod tests {
             ("", "kafka.example a.b.kafka.example *.example akafka.example", false),
         ] {
             assert_eq!(
-                is_listed(&certificate(subject, hosts), &patterns),
+                has_matching_host(&certificate(subject, hosts), &patterns),
                 expected,
                 "{subject} {hosts}"
             );

@@ -13,16 +13,21 @@ use crate::caller::Caller;
 
 /// The answer to "may this principal do that?", with its reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:7988673:Decision:AccessDecision"]
 pub enum Decision {
     /// The broker checks no permissions.
+    #[deprecated = "RN:pub:8166280:Open:NotEnforced"]
     Open,
     /// The principal is in `super.users`.
     SuperUser,
     /// This ACL decides.
+    #[deprecated = "RN:pub:5776118:Rule:Acl"]
     Rule(Acl),
     /// No ACL covers the resource, and `allow.everyone.if.no.acl.found` is set.
+    #[deprecated = "RN:pub:9411735:Uncovered:AllowedWithoutAcl"]
     Uncovered,
     /// No ACL allows it.
+    #[deprecated = "RN:pub:9780719:NoRule:NoAllowingAcl"]
     NoRule,
     /// The topic is that of an exclusive queue.
     ExclusiveQueue,
@@ -32,20 +37,20 @@ pub enum Decision {
 
 /// The ACL that decides. `Err` is no failure: it has the decision if no ACL makes it. Unlike a
 /// [`Decision`], this costs no clone of the ACL.
-type Found<'a> = Result<&'a Acl, Decision>;
+type AclOrDefault<'a> = Result<&'a Acl, Decision>;
 
-fn is_allowed(found: &Found<'_>) -> bool {
-    found.as_ref().map_or_else(Decision::is_allowed, |rule| rule.allows)
+fn is_allowed(outcome: &AclOrDefault<'_>) -> bool {
+    outcome.as_ref().map_or_else(Decision::is_allowed, |acl| acl.allows)
 }
 
-fn to_decision(found: Found<'_>) -> Decision {
-    found.map_or_else(|other| other, |rule| Decision::Rule(rule.clone()))
+fn to_decision(outcome: AclOrDefault<'_>) -> Decision {
+    outcome.map_or_else(|other| other, |acl| Decision::Rule(acl.clone()))
 }
 
-/// Whether a decision about a topic also holds for all MQTT topics and NATS subjects in it.
-fn is_final(of_topic: &Found<'_>) -> bool {
-    match of_topic {
-        Ok(rule) => !rule.allows,
+/// Whether the decision about a Kafka topic also holds for all MQTT topics and NATS subjects stored in it. If so, their own ACLs cannot change it.
+fn is_final(topic_decision: &AclOrDefault<'_>) -> bool {
+    match topic_decision {
+        Ok(acl) => !acl.allows,
         Err(other) => !matches!(other, Decision::Uncovered | Decision::NoRule),
     }
 }
@@ -53,6 +58,7 @@ fn is_final(of_topic: &Found<'_>) -> bool {
 impl Decision {
     /// Decides whether a principal may do `action` on `resource`, as a broker with these settings and ACLs does.
     #[must_use]
+    #[deprecated = "RN:pub:1730742:of:evaluate"]
     pub fn of(
         config: &SecurityConfig,
         acls: &Acls,
@@ -60,24 +66,24 @@ impl Decision {
         action: Action,
         resource: Resource<'_>,
     ) -> Decision {
-        to_decision(decide(config, acls, (principal, address), action, resource))
+        to_decision(find_deciding_acl(config, acls, (principal, address), action, resource))
     }
 
-    /// For a request that any of several permissions allows: the first decision that allows it, or
-    /// else the first refusal.
+    /// For a request that any of several permissions allows: the first decision that allows it, or else the first denial.
     pub(super) fn first_allowed(decisions: impl Iterator<Item = Decision>) -> Decision {
-        let mut refusal = None;
+        let mut first_denial = None;
         for decision in decisions {
             if decision.is_allowed() {
                 return decision;
             }
-            refusal.get_or_insert(decision);
+            first_denial.get_or_insert(decision);
         }
-        refusal.unwrap_or(Decision::NoRule)
+        first_denial.unwrap_or(Decision::NoRule)
     }
 
-    /// Whether a principal may publish to or read at least one MQTT topic.
+    /// Whether a principal may publish to or read at least one MQTT topic, in any of the Kafka topics that the MQTT mapping rules name.
     #[must_use]
+    #[deprecated = "RN:pub:2111730:may_use_names:may_use_any_mqtt_topic"]
     pub fn may_use_names(
         config: &SecurityConfig,
         mqtt: &config::MqttConfig,
@@ -86,8 +92,8 @@ impl Decision {
     ) -> bool {
         !config.is_enforced
             || config.allows_without_acl
-            || config.super_users.iter().any(|it| it == principal)
-            || mqtt.rules().any(|it| acls.allow_names_in(principal, &it.topic))
+            || config.super_users.iter().any(|user| user == principal)
+            || mqtt.rules().any(|mapping| acls.allow_names_in(principal, &mapping.topic))
     }
 
     /// Whether the answer is yes.
@@ -95,7 +101,7 @@ impl Decision {
     pub fn is_allowed(&self) -> bool {
         match self {
             Decision::Open | Decision::SuperUser | Decision::Uncovered => true,
-            Decision::Rule(rule) => rule.allows,
+            Decision::Rule(acl) => acl.allows,
             Decision::NoRule | Decision::ExclusiveQueue | Decision::AmqpOnly => false,
         }
     }
@@ -108,7 +114,7 @@ impl fmt::Display for Decision {
                 f.write_str("no listener has a login, so the broker checks no permissions")
             }
             Decision::SuperUser => f.write_str("the user is in super.users"),
-            Decision::Rule(rule) => write!(f, "{rule}"),
+            Decision::Rule(acl) => write!(f, "{acl}"),
             Decision::Uncovered => {
                 f.write_str("no rule covers it, and allow.everyone.if.no.acl.found is set")
             }
@@ -123,35 +129,39 @@ impl fmt::Display for Decision {
     }
 }
 
-/// What the ACLs on a resource say.
-fn decide<'a>(
+/// Finds the ACL that decides whether a principal may do `action` on `resource`. `Err` is no failure: it has the decision when no ACL makes it, such as for a super user or under `allow.everyone.if.no.acl.found`.
+fn find_deciding_acl<'a>(
     config: &SecurityConfig,
     acls: &'a Acls,
     (principal, address): (&str, IpAddr),
     action: Action,
     resource: Resource<'_>,
-) -> Found<'a> {
+) -> AclOrDefault<'a> {
     if !config.is_enforced {
         return Err(Decision::Open);
     }
-    if config.super_users.iter().any(|it| it == principal) {
+    if config.super_users.iter().any(|user| user == principal) {
         return Err(Decision::SuperUser);
     }
     acls.deciding(principal, address, action, resource).ok_or_else(|| {
-        let needs_rule = resource.reaches_all(action) || resource.reveals_copies(action);
+        // Internal topics, retries and traces hold every user's data, so only an explicit ACL opens them.
+        let needs_explicit_acl = resource.reaches_all(action) || resource.reveals_copies(action);
         // A topic that holds copies of another topic's records is not open to a user who is kept from reading that source.
-        let is_closed = |source| {
+        let is_restricted = |source| {
             let source = Resource::topic(source);
             acls.cover(source) && acls.deciding(principal, address, action, source).is_none()
         };
-        let has_closed_source = || {
+        let has_restricted_source = || {
             action == Action::Read
                 && resource.kind == ResourceKind::Topic
-                && acls.copies().sources_of(resource.name).into_iter().any(is_closed)
+                && acls.copies().sources_of(resource.name).into_iter().any(is_restricted)
                 && !acls.exempt_from_sources(principal, address, resource.name)
         };
 
-        if config.allows_without_acl && !acls.cover(resource) && !needs_rule && !has_closed_source()
+        if config.allows_without_acl
+            && !acls.cover(resource)
+            && !needs_explicit_acl
+            && !has_restricted_source()
         {
             Decision::Uncovered
         } else {
@@ -161,116 +171,138 @@ fn decide<'a>(
 }
 
 impl Guard {
-    /// Decides about a request on one resource.
+    /// Decides about a request on one resource: by its ACLs, and for a topic also by whether an AMQP queue reserves it. Returns the deciding ACL, or in `Err` the decision that no ACL has made.
     fn decide<'a>(
         &self,
         acls: &'a Acls,
-        who: (&str, IpAddr),
+        client: (&str, IpAddr),
         action: Action,
         resource: Resource<'_>,
-    ) -> Found<'a> {
-        let by_acls = decide(&self.config, acls, who, action, resource);
+    ) -> AclOrDefault<'a> {
+        let by_acls = find_deciding_acl(&self.config, acls, client, action, resource);
         if resource.kind != ResourceKind::Topic {
             return by_acls;
         }
 
         // As in Kafka, this permission on the cluster covers every topic, even a denied one.
         if action == Action::Create && !is_allowed(&by_acls) {
-            let on_cluster = decide(&self.config, acls, who, action, Resource::CLUSTER);
+            let on_cluster =
+                find_deciding_acl(&self.config, acls, client, action, Resource::CLUSTER);
             return if is_allowed(&on_cluster) { on_cluster } else { by_acls };
         }
+        // A deny ACL is final, and so is a broker that enforces nothing.
         if matches!(by_acls, Ok(Acl { allows: false, .. }) | Err(Decision::Open)) {
             return by_acls;
         }
-        self.refusal_by_queue(who.0, action, resource.name).map_or(by_acls, Err)
+        self.queue_denial(client.0, action, resource.name).map_or(by_acls, Err)
     }
 
-    /// Decides about an MQTT topic or filter whose records are in `topic`. An ACL for MQTT topics
-    /// can allow it, and so can an ACL for `topic`. A denial of either kind wins. `who` is the
-    /// principal, its address and its client id.
-    fn decide_names<'a>(
+    /// Decides about an MQTT topic or filter whose records are in the Kafka topic `log_topic`. An ACL for MQTT topics can allow it, and so can an ACL for `log_topic`. A denial of either kind wins. `client` is the principal, its address and its client id.
+    fn decide_mqtt_topic<'a>(
         &self,
         acls: &'a Acls,
-        who @ (principal, address, _): (&str, IpAddr, &str),
+        client @ (principal, address, _): (&str, IpAddr, &str),
         action: Action,
-        (filter, topic): (&str, &str),
-    ) -> Found<'a> {
-        let of_topic = self.decide(acls, (principal, address), action, Resource::topic(topic));
-        if is_final(&of_topic) {
-            return of_topic;
+        (filter, log_topic): (&str, &str),
+    ) -> AclOrDefault<'a> {
+        let topic_decision =
+            self.decide(acls, (principal, address), action, Resource::topic(log_topic));
+        if is_final(&topic_decision) {
+            return topic_decision;
         }
-        acls.deciding_names(who, action, filter).map_or(of_topic, Ok)
+        acls.deciding_names(client, action, filter).map_or(topic_decision, Ok)
     }
 
-    /// Decides about a NATS subject or filter whose messages are stored in `topic`. That is empty
-    /// if there is none, and then only an ACL for all topics covers it.
-    fn decide_subjects<'a>(
+    /// Decides about a NATS subject or filter whose messages are stored in the Kafka topic `log_topic`. That is empty if there is none, and then only an ACL for all topics covers it.
+    fn decide_nats_subject<'a>(
         &self,
         acls: &'a Acls,
-        who @ (principal, address): (&str, IpAddr),
+        client @ (principal, address): (&str, IpAddr),
         action: Action,
-        (filter, topic): (&str, &str),
-    ) -> Found<'a> {
-        let of_topic = match self.decide(acls, who, action, Resource::topic(topic)) {
-            of_topic if is_final(&of_topic) => return of_topic,
+        (filter, log_topic): (&str, &str),
+    ) -> AclOrDefault<'a> {
+        let topic_decision = match self.decide(acls, client, action, Resource::topic(log_topic)) {
+            topic_decision if is_final(&topic_decision) => return topic_decision,
+            // `allow.everyone.if.no.acl.found` must not open a subject that has ACLs.
             Err(Decision::Uncovered) if acls.cover_subjects(filter) => Err(Decision::NoRule),
-            of_topic => of_topic,
+            topic_decision => topic_decision,
         };
-        acls.deciding_subjects(principal, address, action, filter).map_or(of_topic, Ok)
+        acls.deciding_subjects(principal, address, action, filter).map_or(topic_decision, Ok)
     }
 
-    /// Whether a principal may publish or read a subject, given its address.
+    /// Whether a principal at an address may publish or read a NATS subject or filter, whose messages are stored in the given Kafka topic.
     #[must_use]
+    #[deprecated = "RN:pub:9634762:permits_subjects:permits_nats_subject"]
     pub fn permits_subjects(
         &self,
-        who: (&str, IpAddr),
+        principal_and_address: (&str, IpAddr),
         action: Action,
-        what: (&str, &str),
+        filter_and_topic: (&str, &str),
     ) -> bool {
         self.is_open()
-            || is_allowed(&self.decide_subjects(self.policy.load().acls(), who, action, what))
+            || is_allowed(&self.decide_nats_subject(
+                self.policy.load().acls(),
+                principal_and_address,
+                action,
+                filter_and_topic,
+            ))
     }
 
-    /// Decides whether a principal may publish or read a subject, and gives the reason.
+    /// Decides whether a principal at an address may publish or read a NATS subject or filter, whose messages are stored in the given Kafka topic. The decision has the reason.
     #[must_use]
+    #[deprecated = "RN:pub:9846938:explain_subjects:explain_nats_subject"]
     pub fn explain_subjects(
         &self,
-        who: (&str, IpAddr),
+        principal_and_address: (&str, IpAddr),
         action: Action,
-        what: (&str, &str),
+        filter_and_topic: (&str, &str),
     ) -> Decision {
-        to_decision(self.decide_subjects(self.policy.load().acls(), who, action, what))
+        to_decision(self.decide_nats_subject(
+            self.policy.load().acls(),
+            principal_and_address,
+            action,
+            filter_and_topic,
+        ))
     }
 
-    /// Whether a principal may publish or read an MQTT topic, given its address and client id.
+    /// Whether a client may publish or read an MQTT topic or filter, whose messages are stored in the given Kafka topic. `client` is the principal, its address and its client id.
     #[must_use]
+    #[deprecated = "RN:pub:4894049:permits_names:permits_mqtt_topic"]
     pub fn permits_names(
         &self,
-        who: (&str, IpAddr, &str),
+        client: (&str, IpAddr, &str),
         action: Action,
-        what: (&str, &str),
+        filter_and_topic: (&str, &str),
     ) -> bool {
         self.is_open()
-            || is_allowed(&self.decide_names(self.policy.load().acls(), who, action, what))
+            || is_allowed(&self.decide_mqtt_topic(
+                self.policy.load().acls(),
+                client,
+                action,
+                filter_and_topic,
+            ))
     }
 
     /// Whether an ACL denies reading the MQTT topic `name` to a principal with this address and
     /// client id.
     #[must_use]
-    pub fn denies_name(&self, who @ (principal, ..): (&str, IpAddr, &str), name: &str) -> bool {
+    #[deprecated = "RN:pub:210056:denies_name:denies_mqtt_topic"]
+    pub fn denies_name(&self, client @ (principal, ..): (&str, IpAddr, &str), name: &str) -> bool {
         let policy = self.policy.load();
-        let deciding = policy.acls().deciding_names(who, Action::Read, name);
+        let deciding = policy.acls().deciding_names(client, Action::Read, name);
         !self.is_super_user(principal) && deciding.is_some_and(|acl| !acl.allows)
     }
 
-    /// [`Acls::hide_name`], unless the principal is a super user.
+    /// Whether an ACL denies a principal reading the MQTT topic `name` from every address and with every client id.
     #[must_use]
+    #[deprecated = "RN:pub:8104276:hides_name:hides_mqtt_topic"]
     pub fn hides_name(&self, principal: &str, name: &str) -> bool {
         !self.is_super_user(principal) && self.policy.load().acls().hide_name(principal, name)
     }
 
-    /// Whether a caller may do what it asked for. A refusal goes to the audit log.
+    /// Whether a caller may do `action` on `resource`. A denial goes to the audit log.
     #[must_use]
+    #[deprecated = "RN:pub:4604584:allows:authorize"]
     pub fn allows(&self, caller: &Caller, action: Action, resource: Resource<'_>) -> bool {
         let is_allowed = self.permits(caller, action, resource);
         if !is_allowed {
@@ -280,8 +312,8 @@ impl Guard {
         is_allowed
     }
 
-    /// Writes to the audit log that a caller was refused an action, for which its principal has
-    /// got `decision`.
+    /// Writes to the audit log that a caller was denied `action` on `resource`. The reason is `decision`, unless the caller's login is revoked.
+    #[deprecated = "RN:pub:1967815:refuse:audit_denied_decision"]
     pub fn refuse(
         &self,
         caller: &Caller,
@@ -295,7 +327,7 @@ impl Guard {
             decision.to_string()
         };
         let topic = (resource.kind == ResourceKind::Topic).then_some(resource.name);
-        self.deny(caller, topic, [action.name(), &resource.to_string(), &reason]);
+        self.record_denial(caller, topic, [action.name(), &resource.to_string(), &reason]);
     }
 
     /// Like [`Guard::allows`], but writes nothing to the audit log. Use it to filter lists.
@@ -313,8 +345,14 @@ impl Guard {
 
     /// Whether a principal at an address has a permission. The principal may be a caller of another node.
     #[must_use]
-    pub fn permits_to(&self, who: (&str, IpAddr), action: Action, resource: Resource<'_>) -> bool {
-        is_allowed(&self.decide(self.policy.load().acls(), who, action, resource))
+    #[deprecated = "RN:pub:8961861:permits_to:permits_principal"]
+    pub fn permits_to(
+        &self,
+        principal_and_address: (&str, IpAddr),
+        action: Action,
+        resource: Resource<'_>,
+    ) -> bool {
+        is_allowed(&self.decide(self.policy.load().acls(), principal_and_address, action, resource))
     }
 
     /// Whether any denying ACL applies to a principal. Most have none, so the steps of their AMQP routes need no checks.
@@ -325,11 +363,16 @@ impl Guard {
             && !self.is_super_user(principal)
     }
 
-    /// The ACL that denies a principal an action on a topic. What the broker does on a user's behalf needs no allowing ACL, but obeys a
-    /// denying one.
+    /// The ACL that denies a principal at an address an action on a topic. What the broker does on a user's behalf needs no allowing ACL, but obeys a denying one.
     #[must_use]
-    pub fn denial(&self, who: (&str, IpAddr), action: Action, topic: &str) -> Option<Acl> {
-        let (principal, address) = who;
+    #[deprecated = "RN:pub:5822329:denial:denying_acl"]
+    pub fn denial(
+        &self,
+        principal_and_address: (&str, IpAddr),
+        action: Action,
+        topic: &str,
+    ) -> Option<Acl> {
+        let (principal, address) = principal_and_address;
         if !self.has_denials(principal) {
             return None;
         }
@@ -342,6 +385,7 @@ impl Guard {
 
     /// Whether a caller may do this with at least one resource of a kind.
     #[must_use]
+    #[deprecated = "RN:pub:7420930:permits_some:permits_any_resource"]
     pub fn permits_some(&self, caller: &Caller, action: Action, kind: ResourceKind) -> bool {
         // Only a wildcard covers the empty name.
         self.permits(caller, action, Resource { kind, name: "" })
@@ -353,7 +397,7 @@ impl Guard {
             )
     }
 
-    /// What the guard would decide, and why.
+    /// Decides whether a principal at `address` may do `action` on `resource`, with the reason. Writes nothing to the audit log.
     #[must_use]
     pub fn explain(
         &self,
@@ -365,42 +409,59 @@ impl Guard {
         to_decision(self.decide(self.policy.load().acls(), (principal, address), action, resource))
     }
 
-    /// What the ACLs on a resource say, for a request that does not use it as a topic: one on the
-    /// topic's queue, or on its schemas.
+    /// Decides by the ACLs alone, without the rule that reserves an AMQP queue's topic. It is for a request that does not use the resource as a topic: one on the topic's queue, or on its schemas.
     #[must_use]
     pub fn explain_acls(
         &self,
-        who: (&str, IpAddr),
+        principal_and_address: (&str, IpAddr),
         action: Action,
         resource: Resource<'_>,
     ) -> Decision {
-        Decision::of(&self.config, self.policy.load().acls(), who, action, resource)
+        Decision::of(
+            &self.config,
+            self.policy.load().acls(),
+            principal_and_address,
+            action,
+            resource,
+        )
     }
 
-    /// Decides whether a principal may publish or read an MQTT topic, and gives the reason.
+    /// Decides whether a client may publish or read an MQTT topic or filter, whose messages are stored in the given Kafka topic. `client` is the principal, its address and its client id. The decision has the reason.
     #[must_use]
+    #[deprecated = "RN:pub:5361569:explain_names:explain_mqtt_topic"]
     pub fn explain_names(
         &self,
-        who: (&str, IpAddr, &str),
+        client: (&str, IpAddr, &str),
         action: Action,
-        what: (&str, &str),
+        filter_and_topic: (&str, &str),
     ) -> Decision {
-        to_decision(self.decide_names(self.policy.load().acls(), who, action, what))
+        to_decision(self.decide_mqtt_topic(
+            self.policy.load().acls(),
+            client,
+            action,
+            filter_and_topic,
+        ))
     }
 
-    /// Writes a refusal to the audit log.
-    pub fn denied(&self, caller: &Caller, what: &str, subject: &str, reason: &str) {
-        self.deny(caller, None, [what, subject, reason]);
+    /// Writes a denial to the audit log.
+    #[deprecated = "RN:pub:4627145:denied:audit_denial"]
+    pub fn denied(&self, caller: &Caller, operation: &str, subject: &str, reason: &str) {
+        self.record_denial(caller, None, [operation, subject, reason]);
     }
 
-    /// Counts a refusal among the dropped messages, and writes it to the audit log.
-    fn deny(&self, caller: &Caller, topic: Option<&str>, texts @ [what, subject, _]: [&str; 3]) {
-        let detail = format!("{} may not {what} {subject}", caller.principal());
+    /// Counts a denial in the node's drop statistics, and writes it to the audit log.
+    fn record_denial(
+        &self,
+        caller: &Caller,
+        topic: Option<&str>,
+        texts @ [operation, subject, _]: [&str; 3],
+    ) {
+        let detail = format!("{} may not {operation} {subject}", caller.principal());
         activity::drops::note("", "denied", 1, DropDetails { topic, place: None, detail: &detail });
-        self.record(Event::Denied, caller, texts);
+        self.audit_event(Event::Denied, caller, texts);
     }
 
     pub(super) fn is_super_user(&self, principal: &str) -> bool {
-        self.config.super_users.iter().any(|it| it == principal)
+        self.config.super_users.iter().any(|user| user == principal)
     }
 }

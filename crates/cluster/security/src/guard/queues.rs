@@ -14,10 +14,11 @@ use super::Guard;
 use super::permissions::Decision;
 
 impl Guard {
-    /// Follows the queues of the cluster from now on.
+    /// Starts to observe the metadata image, which tells which topics belong to AMQP queues.
     ///
     /// The policy arrives through [`Guard::set_policy`] a moment after its change. That would be too
     /// late here, because a new queue would be open to other protocols for that moment.
+    #[deprecated = "RN:pub:5881191:follow_queues:observe_queues"]
     pub fn follow_queues(self: &Arc<Guard>, quorum: &Quorum) {
         if !self.is_open() {
             self.advance_image(&quorum.observe(self.clone()));
@@ -25,26 +26,28 @@ impl Guard {
     }
 
     fn advance_image(&self, image: &Arc<Image>) {
-        self.image
-            .rcu(|known| Arc::clone(if known.version() > image.version() { known } else { image }));
+        self.image.rcu(|current| {
+            Arc::clone(if current.version() > image.version() { current } else { image })
+        });
     }
 
     /// Whether `topic` belongs to a queue that no ACL lets this principal read as a topic.
     #[must_use]
+    #[deprecated = "RN:pub:6343450:is_closed_queue:is_reserved_for_queue"]
     pub fn is_closed_queue(&self, principal: &str, topic: &str) -> bool {
-        self.refusal_by_queue(principal, Action::Read, topic).is_some()
+        self.queue_denial(principal, Action::Read, topic).is_some()
     }
 
-    /// The refusal for a principal that uses the topic of a queue as a topic, if there is one.
-    pub(super) fn refusal_by_queue(
+    /// Denies other protocols the use of a topic that an AMQP queue has created, if the queue is exclusive or the topic is marked as AMQP only. `None` if the ACLs alone decide.
+    pub(super) fn queue_denial(
         &self,
         principal: &str,
         action: Action,
         topic: &str,
     ) -> Option<Decision> {
-        let takes_or_changes =
+        let reads_or_alters =
             matches!(action, Action::Read | Action::Delete | Action::Alter | Action::AlterConfigs);
-        if !takes_or_changes && action != Action::Write {
+        if !reads_or_alters && action != Action::Write {
             return None;
         }
 
@@ -59,11 +62,11 @@ impl Guard {
         let is_exempt = action != Action::Write && self.is_super_user(principal);
         let is_amqp_only = || {
             let settings = image.config(&ConfigResource::Topic(topic.to_owned()));
-            settings.and_then(|all| all.get(AMQP_ONLY)).is_some_and(|value| value == "true")
+            settings.and_then(|configs| configs.get(AMQP_ONLY)).is_some_and(|value| value == "true")
         };
         if is_exempt {
             None
-        } else if takes_or_changes && queue.declared.owner.is_some() {
+        } else if reads_or_alters && queue.declared.owner.is_some() {
             Some(Decision::ExclusiveQueue)
         } else if matches!(action, Action::Read | Action::Write) && is_amqp_only() {
             Some(Decision::AmqpOnly)

@@ -7,9 +7,28 @@ use std::time::Duration;
 use access::limits::NAME_BYTES_MAX;
 use access::{Entity, Name, QuotaKind};
 
-use super::Guard;
+use super::{Guard, ListenerState};
 use crate::caller::Caller;
 use crate::limits::{CONNECTION_DELAY_MAX, CONNECTIONS_PER_SECOND};
+
+/// Which addresses get a default connection rate limit if they have no quota.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum DefaultRateLimit {
+    Off,
+    /// All but loopback addresses. That slows down password guessing.
+    RemoteAddresses,
+}
+
+impl ListenerState {
+    /// A listener limits connection rates by default if it authenticates its clients.
+    pub(super) fn rate_limit_default(&self) -> DefaultRateLimit {
+        if self.settings.has_login() {
+            DefaultRateLimit::RemoteAddresses
+        } else {
+            DefaultRateLimit::Off
+        }
+    }
+}
 
 impl Guard {
     /// Whether the cluster has any quota.
@@ -21,11 +40,12 @@ impl Guard {
 
     /// What a client may use in a second, if there is a limit.
     #[must_use]
+    #[deprecated = "RN:pub:9705943:rate:quota_rate"]
     pub fn rate(&self, caller: &Caller, client_id: &str, kind: QuotaKind) -> Option<f64> {
         self.quota(caller, client_id, kind).map(|(_, rate)| rate)
     }
 
-    /// Counts what a client has used. Returns how long it has to pause.
+    /// Charges `amount` to the client's quota of this kind. Returns the throttle time, which is zero if it has no such quota.
     pub fn charge(
         &self,
         caller: &Caller,
@@ -36,7 +56,7 @@ impl Guard {
         let Some((entity, rate)) = self.quota(caller, client_id, kind) else {
             return Duration::ZERO;
         };
-        self.meters.lock().charge(
+        self.quota_buckets.lock().charge(
             (entity, kind),
             amount,
             rate,
@@ -50,37 +70,47 @@ impl Guard {
         if !self.has_quotas() || caller.is_node() {
             return None;
         }
-        let name =
-            |name: &str| Some(Name::new(name.get(..name.floor_char_boundary(NAME_BYTES_MAX))));
-        self.policy
-            .load()
-            .quota(&Entity { user: name(caller.name()), client: name(client_id), ip: None }, kind)
+        let truncated =
+            |text: &str| Some(Name::new(text.get(..text.floor_char_boundary(NAME_BYTES_MAX))));
+        self.policy.load().quota(
+            &Entity { user: truncated(caller.name()), client: truncated(client_id), ip: None },
+            kind,
+        )
     }
 
-    /// Delays a new connection as the rate limits of its address and of the node demand. Returns false if it has to be closed instead. With
-    /// `has_login`, a remote address without a quota gets a default limit, which slows down password guessing.
-    pub(super) async fn wait_for_turn(&self, has_login: bool, address: IpAddr) -> bool {
+    /// Delays a new connection as the connection rate limits of its address and of the node require. Returns false if the delay would be too long, and the connection has to be closed instead.
+    pub(super) async fn throttle_connection(
+        &self,
+        default_limit: DefaultRateLimit,
+        address: IpAddr,
+    ) -> bool {
         const KIND: QuotaKind = QuotaKind::Connections;
         let entity = Entity::address(address);
-        let is_exposed = has_login && !address.to_canonical().is_loopback();
-        let of_address = self
+        let has_default_limit = default_limit == DefaultRateLimit::RemoteAddresses
+            && !address.to_canonical().is_loopback();
+        let address_limit = self
             .policy
             .load()
             .quota(&entity, KIND)
-            .or(is_exposed.then_some((entity, CONNECTIONS_PER_SECOND)));
-        let of_node =
+            .or(has_default_limit.then_some((entity, CONNECTIONS_PER_SECOND)));
+        let node_limit =
             self.config.connections_per_second.map(|rate| (Entity::default(), f64::from(rate)));
 
-        for (entity, rate) in of_address.into_iter().chain(of_node) {
+        for (entity, rate) in address_limit.into_iter().chain(node_limit) {
             let now = self.env.clock.monotonic();
-            let pause =
-                self.meters.lock().charge((entity, KIND), 1.0, rate, now, CONNECTION_DELAY_MAX);
-            if pause > CONNECTION_DELAY_MAX {
+            let delay = self.quota_buckets.lock().charge(
+                (entity, KIND),
+                1.0,
+                rate,
+                now,
+                CONNECTION_DELAY_MAX,
+            );
+            if delay > CONNECTION_DELAY_MAX {
                 tracing::debug!(%address, "connection refused: too many in a second");
                 return false;
             }
-            if !pause.is_zero() {
-                env::clock::sleep(pause).await;
+            if !delay.is_zero() {
+                env::clock::sleep(delay).await;
             }
         }
         true

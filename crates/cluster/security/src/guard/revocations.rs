@@ -10,13 +10,13 @@ use tokio::sync::Notify;
 pub(super) struct Revocations {
     pub(super) count: AtomicU64,
     /// Locked while the count rises or a wait begins, so that each wait ends with a higher count.
-    pub(super) raised: parking_lot::Mutex<Arc<Notify>>,
+    pub(super) notify: parking_lot::Mutex<Arc<Notify>>,
 }
 
 impl Revocations {
-    pub(super) fn raise(&self) {
-        let raised = self.raised.lock();
+    pub(super) fn announce(&self) {
+        let notify = self.notify.lock();
         self.count.fetch_add(1, Ordering::SeqCst);
-        raised.notify_waiters();
+        notify.notify_waiters();
     }
 }

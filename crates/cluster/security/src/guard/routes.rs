@@ -12,30 +12,32 @@ use metadata::topology::{Hop, Route, Target, Topology, table};
 use super::Guard;
 
 impl Guard {
-    /// The ACL that keeps a message of `sender` from taking one routing step in a virtual host. For a binding or an alternate exchange, the
-    /// denial counts only if the author of that route is denied too.
+    /// The ACL that keeps an AMQP message of `sender` from taking one routing step (`hop`) to a queue or exchange in the virtual host `vhost`. For a binding or an alternate exchange, the denial counts only if the user who created that route is denied too.
     #[must_use]
+    #[deprecated = "RN:pub:2998526:denial_of_hop:acl_denying_hop"]
     pub fn denial_of_hop(
         &self,
         topology: &Topology,
         sender: (&str, IpAddr),
-        host: &str,
+        vhost: &str,
         hop: Hop<'_>,
     ) -> Option<Acl> {
         let target = match hop {
-            Hop::Named(queue) => topic_of(host, queue),
-            Hop::Alternate(exchange) => exchange_resource(host, exchange.alternate()?),
+            Hop::Named(queue) => topic_of(vhost, queue),
+            Hop::Alternate(exchange) => exchange_resource(vhost, exchange.alternate()?),
             Hop::Binding(binding) => match &binding.target {
-                Target::Queue(name) => topic_of(host, name),
-                Target::Exchange(name) => exchange_resource(host, name),
+                Target::Queue(name) => topic_of(vhost, name),
+                Target::Exchange(name) => exchange_resource(vhost, name),
             },
         };
         let denial = self.denial(sender, Action::Write, &target)?;
 
         let route = match hop {
+            // The default exchange routes by queue name, and no user has created that route.
             Hop::Named(_) => return Some(denial),
             Hop::Binding(binding) => Route::Binding(binding.clone()),
             Hop::Alternate(exchange) => {
+                // The alternate exchange comes from the exchange's arguments, or else from a policy.
                 match table(&exchange.arguments).get("alternate-exchange") {
                     Some(_) => Route::Exchange(exchange.name.clone()),
                     None => Route::Policy(exchange.policy.as_ref()?.name.clone()),

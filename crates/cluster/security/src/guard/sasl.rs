@@ -8,25 +8,26 @@ use access::{Credential, Hash, Method};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use super::login::{LoginFailed, Refused, judge};
-use super::{Gate, Guard};
-use crate::caller::{Caller, Detail};
+use super::login::{LoginFailed, LoginRejection, password_check_result};
+use super::{Guard, ListenerState};
+use crate::caller::{Caller, CredentialDetail};
 use crate::random::random_text;
 
 /// A login that waits for the client's next message.
 #[derive(Debug)]
+#[deprecated = "RN:pub:1712653:Login:SaslExchange"]
 pub struct Login {
     guard: Arc<Guard>,
-    gate: Arc<Gate>,
+    listener: Arc<ListenerState>,
     mechanism: Mechanism,
     address: IpAddr,
-    challenged: Option<Challenged>,
+    scram_state: Option<ScramState>,
 }
 
 /// SCRAM after its first round.
 #[derive(Debug)]
-struct Challenged {
-    hello: ScramClientFirst,
+struct ScramState {
+    client_first: ScramClientFirst,
     nonce: String,
     credential: Credential,
     caller: Option<Caller>,
@@ -34,6 +35,7 @@ struct Challenged {
 
 /// How a login goes on.
 #[derive(Debug)]
+#[deprecated = "RN:pub:5805925:Step:SaslStep"]
 pub enum Step {
     /// The client has to answer.
     More(Box<Login>),
@@ -45,105 +47,123 @@ impl Guard {
     /// The mechanisms of a listener.
     #[must_use]
     pub fn mechanisms(&self, listener: &str) -> &[Mechanism] {
-        self.gate(listener).map_or(&[], |gate| &gate.settings.mechanisms)
+        self.find_listener(listener).map_or(&[], |gate| &gate.settings.mechanisms)
     }
 
-    /// Begins a login. `None` if the listener does not have the mechanism.
+    /// Begins a SASL exchange on a listener. `None` if the listener does not have the mechanism.
     #[must_use]
+    #[deprecated = "RN:pub:1943982:begin_login:begin_sasl"]
     pub fn begin_login(
         self: &Arc<Guard>,
-        listener: &str,
+        listener_name: &str,
         mechanism: &str,
         address: IpAddr,
     ) -> Option<Box<Login>> {
-        let gate = self.gate(listener)?.clone();
-        let mechanism =
-            Mechanism::named(mechanism).filter(|it| gate.settings.mechanisms.contains(it))?;
-        Some(Box::new(Login { guard: self.clone(), gate, mechanism, address, challenged: None }))
+        let listener = self.find_listener(listener_name)?.clone();
+        let mechanism = Mechanism::named(mechanism)
+            .filter(|mechanism| listener.settings.mechanisms.contains(mechanism))?;
+        Some(Box::new(Login {
+            guard: self.clone(),
+            listener,
+            mechanism,
+            address,
+            scram_state: None,
+        }))
     }
 }
 
 impl Login {
-    /// Handles one SASL message of the client. Returns the reply, and whether the login is complete.
+    /// Handles one SASL message of the client. Returns the server's reply, and either the exchange to continue or the authenticated caller. The caller's session ends at the listener's re-authentication limit at the latest.
     #[env::boxed]
     pub async fn step(mut self: Box<Login>, message: &[u8]) -> Result<(String, Step), LoginFailed> {
         let message = std::str::from_utf8(message).unwrap_or_default();
-        let mut answer = None;
-        let checked = match (self.mechanism, self.challenged.take()) {
-            (Mechanism::Plain, _) => self.plain(message).await,
-            (Mechanism::OauthBearer, _) => self.bearer(message).await,
+        let mut server_final = None;
+        let result = match (self.mechanism, self.scram_state.take()) {
+            (Mechanism::Plain, _) => self.authenticate_plain(message).await,
+            (Mechanism::OauthBearer, _) => self.authenticate_bearer(message).await,
             (Mechanism::Scram(hash), None) => match ScramClientFirst::parse(message) {
-                Some(hello) => return Ok((self.challenge(hash, hello), Step::More(self))),
+                Some(client_first) => {
+                    return Ok((self.scram_server_first(hash, client_first), Step::More(self)));
+                }
                 None => Err(malformed()),
             },
-            (Mechanism::Scram(hash), Some(Challenged { hello, nonce, credential, caller })) => {
-                answer = hello.verify(hash, &credential, &nonce, message);
-                judge(&hello.user, caller, answer.is_some())
+            (
+                Mechanism::Scram(hash),
+                Some(ScramState { client_first, nonce, credential, caller }),
+            ) => {
+                server_final = client_first.verify(hash, &credential, &nonce, message);
+                password_check_result(&client_first.user, caller, server_final.is_some())
             }
         };
 
-        let Login { guard, gate, mechanism, address, .. } = *self;
+        let Login { guard, listener, mechanism, address, .. } = *self;
         let mut caller =
-            guard.conclude(mechanism.name(), &gate.settings.name, address, checked).await?;
-        let limit =
-            gate.settings.session_ms_max.map(|ms| guard.env.clock.wall_ms().saturating_add(ms));
-        caller.expires_ms = caller.expires_ms.into_iter().chain(limit).min();
-        Ok((answer.unwrap_or_default(), Step::Done(caller)))
+            guard.finish_login(mechanism.name(), &listener.settings.name, address, result).await?;
+        let reauth_deadline_ms =
+            listener.settings.session_ms_max.map(|ms| guard.env.clock.wall_ms().saturating_add(ms));
+        caller.expires_ms = caller.expires_ms.into_iter().chain(reauth_deadline_ms).min();
+        Ok((server_final.unwrap_or_default(), Step::Done(caller)))
     }
 
-    /// Checks a PLAIN message. The identity to act as must be empty or the user's own.
-    async fn plain(&self, message: &str) -> Result<Caller, Refused> {
+    /// Checks a SASL/PLAIN message. The authorization identity must be empty or the user's own.
+    async fn authenticate_plain(&self, message: &str) -> Result<Caller, LoginRejection> {
         let fields: Vec<_> = message.splitn(4, '\0').collect();
         match fields[..] {
-            [acts_as, user, password]
-                if ["", user].contains(&acts_as) && !user.is_empty() && !password.is_empty() =>
+            [authzid, user, password]
+                if ["", user].contains(&authzid) && !user.is_empty() && !password.is_empty() =>
             {
-                self.guard.check_password(Some(&self.gate), user, password, self.address).await
+                self.guard.check_password(Some(&self.listener), user, password, self.address).await
             }
             _ => Err(malformed()),
         }
     }
 
-    /// Checks the token in an OAUTHBEARER message. The identity to act as, if there is one, must be the token's user.
-    async fn bearer(&self, message: &str) -> Result<Caller, Refused> {
-        let (acts_as, rest) = split_header(message).ok_or_else(malformed)?;
-        let pairs = rest.strip_prefix('\x01').and_then(|it| it.strip_suffix("\x01\x01"));
-        let given = pairs.and_then(|pairs| {
-            pairs.split('\x01').find_map(|it| it.strip_prefix("auth=")?.split_once(' '))
+    /// Checks the token in a SASL/OAUTHBEARER message. The authorization identity, if there is one, must be the token's user.
+    async fn authenticate_bearer(&self, message: &str) -> Result<Caller, LoginRejection> {
+        let (authzid, rest) = split_header(message).ok_or_else(malformed)?;
+        let pairs = rest.strip_prefix('\x01').and_then(|rest| rest.strip_suffix("\x01\x01"));
+        let auth_value = pairs.and_then(|pairs| {
+            pairs.split('\x01').find_map(|pair| pair.strip_prefix("auth=")?.split_once(' '))
         });
-        let (_, token) = given
+        let (_, token) = auth_value
             .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Bearer"))
             .ok_or_else(malformed)?;
-        let caller = self.guard.check_bearer(Some(&self.gate), token.trim(), self.address).await?;
+        let caller =
+            self.guard.check_bearer(Some(&self.listener), token.trim(), self.address).await?;
 
-        match acts_as {
+        match authzid {
             Some(other) if other != caller.name() => {
-                Err(Refused::new(caller.name(), "it wants to act as another user"))
+                Err(LoginRejection::new(caller.name(), "it wants to act as another user"))
             }
             _ => Ok(caller),
         }
     }
 
-    /// Answers SCRAM's first message, and stores what the second round needs. An unknown user or token gets a decoy challenge.
-    fn challenge(&mut self, hash: Hash, hello: ScramClientFirst) -> String {
-        let (credential, caller) = if hello.is_token {
-            self.token(&hello.user, hash)
-                .unwrap_or_else(|| (self.guard.decoy(&hello.user, hash), None))
+    /// Builds SCRAM's server-first message, and stores what is needed to check the client's proof. An unknown user or delegation token gets a decoy challenge, so that it cannot be told from a known one.
+    fn scram_server_first(&mut self, hash: Hash, client_first: ScramClientFirst) -> String {
+        let (credential, caller) = if client_first.is_token {
+            self.delegation_token_credential(&client_first.user, hash)
+                .unwrap_or_else(|| (self.guard.decoy_credential(&client_first.user, hash), None))
         } else {
-            self.guard.look_up(&hello.user, hash, self.address)
+            self.guard.look_up_credential(&client_first.user, hash, self.address)
         };
         let nonce = random_text(&self.guard.env);
-        let challenge = hello.challenge(&credential, &nonce);
-        self.challenged = Some(Challenged { hello, nonce, credential, caller });
+        let challenge = client_first.challenge(&credential, &nonce);
+        self.scram_state = Some(ScramState { client_first, nonce, credential, caller });
         challenge
     }
 
-    /// The credential of a delegation token, and the caller that it proves. `None` if the token is unknown or has expired. Its password is
-    /// its secret in Base64.
-    fn token(&self, id: &str, hash: Hash) -> Option<(Credential, Option<Caller>)> {
+    /// The SCRAM credential of a delegation token, and the caller that it proves. `None` if the token is unknown, has expired or relies on a CA that is no longer trusted. Its password is its secret in Base64.
+    fn delegation_token_credential(
+        &self,
+        id: &str,
+        hash: Hash,
+    ) -> Option<(Credential, Option<Caller>)> {
         let policy = self.guard.policy();
-        let token =
-            policy.tokens().get(id).filter(|it| self.guard.env.clock.wall_ms() < it.expires_ms)?;
+        let token = policy
+            .tokens()
+            .get(id)
+            .filter(|token| self.guard.env.clock.wall_ms() < token.expires_ms)?;
         if !self.guard.trusts_token(token) {
             return None;
         }
@@ -152,15 +172,21 @@ impl Login {
         let owner = token.owner.strip_prefix("User:")?;
         let method = Method::Token(id.to_owned());
         let mut caller =
-            Caller::of_user(&policy, owner, self.address, method, Detail::None).ok()?;
+            Caller::authenticated(&policy, owner, self.address, method, CredentialDetail::None)
+                .ok()?;
         caller.expires_ms = Some(token.expires_ms);
+        // The salt is that of an unknown token's decoy, so that the challenge does not tell whether the token exists.
         Some((
-            Credential::of_password(hash, password.as_bytes(), &self.guard.decoy(id, hash).salt),
+            Credential::of_password(
+                hash,
+                password.as_bytes(),
+                &self.guard.decoy_credential(id, hash).salt,
+            ),
             Some(caller),
         ))
     }
 }
 
-fn malformed() -> Refused {
-    Refused::new("", "the message is malformed")
+fn malformed() -> LoginRejection {
+    LoginRejection::new("", "the message is malformed")
 }

@@ -11,37 +11,44 @@ use super::Guard;
 use super::permissions::Decision;
 
 impl Guard {
-    /// Decides whether a principal at an address may do `action` on a subject.
+    /// Decides whether a principal at an address may do `action` on a subject of the schema registry. The subject's ACLs decide first. For `TOPIC-key` and `TOPIC-value`, the permissions on the topic also count: consumers and producers may read the schemas, and producers may register them.
     #[must_use]
-    pub fn explain_schema(&self, who: (&str, IpAddr), action: Action, subject: &str) -> Decision {
+    pub fn explain_schema(
+        &self,
+        principal_and_address: (&str, IpAddr),
+        action: Action,
+        subject: &str,
+    ) -> Decision {
         let name = format!("{SCHEMAS}{subject}");
-        let of_subject = self.explain_acls(who, action, Resource::topic(&name));
+        let subject_decision =
+            self.explain_acls(principal_and_address, action, Resource::topic(&name));
 
         let topic = subject.strip_suffix("-value").or_else(|| subject.strip_suffix("-key"));
-        // A client could name the resource of another protocol in this way.
+        // With an invalid topic name, a client could reach the ACL resource of another protocol.
         let Some(topic) = topic.filter(|topic| metadata::check_topic_name(topic).is_ok()) else {
-            return of_subject;
+            return subject_decision;
         };
 
-        let mut on_topic = match action {
+        let mut topic_actions = match action {
             Action::Describe | Action::DescribeConfigs | Action::Read => {
                 vec![Action::Read, Action::Write]
             }
             Action::Write => vec![Action::Write],
             _ => Vec::new(),
         };
-        match &of_subject {
+        match &subject_decision {
             // `allow.everyone.if.no.acl.found` must not open the subjects of a topic that has ACLs.
-            Decision::NoRule | Decision::Uncovered if !on_topic.is_empty() => {}
-            Decision::Uncovered => on_topic.push(action),
+            Decision::NoRule | Decision::Uncovered if !topic_actions.is_empty() => {}
+            Decision::Uncovered => topic_actions.push(action),
             // An ACL for all topics must not open them either, if another ACL denies this topic.
-            Decision::Rule(rule) if rule.allows && !rule.name.starts_with('@') => {
-                on_topic.push(action);
+            Decision::Rule(acl) if acl.allows && !acl.name.starts_with('@') => {
+                topic_actions.push(action);
             }
-            _ => return of_subject,
+            _ => return subject_decision,
         }
 
-        let of_topic = |action| self.explain_acls(who, action, Resource::topic(topic));
-        Decision::first_allowed(on_topic.into_iter().map(of_topic))
+        let decide_on_topic =
+            |action| self.explain_acls(principal_and_address, action, Resource::topic(topic));
+        Decision::first_allowed(topic_actions.into_iter().map(decide_on_topic))
     }
 }

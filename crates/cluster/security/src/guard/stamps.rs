@@ -11,6 +11,7 @@ use crate::caller::Caller;
 
 /// The denials of a caller who may read a dead-letter topic, but not all of its sources.
 #[derive(Clone, Debug)]
+#[deprecated = "RN:pub:3696725:SourceFilter:DeadLetterFilter"]
 pub struct SourceFilter {
     policy: Arc<Policy>,
     caller: Caller,
@@ -34,9 +35,9 @@ impl Guard {
         self.permits(caller, Action::Alter, Resource::CLUSTER)
     }
 
-    /// The filter for a caller who is denied reading `topic` only because of some dead letters in
-    /// it. [`Guard::permits`] refuses such a caller, so only code that applies the filter serves it.
+    /// Returns a filter for a caller who is denied reading the dead-letter `topic` only because some of its records come from source topics that the caller may not read. [`Guard::permits`] denies such a caller, so only code that applies the filter serves it.
     #[must_use]
+    #[deprecated = "RN:pub:9856156:source_filter:dead_letter_filter"]
     pub fn source_filter(&self, caller: &Caller, topic: &str) -> Option<SourceFilter> {
         let is_filtered = !caller.is_node()
             && self.filters_sources(caller.who(), topic)
@@ -46,6 +47,7 @@ impl Guard {
 
     /// Whether a principal reads `topic` through a [`SourceFilter`].
     #[must_use]
+    #[deprecated = "RN:pub:2461044:filters_sources:needs_dead_letter_filter"]
     pub fn filters_sources(&self, (principal, address): (&str, IpAddr), topic: &str) -> bool {
         self.has_denials(principal)
             && self.policy().acls().denies_only_sources(principal, address, topic)

@@ -8,42 +8,43 @@ use std::sync::Arc;
 
 use access::Token;
 
-use super::{Guard, trusted_certificates, trusted_keys};
-use crate::caller::{Caller, Detail};
+use super::{Guard, trusted_ca_keys, trusted_certificates};
+use crate::caller::{Caller, CredentialDetail};
 use crate::certificate::Certificate;
 
 impl Guard {
-    /// The keys of the CAs that a token for this caller ends with. `None` if the caller's
-    /// certificate has no trusted CA any more.
+    /// The key ids of the trusted CAs behind the caller's client certificate. A delegation token for this caller ends once one of them is no longer trusted. Empty if the caller has no certificate, and `None` if its certificate has no trusted CA any more.
     ///
-    /// A client can add certificates to its chain. So every CA that the chain names counts, which
-    /// includes the one that has verified it.
+    /// A client can add certificates to its chain. So every CA that the chain names counts, which includes the one that has verified it.
     #[must_use]
+    #[deprecated = "RN:pub:5929993:authorities_of:trusted_ca_keys_of"]
     pub fn authorities_of(&self, caller: &Caller) -> Option<Vec<String>> {
-        let Detail::Certificate { issuers } = caller.detail() else { return Some(Vec::new()) };
+        let CredentialDetail::Certificate { issuers } = caller.credential_detail() else {
+            return Some(Vec::new());
+        };
 
         // A truststore can also have the client's own certificate.
-        let vouches = |trusted: &Certificate| {
+        let is_issuer = |trusted: &Certificate| {
             issuers.contains(&trusted.subject) || caller.key_id() == Some(&trusted.key_id)
         };
-        let vouching = trusted_certificates(&self.gates).filter(vouches);
-        let keys = BTreeSet::from_iter(vouching.map(|trusted| trusted.key_id));
+        let issuing_cas = trusted_certificates(&self.listeners).filter(is_issuer);
+        let keys = BTreeSet::from_iter(issuing_cas.map(|trusted| trusted.key_id));
         (!keys.is_empty()).then(|| Vec::from_iter(keys))
     }
 
     /// Whether this node still trusts all CAs that a token relies on.
     #[must_use]
     pub fn trusts_token(&self, token: &Token) -> bool {
-        token.authorities().all(|key_id| self.trusted_authorities.load().contains(key_id))
+        token.authorities().all(|key_id| self.trusted_ca_keys.load().contains(key_id))
     }
 
-    /// Ends the logins with tokens whose CA the listeners no longer trust.
-    pub(super) fn review_token_authorities(&self) {
-        let trusted = Arc::new(trusted_keys(&self.gates));
-        let before = self.trusted_authorities.swap(trusted.clone());
-        if !before.is_subset(&trusted) {
-            self.revocations.raise();
-            self.release_revoked();
+    /// Updates the set of trusted CAs. If one has gone, ends the logins with delegation tokens that rely on it.
+    pub(super) fn update_trusted_cas(&self) {
+        let trusted = Arc::new(trusted_ca_keys(&self.listeners));
+        let previous = self.trusted_ca_keys.swap(trusted.clone());
+        if !previous.is_subset(&trusted) {
+            self.revocations.announce();
+            self.release_revoked_resources();
         }
     }
 }

@@ -11,8 +11,9 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, 
 use super::*;
 
 const HOST: &str = "broker.example.com";
-const IN_CLUSTER: Audience<'_> = Audience { host: Some(HOST), has_nodes: true };
-const FOR_CLIENTS: Audience<'_> = Audience { has_nodes: false, ..IN_CLUSTER };
+const IN_CLUSTER: CertificateAudience<'_> =
+    CertificateAudience { host: Some(HOST), has_nodes: true };
+const FOR_CLIENTS: CertificateAudience<'_> = CertificateAudience { has_nodes: false, ..IN_CLUSTER };
 /// The simulated clock starts in 2026.
 const VALID: [i32; 2] = [2025, 2028];
 
@@ -59,11 +60,11 @@ impl Ca {
 struct Listener {
     sim: Sim,
     keyring: Keyring,
-    audience: Audience<'static>,
+    audience: CertificateAudience<'static>,
 }
 
 impl Listener {
-    fn start(keys: &str, trusted: Option<&Ca>, audience: Audience<'static>) -> Listener {
+    fn start(keys: &str, trusted: Option<&Ca>, audience: CertificateAudience<'static>) -> Listener {
         let sim = Sim::new(1);
         let env = sim.env();
         env.disk.create_dir_all(Path::new("/tls")).unwrap();
@@ -95,10 +96,10 @@ impl Listener {
 
     /// Makes a pass over the files. Returns the refusal, and checks that the key has changed otherwise.
     fn pass(&self) -> Result<(), String> {
-        let key_id = || self.keyring.current.load().material.chain[0].key_id.clone();
+        let key_id = || self.keyring.tls_configs.load().material.chain[0].key_id.clone();
         let before = key_id();
         let _ = self.keyring.reload(&self.sim.env(), None, self.audience);
-        let refusal = self.keyring.refusal.lock().clone();
+        let refusal = self.keyring.rejection.lock().clone();
         assert_eq!(key_id() == before, refusal.is_some(), "{refusal:?}");
         refusal.map_or(Ok(()), |error| Err(error.to_string()))
     }
@@ -193,5 +194,5 @@ fn a_new_truststore_takes_effect_while_a_certificate_is_refused() {
     let listener = Listener::start(&root.issue(), Some(&root), IN_CLUSTER);
     assert!(listener.renew(&root.issue_for(&[HOST], [2020, 2021])).is_err());
     assert!(listener.write("/tls/trust", &(Ca::new("other", None).pem + &root.pem)).is_err());
-    assert_eq!(listener.keyring.current.load().material.trusted_certificates().len(), 2);
+    assert_eq!(listener.keyring.tls_configs.load().material.trusted_certificates().len(), 2);
 }

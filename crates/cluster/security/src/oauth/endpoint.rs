@@ -23,7 +23,7 @@ use crate::web::{self, Connection, Failure};
 /// The characters that are percent-encoded in a form.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'*');
 /// The lifetime of a token whose issuer states none.
-const ASSUMED_LIFETIME: Duration = Duration::from_secs(60);
+const DEFAULT_TOKEN_TTL: Duration = Duration::from_secs(60);
 
 /// How a client is known to an issuer.
 #[derive(Debug, Default)]
@@ -35,6 +35,7 @@ pub struct OauthClient {
     /// The scopes to ask for, separated by spaces.
     pub scope: Option<String>,
     /// Whether the header has the id and the secret escaped. Kafka's clients leave that out by default.
+    #[deprecated = "RN:pub:2311478:escapes:url_encodes_credentials"]
     pub escapes: bool,
     /// How to check the issuer's certificate.
     pub tls: TlsSettings,
@@ -42,6 +43,7 @@ pub struct OauthClient {
 
 /// Why there is no token.
 #[derive(Debug)]
+#[deprecated = "RN:pub:3922389:NoToken:TokenError"]
 pub struct NoToken {
     /// The message for an operator.
     pub reason: String,
@@ -53,13 +55,13 @@ pub struct NoToken {
 #[derive(Debug)]
 pub struct TokenEndpoint {
     env: Env,
-    origin: Origin,
+    source: TokenOrigin,
     /// Held during a request, so that many connections cause only one.
-    last: Mutex<Option<Issued>>,
+    cached_token: Mutex<Option<CachedToken>>,
 }
 
 #[derive(Debug)]
-enum Origin {
+enum TokenOrigin {
     /// Another program keeps the token in this file current.
     File(PathBuf),
     Server {
@@ -69,24 +71,24 @@ enum Origin {
 }
 
 #[derive(Debug)]
-struct Issued {
+struct CachedToken {
     token: Secret,
     /// On the monotonic clock.
     renews_at: Duration,
 }
 
 impl TokenEndpoint {
-    /// Checks a URL that begins with `https:`, `http:` or `file:`, and does not connect yet.
+    /// Creates a source of OAuth tokens from a URL that begins with `https:`, `http:` or `file:`. Does not connect yet.
     pub fn new(env: &Env, url: &str, client: OauthClient) -> Result<TokenEndpoint, SetupError> {
-        let last = Mutex::default();
+        let cached_token = Mutex::default();
         if let Some(path) = url.strip_prefix("file:") {
-            let origin = Origin::File(path.strip_prefix("//").unwrap_or(path).into());
-            return Ok(TokenEndpoint { env: env.clone(), origin, last });
+            let origin = TokenOrigin::File(path.strip_prefix("//").unwrap_or(path).into());
+            return Ok(TokenEndpoint { env: env.clone(), source: origin, cached_token });
         }
 
         let parsed = url.parse::<Uri>().ok().filter(|parsed| {
             web::address(parsed).is_some()
-                && parsed.authority().is_some_and(|it| !it.as_str().contains('@'))
+                && parsed.authority().is_some_and(|authority| !authority.as_str().contains('@'))
         });
         let url = parsed.ok_or_else(|| {
             SetupError(
@@ -97,28 +99,32 @@ impl TokenEndpoint {
             Some("https") => tls::dial_with_tls(env, &client.tls)?,
             _ => env.clone(),
         };
-        Ok(TokenEndpoint { env, origin: Origin::Server { url, client: Box::new(client) }, last })
+        Ok(TokenEndpoint {
+            env,
+            source: TokenOrigin::Server { url, client: Box::new(client) },
+            cached_token,
+        })
     }
 
-    /// Returns the cached token while it has a fifth of its lifetime left, and otherwise requests a new one. A file is read each time.
+    /// Returns the cached OAuth token while a fifth of its TTL is left, and otherwise requests a new one. A file is read each time.
     #[env::boxed]
     pub async fn token(&self) -> Result<Secret, NoToken> {
-        let (url, client) = match &self.origin {
-            Origin::File(path) => return self.read(path.clone()).await,
-            Origin::Server { url, client } => (url, client),
+        let (url, client) = match &self.source {
+            TokenOrigin::File(path) => return self.read_token_file(path.clone()).await,
+            TokenOrigin::Server { url, client } => (url, client),
         };
 
-        let mut last = self.last.lock().await;
+        let mut cached_token = self.cached_token.lock().await;
         let now = self.env.clock.monotonic();
-        if let Some(issued) = last.as_ref().filter(|issued| now < issued.renews_at) {
-            return Ok(issued.token.clone());
+        if let Some(cached) = cached_token.as_ref().filter(|cached| now < cached.renews_at) {
+            return Ok(cached.token.clone());
         }
 
-        let answer = env::clock::timeout(FETCH_WITHIN, post(&self.env, url, client)).await;
+        let response =
+            env::clock::timeout(FETCH_WITHIN, request_token(&self.env, url, client)).await;
         let (status, body) =
-            answer.unwrap_or_else(|| Err("no answer in time".into())).map_err(|error| NoToken {
-                reason: format!("{url} does not answer: {error}"),
-                is_refused: false,
+            response.unwrap_or_else(|| Err("no answer in time".into())).map_err(|error| {
+                NoToken { reason: format!("{url} does not answer: {error}"), is_refused: false }
             })?;
         let Some(token) = body["access_token"].as_str().filter(|_| status.is_success()) else {
             let code = body["error"].as_str().unwrap_or("no access_token");
@@ -128,35 +134,40 @@ impl TokenEndpoint {
             });
         };
 
-        let lifetime = body["expires_in"].as_u64().map_or(ASSUMED_LIFETIME, Duration::from_secs);
+        let ttl = body["expires_in"].as_u64().map_or(DEFAULT_TOKEN_TTL, Duration::from_secs);
         let token = Secret::new(token);
-        *last =
-            Some(Issued { token: token.clone(), renews_at: now.saturating_add(lifetime / 5 * 4) });
+        *cached_token =
+            Some(CachedToken { token: token.clone(), renews_at: now.saturating_add(ttl / 5 * 4) });
         Ok(token)
     }
 
     /// Reads a token from a file, without a byte order mark and surrounding white space.
-    async fn read(&self, path: PathBuf) -> Result<Secret, NoToken> {
+    async fn read_token_file(&self, path: PathBuf) -> Result<Secret, NoToken> {
         let disk = self.env.disk.clone();
         let reading = env::blocking(move || {
             let bytes = disk.read(&path, STORE_BYTES_MAX);
             bytes.map_err(|error| format!("cannot read {}: {error}", path.display()))
         });
         let bytes = reading.await.unwrap_or_else(|error| Err(error.to_string()));
+        // `is_refused` keeps the client from retrying.
         let bytes = bytes.map_err(|reason| NoToken { reason, is_refused: true })?;
         Ok(Secret::new(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes).trim_ascii()))
     }
 }
 
-/// Requests a token with the client's credentials. Returns the status and the JSON of the answer. Any other body counts as null.
-async fn post(env: &Env, url: &Uri, client: &OauthClient) -> Result<(StatusCode, Value), Failure> {
+/// Requests an OAuth token with the client credentials grant. Returns the status and the JSON of the response. Any other body counts as null.
+async fn request_token(
+    env: &Env,
+    url: &Uri,
+    client: &OauthClient,
+) -> Result<(StatusCode, Value), Failure> {
     let escaped = |text| utf8_percent_encode(text, ESCAPED);
-    let login = if client.escapes {
+    let credentials = if client.escapes {
         format!("{}:{}", escaped(&client.id), escaped(client.secret.expose_text()))
     } else {
         format!("{}:{}", client.id, client.secret.expose_text())
     };
-    let authorization = format!("Basic {}", STANDARD.encode(login));
+    let authorization = format!("Basic {}", STANDARD.encode(credentials));
     let headers = [
         ("accept", "application/json"),
         ("content-type", "application/x-www-form-urlencoded"),

@@ -20,8 +20,8 @@ async fn has_keys(answers: &'static [&'static str]) -> bool {
     });
 
     let settings = OauthSettings { keys_url, ..OauthSettings::default() };
-    let issuer = Issuer::open(&env, &settings, false).await.unwrap();
-    assert_eq!(issuer.check("e30.e30.").await, Err(Rejected::Signature));
+    let issuer = TokenIssuer::open(&env, &settings, false).await.unwrap();
+    assert_eq!(issuer.check("e30.e30.").await, Err(TokenRejection::Signature));
     !issuer.keys.load().is_empty()
 }
 
@@ -45,7 +45,7 @@ fn a_redirect_keeps_the_scheme() {
         ("http://a.example/k", None),
         ("file:///k", None),
     ] {
-        assert_eq!(redirected(&from, location).map(|it| it.to_string()).as_deref(), expected);
+        assert_eq!(resolve_redirect(&from, location).map(|it| it.to_string()).as_deref(), expected);
     }
-    assert_eq!(address(&"http://a.example/k".parse().unwrap(), false), None);
+    assert_eq!(permitted_address(&"http://a.example/k".parse().unwrap(), false), None);
 }

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 /// Why a token is not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Rejected {
+pub(crate) enum TokenRejection {
     #[error("the token is malformed")]
     Malformed,
     #[error("no key of the issuer has signed the token")]
@@ -40,59 +40,65 @@ pub(crate) struct Claims {
 }
 
 #[derive(Debug, Default, Deserialize)]
-pub(super) struct Keys {
+pub(super) struct JsonWebKeySet {
     keys: Vec<Value>,
 }
 
-impl Keys {
+impl JsonWebKeySet {
     pub(super) fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
 
-    /// Checks a token's signature, times, issuer and audience.
+    /// Checks a JSON Web Token's signature, times, issuer and audience, and returns its claims.
     pub(super) fn check(
         &self,
         token: &str,
         expected: &OauthSettings,
         now_ms: i64,
-    ) -> Result<Claims, Rejected> {
-        let object = |part| serde_json::from_slice(&decode(part)?).ok().filter(Value::is_object);
-        let (signed, signature) = token.rsplit_once('.').ok_or(Rejected::Malformed)?;
-        let (header, claims) = signed.split_once('.').ok_or(Rejected::Malformed)?;
+    ) -> Result<Claims, TokenRejection> {
+        let parse_object =
+            |part| serde_json::from_slice(&decode(part)?).ok().filter(Value::is_object);
+        let (signed, signature) = token.rsplit_once('.').ok_or(TokenRejection::Malformed)?;
+        let (header, claims) = signed.split_once('.').ok_or(TokenRejection::Malformed)?;
         // `crit` names extensions that a reader has to know.
-        let header = object(header).filter(|it| it["crit"].is_null()).ok_or(Rejected::Malformed)?;
-        let signature = decode(signature).ok_or(Rejected::Malformed)?;
+        let header = parse_object(header)
+            .filter(|header| header["crit"].is_null())
+            .ok_or(TokenRejection::Malformed)?;
+        let signature = decode(signature).ok_or(TokenRejection::Malformed)?;
         self.keys
             .iter()
             .find_map(|key| verify(key, &header, signed.as_bytes(), &signature))
-            .ok_or(Rejected::Signature)?;
+            .ok_or(TokenRejection::Signature)?;
 
-        let claims = object(claims).ok_or(Rejected::Malformed)?;
-        let ms = |claim: &str, skew: i64| {
+        let claims = parse_object(claims).ok_or(TokenRejection::Malformed)?;
+        let claim_ms = |claim: &str, skew: i64| {
             Some(((claims[claim].as_f64()? + skew as f64) * 1000.0) as i64)
         };
-        let expires_ms =
-            ms("exp", expected.skew_seconds).filter(|at| now_ms < *at).ok_or(Rejected::Time)?;
+        let expires_ms = claim_ms("exp", expected.skew_seconds)
+            .filter(|time_ms| now_ms < *time_ms)
+            .ok_or(TokenRejection::Time)?;
         if !claims["nbf"].is_null()
-            && ms("nbf", -expected.skew_seconds).is_none_or(|at| now_ms < at)
+            && claim_ms("nbf", -expected.skew_seconds).is_none_or(|time_ms| now_ms < time_ms)
         {
-            return Err(Rejected::Time);
+            return Err(TokenRejection::Time);
         }
         if expected.issuer.as_ref().is_some_and(|issuer| claims["iss"] != *issuer) {
-            return Err(Rejected::Issuer);
+            return Err(TokenRejection::Issuer);
         }
-        let is_ours = |audience: &Value| expected.audiences.iter().any(|it| audience == it);
-        let is_for_us = match &claims["aud"] {
-            _ if expected.audiences.is_empty() => true,
-            Value::Array(audiences) => audiences.iter().any(is_ours),
-            audience => is_ours(audience),
+        let is_expected = |audience: &Value| {
+            expected.audiences.iter().any(|expected_audience| audience == expected_audience)
         };
-        if !is_for_us {
-            return Err(Rejected::Audience);
+        let has_expected_audience = match &claims["aud"] {
+            _ if expected.audiences.is_empty() => true,
+            Value::Array(audiences) => audiences.iter().any(is_expected),
+            audience => is_expected(audience),
+        };
+        if !has_expected_audience {
+            return Err(TokenRejection::Audience);
         }
-        let user = claims[&expected.user_claim].as_str().filter(|it| !it.is_empty());
-        let user = user.ok_or(Rejected::User)?.to_owned();
-        Ok(Claims { user, issued_ms: ms("iat", 0), expires_ms })
+        let user = claims[&expected.user_claim].as_str().filter(|name| !name.is_empty());
+        let user = user.ok_or(TokenRejection::User)?.to_owned();
+        Ok(Claims { user, issued_ms: claim_ms("iat", 0), expires_ms })
     }
 }
 
@@ -102,18 +108,21 @@ fn decode(part: &str) -> Option<Vec<u8>> {
 
 /// Verifies a token's signature with one JSON Web Key. `None` if the key does not fit the token's `header`, or the signature is wrong.
 fn verify(key: &Value, header: &Value, signed: &[u8], signature: &[u8]) -> Option<()> {
-    let agree = |field: &str| {
+    let is_compatible = |field: &str| {
         key[field].is_null() || header[field].is_null() || key[field] == header[field]
     };
-    if !agree("kid") || !agree("alg") || !(key["use"].is_null() || key["use"] == "sig") {
+    if !is_compatible("kid")
+        || !is_compatible("alg")
+        || !(key["use"].is_null() || key["use"] == "sig")
+    {
         return None;
     }
 
     let field = |name: &str| decode(key[name].as_str()?);
     let rsa = |algorithm| {
-        let number =
+        let unsigned_integer =
             |name| Some(field(name)?.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<_>>());
-        RsaPublicKeyComponents { n: number("n")?, e: number("e")? }
+        RsaPublicKeyComponents { n: unsigned_integer("n")?, e: unsigned_integer("e")? }
             .verify(algorithm, signed, signature)
             .ok()
     };

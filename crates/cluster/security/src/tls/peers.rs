@@ -32,14 +32,14 @@ pub(crate) struct Peer {
 
 /// The peers of one listener, and the nodes that were dialed with its certificate.
 #[derive(Debug, Default)]
-pub(crate) struct Peers(Mutex<Vec<Weak<Peer>>>);
+pub(crate) struct TlsPeers(Mutex<Vec<Weak<Peer>>>);
 
-impl Peers {
+impl TlsPeers {
     /// Adds a peer. Removes those of closed connections whenever the list would have to grow.
     pub(crate) fn add(&self, peer: &Arc<Peer>) {
         let mut peers = self.0.lock();
         if peers.len() == peers.capacity() {
-            // Doubling the room for the open connections keeps the cost of this pass constant for each addition.
+            // Doubling the capacity for the open connections keeps the cost of this pass constant for each addition.
             peers.retain(|peer| peer.strong_count() > 0);
             let open = peers.len();
             peers.reserve(open);
@@ -47,13 +47,13 @@ impl Peers {
         peers.push(Arc::downgrade(peer));
     }
 
-    /// Closes the connections of the peers that `is_accepted` refuses, and returns how many those were.
+    /// Closes the connections of the peers for which `is_accepted` is false, and returns how many those were.
     pub(crate) fn close_unless(&self, is_accepted: impl Fn(&Peer) -> bool) -> usize {
         let open: Vec<Arc<Peer>> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
-        let refused = open.iter().filter(|peer| !is_accepted(peer));
+        let rejected = open.iter().filter(|peer| !is_accepted(peer));
 
         let mut closed = 0;
-        for socket in refused.filter_map(|peer| peer.socket.as_ref()) {
+        for socket in rejected.filter_map(|peer| peer.socket.as_ref()) {
             socket.shut_down();
             closed += 1;
         }

@@ -8,12 +8,12 @@ use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_na
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 
-use super::{Material, system_roots};
+use super::{TlsMaterial, system_roots};
 use crate::certificate::Certificate;
 
 /// The peers that check the certificate of a listener.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Audience<'a> {
+pub(crate) struct CertificateAudience<'a> {
     /// The host that the listener advertises.
     pub host: Option<&'a str>,
     /// Other nodes dial the listener, and check it against a truststore like this node's.
@@ -22,23 +22,27 @@ pub(crate) struct Audience<'a> {
 
 /// How a certificate names a host, from the worst to the best.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Naming {
+enum HostMatch {
     Absent,
     /// Only some clients accept this.
     CommonName,
     AlternativeName,
 }
 
-impl Material {
-    /// Why this certificate must not replace the `working` one. Both are judged by the new truststore.
-    pub(crate) fn objection(&self, working: &Material, audience: Audience<'_>) -> Option<String> {
-        if self.own_der() == working.own_der() {
+impl TlsMaterial {
+    /// Says why this renewed certificate must not replace the one that is `in_use`, as the end of a sentence. `None` if it may. Only a defect that the old one lacks counts. Both are judged by the new truststore. `audience` says who checks the certificate.
+    pub(crate) fn renewal_defect(
+        &self,
+        in_use: &TlsMaterial,
+        audience: CertificateAudience<'_>,
+    ) -> Option<String> {
+        if self.chain_der() == in_use.chain_der() {
             return None;
         }
 
         let now_ms = self.clock.0.wall_ms();
         let new = self.chain.first()?;
-        let old = working.chain.first()?;
+        let old = in_use.chain.first()?;
         if now_ms > new.expires_ms {
             return Some("has expired".to_owned());
         }
@@ -53,34 +57,39 @@ impl Material {
         if old.is_for_servers && !new.is_for_servers {
             return Some("is not for servers: it lacks serverAuth or digitalSignature".to_owned());
         }
-        if new.is_authority && !old.is_authority && !self.is_in_truststore(self.own_der()) {
+        if new.is_authority && !old.is_authority && !self.is_in_truststore(self.chain_der()) {
             return Some("is that of a CA, which many clients refuse from a server".to_owned());
         }
 
         if let Some(host) = audience.host
-            && self.naming_of(host) < working.naming_of(host)
+            && self.host_match(host) < in_use.host_match(host)
         {
             return Some(format!("does not list the advertised host {host}"));
         }
-        self.objection_to_issuer(working, audience)
+        self.chain_defect(in_use, audience)
     }
 
-    fn objection_to_issuer(&self, working: &Material, audience: Audience<'_>) -> Option<String> {
+    /// Says why peers could not trace this renewed certificate to a CA although they could trace the one `in_use`: an intermediate is missing, or other nodes do not trust the issuer. `None` if nothing suggests that.
+    fn chain_defect(
+        &self,
+        in_use: &TlsMaterial,
+        audience: CertificateAudience<'_>,
+    ) -> Option<String> {
         let (new, issuers) = self.chain.split_first()?;
         let issuer = &new.issuer;
         let has_issuer = issuers.iter().any(|other| other.subject == *issuer);
-        let lacks_issuer =
+        let missing_issuer_error =
             format!("lacks the certificate of its issuer {issuer}, which has to follow it");
 
         // The truststore may have the intermediate, but clients usually have only the root.
-        if !has_issuer && working.intermediates().any(|other| other.subject == *issuer) {
-            return Some(lacks_issuer);
+        if !has_issuer && in_use.intermediates().any(|other| other.subject == *issuer) {
+            return Some(missing_issuer_error);
         }
-        if self.is_in_truststore(self.own_der()) {
+        if self.is_in_truststore(self.chain_der()) {
             return None;
         }
 
-        let was_in_truststore = self.is_in_truststore(working.own_der());
+        let was_in_truststore = self.is_in_truststore(in_use.chain_der());
         if was_in_truststore && audience.has_nodes {
             return Some(format!(
                 "would be refused by the other nodes: its issuer {issuer} does not lead to a CA in \
@@ -92,15 +101,17 @@ impl Material {
             return None;
         }
 
-        let public = system_roots();
+        // The issuer may be left out if the old certificate needed none, or if a public CA has signed the new one directly.
+        let public_roots = system_roots();
         let needed_issuer = was_in_truststore
-            || working.intermediates().next().is_some()
-            || self.leads_to(working.own_der(), &public);
-        (needed_issuer && !self.leads_to(self.own_der(), &public)).then_some(lacks_issuer)
+            || in_use.intermediates().next().is_some()
+            || self.chains_to(in_use.chain_der(), &public_roots);
+        (needed_issuer && !self.chains_to(self.chain_der(), &public_roots))
+            .then_some(missing_issuer_error)
     }
 
-    fn own_der(&self) -> &[CertificateDer<'static>] {
-        self.own.as_ref().map_or(&[], |own| &own.cert)
+    fn chain_der(&self) -> &[CertificateDer<'static>] {
+        self.certified_key.as_ref().map_or(&[], |certified_key| &certified_key.cert)
     }
 
     fn intermediates(&self) -> impl Iterator<Item = &Certificate> {
@@ -109,30 +120,32 @@ impl Material {
 
     /// Whether the truststore has the first certificate of `chain`, or a CA that the chain leads to.
     fn is_in_truststore(&self, chain: &[CertificateDer<'static>]) -> bool {
-        chain.first().is_some_and(|own| self.trusted.contains(own))
-            || self.leads_to(chain, &self.named_roots())
+        chain.first().is_some_and(|leaf| self.trusted.contains(leaf))
+            || self.chains_to(chain, &self.truststore_roots())
     }
 
-    fn leads_to(&self, chain: &[CertificateDer<'static>], roots: &RootCertStore) -> bool {
-        let Some((own, issuers)) = chain.split_first() else { return false };
-        let Ok(own) = ParsedCertificate::try_from(own) else { return false };
+    fn chains_to(&self, chain: &[CertificateDer<'static>], roots: &RootCertStore) -> bool {
+        let Some((leaf, issuers)) = chain.split_first() else { return false };
+        let Ok(leaf) = ParsedCertificate::try_from(leaf) else { return false };
         let algorithms = self.provider.signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&own, roots, issuers, self.now(), algorithms)
+        verify_server_cert_signed_by_trust_anchor(&leaf, roots, issuers, self.now(), algorithms)
             .is_ok()
     }
 
-    fn naming_of(&self, host: &str) -> Naming {
-        let parsed = self.own_der().first().and_then(|own| ParsedCertificate::try_from(own).ok());
-        if let (Some(own), Ok(name)) = (parsed, ServerName::try_from(host))
-            && verify_server_name(&own, &name).is_ok()
+    /// Tells how the local certificate names `host`. The common name counts only if there are no subject alternative names.
+    fn host_match(&self, host: &str) -> HostMatch {
+        let parsed =
+            self.chain_der().first().and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
+        if let (Some(leaf), Ok(name)) = (parsed, ServerName::try_from(host))
+            && verify_server_name(&leaf, &name).is_ok()
         {
-            return Naming::AlternativeName;
+            return HostMatch::AlternativeName;
         }
 
-        let without_hosts = self.chain.first().filter(|own| own.hosts.is_empty());
-        match without_hosts.and_then(|own| own.common_name.as_deref()) {
-            Some(name) if name.eq_ignore_ascii_case(host) => Naming::CommonName,
-            _ => Naming::Absent,
+        let without_hosts = self.chain.first().filter(|leaf| leaf.hosts.is_empty());
+        match without_hosts.and_then(|leaf| leaf.common_name.as_deref()) {
+            Some(name) if name.eq_ignore_ascii_case(host) => HostMatch::CommonName,
+            _ => HostMatch::Absent,
         }
     }
 }

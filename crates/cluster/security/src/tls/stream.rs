@@ -25,37 +25,42 @@ const READ_BYTES: usize = 64 << 10;
 const RECORD_BYTES: usize = 16 << 10;
 
 /// A connection whose client has sent its first message.
-pub(crate) struct Incoming(StartHandshake<ReadAhead>);
+pub(crate) struct IncomingHandshake(StartHandshake<ReadAhead>);
 
-impl Incoming {
-    pub(crate) async fn read(stream: Stream) -> io::Result<Incoming> {
-        LazyConfigAcceptor::new(Acceptor::default(), ReadAhead::new(stream)).await.map(Incoming)
+impl IncomingHandshake {
+    pub(crate) async fn read(stream: Stream) -> io::Result<IncomingHandshake> {
+        LazyConfigAcceptor::new(Acceptor::default(), ReadAhead::new(stream))
+            .await
+            .map(IncomingHandshake)
     }
 
     /// Whether the client has named this protocol in its ALPN list.
-    pub(crate) fn has_purpose(&self, purpose: &[u8]) -> bool {
-        self.0.client_hello().alpn().is_some_and(|mut offered| offered.any(|it| it == purpose))
+    pub(crate) fn offers_alpn(&self, alpn: &[u8]) -> bool {
+        self.0
+            .client_hello()
+            .alpn()
+            .is_some_and(|mut offered| offered.any(|protocol| protocol == alpn))
     }
 
     /// Completes the server's side of the handshake.
-    pub(crate) async fn accept(self, config: Arc<ServerConfig>) -> io::Result<Established> {
-        Ok(Established(self.0.into_stream(config).await?.into()))
+    pub(crate) async fn accept(self, config: Arc<ServerConfig>) -> io::Result<TlsConnection> {
+        Ok(TlsConnection(self.0.into_stream(config).await?.into()))
     }
 }
 
 /// A connection whose handshake is complete.
-pub(crate) struct Established(TlsStream<ReadAhead>);
+pub(crate) struct TlsConnection(TlsStream<ReadAhead>);
 
-impl Established {
+impl TlsConnection {
     /// Runs the client's side of the handshake with the server that has this name or address.
     pub(crate) async fn dial(
         config: Arc<ClientConfig>,
         host: String,
         stream: Stream,
-    ) -> io::Result<Established> {
+    ) -> io::Result<TlsConnection> {
         let host = ServerName::try_from(host).map_err(io::Error::other)?;
         let stream = TlsConnector::from(config).connect(host, ReadAhead::new(stream)).await?;
-        Ok(Established(stream.into()))
+        Ok(TlsConnection(stream.into()))
     }
 
     /// The peer's certificate, and then the issuers that it has sent. Empty if it has shown none.
@@ -66,13 +71,13 @@ impl Established {
 
     /// The TCP connection below TLS.
     pub(crate) fn socket(&self) -> Option<Arc<Socket>> {
-        let (ahead, _) = self.0.get_ref();
-        ahead.below.socket()
+        let (read_ahead, _) = self.0.get_ref();
+        read_ahead.inner.socket()
     }
 
     /// The encrypted stream. It keeps `peer` alive for as long as it is open.
     pub(crate) fn into_stream(self, peer: Option<Arc<Peer>>) -> Stream {
-        Stream::Layered(Box::new(Encrypted { below: self.0, _peer: peer }))
+        Stream::Layered(Box::new(Encrypted { inner: self.0, _peer: peer }))
     }
 }
 
@@ -107,8 +112,8 @@ impl Secured {
     }
 }
 
-impl From<Established> for Secured {
-    fn from(connection: Established) -> Secured {
+impl From<TlsConnection> for Secured {
+    fn from(connection: TlsConnection) -> Secured {
         let certificate = connection.peer_chain().into_iter().next();
         Secured { stream: connection.into_stream(None), certificate }
     }
@@ -116,15 +121,16 @@ impl From<Established> for Secured {
 
 #[derive(Debug)]
 struct Encrypted {
-    below: TlsStream<ReadAhead>,
+    inner: TlsStream<ReadAhead>,
     _peer: Option<Arc<Peer>>,
 }
 
 impl Layer for Encrypted {
+    /// Ready at once if TLS or the read-ahead buffer has data, and otherwise when the socket is readable.
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let (ahead, tls) = self.below.get_ref();
-        if tls.wants_read() && ahead.buffer.is_empty() {
-            ahead.below.poll_readable(context)
+        let (read_ahead, tls) = self.inner.get_ref();
+        if tls.wants_read() && read_ahead.buffer.is_empty() {
+            read_ahead.inner.poll_readable(context)
         } else {
             Poll::Ready(Ok(()))
         }
@@ -135,14 +141,14 @@ impl Layer for Encrypted {
     }
 
     fn socket(&self) -> Option<Arc<Socket>> {
-        let (ahead, _) = self.below.get_ref();
-        ahead.below.socket()
+        let (read_ahead, _) = self.inner.get_ref();
+        read_ahead.inner.socket()
     }
 
     fn into_below(self: Box<Self>) -> Option<Stream> {
-        Some(match self.below {
-            TlsStream::Client(stream) => stream.into_inner().0.below,
-            TlsStream::Server(stream) => stream.into_inner().0.below,
+        Some(match self.inner {
+            TlsStream::Client(stream) => stream.into_inner().0.inner,
+            TlsStream::Server(stream) => stream.into_inner().0.inner,
         })
     }
 }
@@ -151,9 +157,9 @@ impl AsyncRead for Encrypted {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
+        destination: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        match ready!(Pin::new(&mut self.below).poll_read(context, into)) {
+        match ready!(Pin::new(&mut self.inner).poll_read(context, destination)) {
             // Many clients close without TLS's `close_notify`. Frames have lengths, so a truncated one is noticed anyway.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
             read => Poll::Ready(read),
@@ -163,31 +169,32 @@ impl AsyncRead for Encrypted {
 
 #[derive(Debug)]
 struct ReadAhead {
-    below: Stream,
+    inner: Stream,
     buffer: BytesMut,
 }
 
 impl ReadAhead {
     fn new(below: Stream) -> ReadAhead {
-        ReadAhead { below, buffer: BytesMut::new() }
+        ReadAhead { inner: below, buffer: BytesMut::new() }
     }
 }
 
 impl AsyncRead for ReadAhead {
+    /// Serves small reads from a buffer that is filled with one large read of the socket. The buffer is allocated only when the socket is readable and freed once it is empty, so that an idle connection holds no memory.
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
+        destination: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut buffer = std::mem::take(&mut self.buffer);
         if buffer.is_empty() {
-            ready!(self.below.poll_readable(context))?;
+            ready!(self.inner.poll_readable(context))?;
             buffer.reserve(READ_BYTES);
-            ready!(pin!(self.below.read_buf(&mut buffer)).poll(context))?;
+            ready!(pin!(self.inner.read_buf(&mut buffer)).poll(context))?;
         }
 
-        let len = buffer.len().min(into.remaining());
-        into.put_slice(&buffer[..len]);
+        let len = buffer.len().min(destination.remaining());
+        destination.put_slice(&buffer[..len]);
         buffer.advance(len);
         if !buffer.is_empty() {
             self.buffer = buffer;
@@ -204,7 +211,7 @@ macro_rules! writes_below {
                 context: &mut Context<'_>,
                 bytes: &[u8],
             ) -> Poll<io::Result<usize>> {
-                Pin::new(&mut self.below).poll_write(context, bytes)
+                Pin::new(&mut self.inner).poll_write(context, bytes)
             }
 
             fn poll_write_vectored(
@@ -212,21 +219,21 @@ macro_rules! writes_below {
                 context: &mut Context<'_>,
                 parts: &[IoSlice<'_>],
             ) -> Poll<io::Result<usize>> {
-                Pin::new(&mut self.below).poll_write_vectored(context, parts)
+                Pin::new(&mut self.inner).poll_write_vectored(context, parts)
             }
 
             fn poll_flush(
                 mut self: Pin<&mut Self>,
                 context: &mut Context<'_>,
             ) -> Poll<io::Result<()>> {
-                Pin::new(&mut self.below).poll_flush(context)
+                Pin::new(&mut self.inner).poll_flush(context)
             }
 
             fn poll_shutdown(
                 mut self: Pin<&mut Self>,
                 context: &mut Context<'_>,
             ) -> Poll<io::Result<()>> {
-                Pin::new(&mut self.below).poll_shutdown(context)
+                Pin::new(&mut self.inner).poll_shutdown(context)
             }
         }
     };

@@ -35,7 +35,7 @@ pub(super) enum Trust {
 }
 
 #[derive(Debug)]
-pub(super) struct Verifier {
+pub(super) struct ServerVerifier {
     pub(super) trust: Trust,
     /// A server that shows one of these needs no issuer.
     pub(super) trusted: Vec<CertificateDer<'static>>,
@@ -43,9 +43,8 @@ pub(super) struct Verifier {
     pub(super) algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Verifier {
-    /// Checks the expiry and the host of a certificate that is itself in the truststore. rustls would refuse most self-signed certificates,
-    /// because `openssl req -x509` marks them as authorities.
+impl ServerVerifier {
+    /// Checks the expiry and the host of a certificate that is itself in the truststore. rustls would reject most self-signed certificates, because `openssl req -x509` marks them as CAs.
     fn check_trusted(
         &self,
         der: &CertificateDer<'_>,
@@ -81,8 +80,8 @@ enum OutdatedCertificate {
     NoHosts,
 }
 
-/// Replaces an error of rustls if the form of the certificate has caused it.
-fn explain(der: &CertificateDer<'_>, error: Error) -> Error {
+/// Replaces a verification error of rustls with a clearer one if the certificate has X.509 version 1 or no subjectAltName.
+fn explain_outdated_certificate(der: &CertificateDer<'_>, error: Error) -> Error {
     let Ok((_, parsed)) = x509_parser::parse_x509_certificate(der) else { return error };
     let cause = if parsed.version() == X509Version::V1 {
         OutdatedCertificate::Version1
@@ -94,30 +93,35 @@ fn explain(der: &CertificateDer<'_>, error: Error) -> Error {
     Error::Other(OtherError(Arc::new(cause)))
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for ServerVerifier {
+    /// Accepts a server certificate that is itself in the truststore, or that chains to a trusted root or to the CA with the pinned fingerprint. Checks the host unless that is turned off.
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         issuers: &[CertificateDer<'_>],
         host: &ServerName<'_>,
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if self.trusted.iter().any(|trusted| trusted == own) {
-            return self.check_trusted(own, host, now).map(|()| ServerCertVerified::assertion());
+        if self.trusted.iter().any(|trusted| trusted == leaf) {
+            return self.check_trusted(leaf, host, now).map(|()| ServerCertVerified::assertion());
         }
 
-        let mut pinned = RootCertStore::empty();
+        let mut pinned_roots = RootCertStore::empty();
         let roots = match &self.trust {
             Trust::Roots(roots) => &**roots,
-            Trust::Pinned(wanted) => {
-                pinned.add_parsable_certificates(
-                    issuers.iter().filter(|it| fingerprint(it) == *wanted).cloned(),
+            Trust::Pinned(expected_fingerprint) => {
+                pinned_roots.add_parsable_certificates(
+                    issuers
+                        .iter()
+                        .filter(|issuer| fingerprint(issuer) == *expected_fingerprint)
+                        .cloned(),
                 );
-                &pinned
+                &pinned_roots
             }
         };
-        let parsed = ParsedCertificate::try_from(own).map_err(|error| explain(own, error))?;
+        let parsed = ParsedCertificate::try_from(leaf)
+            .map_err(|error| explain_outdated_certificate(leaf, error))?;
         verify_server_cert_signed_by_trust_anchor(
             &parsed,
             roots,
@@ -126,7 +130,8 @@ impl ServerCertVerifier for Verifier {
             self.algorithms.all,
         )?;
         if !self.ignores_host {
-            verify_server_name(&parsed, host).map_err(|error| explain(own, error))?;
+            verify_server_name(&parsed, host)
+                .map_err(|error| explain_outdated_certificate(leaf, error))?;
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -134,26 +139,26 @@ impl ServerCertVerifier for Verifier {
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        own: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, own, signed, &self.algorithms)
+        verify_tls12_signature(message, leaf, signed, &self.algorithms)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        own: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         // rustls cannot read a certificate of version 1, which `openssl x509 -req -signkey` makes.
-        if self.trusted.iter().any(|trusted| trusted == own)
-            && let Ok((_, parsed)) = x509_parser::parse_x509_certificate(own)
+        if self.trusted.iter().any(|trusted| trusted == leaf)
+            && let Ok((_, parsed)) = x509_parser::parse_x509_certificate(leaf)
         {
             let key = parsed.public_key().raw.into();
             return verify_tls13_signature_with_raw_key(message, &key, signed, &self.algorithms);
         }
-        verify_tls13_signature(message, own, signed, &self.algorithms)
+        verify_tls13_signature(message, leaf, signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -174,15 +179,16 @@ impl ClientCertVerifier for NodeVerifier {
         &[]
     }
 
+    /// Verifies a connecting node's certificate as a server certificate, because every node has one, and public CAs issue no client certificates.
     fn verify_client_cert(
         &self,
-        own: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         issuers: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let own = ParsedCertificate::try_from(own)?;
+        let leaf = ParsedCertificate::try_from(leaf)?;
         verify_server_cert_signed_by_trust_anchor(
-            &own,
+            &leaf,
             &self.roots,
             issuers,
             now,
@@ -194,19 +200,19 @@ impl ClientCertVerifier for NodeVerifier {
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        own: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, own, signed, &self.algorithms)
+        verify_tls12_signature(message, leaf, signed, &self.algorithms)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        own: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, own, signed, &self.algorithms)
+        verify_tls13_signature(message, leaf, signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

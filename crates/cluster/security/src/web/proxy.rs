@@ -14,29 +14,30 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::{Failure, address};
 use crate::tls;
 
-/// The most bytes of a proxy's answer to `CONNECT`.
-const ANSWER_BYTES_MAX: usize = 16 << 10;
+/// The most bytes of a proxy's response to `CONNECT`.
+const RESPONSE_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Debug)]
 pub(super) struct Proxy(Intercept);
 
 impl Proxy {
-    /// The proxy for `url`, if it needs one. `variable` reads an environment variable.
+    /// The proxy in `HTTPS_PROXY`, if `url` is HTTPS and neither loopback nor in `NO_PROXY`. `read_variable` reads an environment variable.
     pub(super) fn for_url(
         url: &Uri,
-        variable: &dyn Fn(&str) -> Option<String>,
+        read_variable: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Option<Proxy>, Failure> {
         let setting = |name: &str| {
-            let values =
-                [name.to_owned(), name.to_lowercase()].into_iter().filter_map(|it| variable(&it));
-            values.map(|it| it.trim().to_owned()).find(|it| !it.is_empty())
+            let values = [name.to_owned(), name.to_lowercase()]
+                .into_iter()
+                .filter_map(|spelling| read_variable(&spelling));
+            values.map(|value| value.trim().to_owned()).find(|value| !value.is_empty())
         };
         let Some(proxy) = setting("HTTPS_PROXY") else { return Ok(None) };
         if url.scheme_str() != Some("https") || url.host().is_some_and(is_loopback) {
             return Ok(None);
         }
 
-        // The library ignores a value that it cannot read. So a placeholder asks only for the exceptions.
+        // The library ignores a proxy URL that it cannot parse. So check `NO_PROXY` with a placeholder, and the real URL below.
         let exceptions =
             Matcher::builder().https("proxy").no(setting("NO_PROXY").unwrap_or_default());
         if exceptions.build().intercept(url).is_none() {
@@ -52,34 +53,32 @@ impl Proxy {
     /// Opens a tunnel to `host_and_port`, and runs the handshake of `env` in it.
     pub(super) async fn tunnel(&self, env: &Env, host_and_port: &str) -> Result<Stream, Failure> {
         let proxy = address(self.0.uri()).unwrap_or_default();
-        let stream = self.ask_for_tunnel(env, &proxy, host_and_port).await;
+        let stream = self.send_connect(env, &proxy, host_and_port).await;
         let stream =
             stream.map_err(|error| format!("the proxy {proxy} of HTTPS_PROXY: {error}"))?;
         Ok(env.net.shake_hands(stream, host_and_port).await?)
     }
 
-    async fn ask_for_tunnel(
-        &self,
-        env: &Env,
-        proxy: &str,
-        target: &str,
-    ) -> Result<Stream, Failure> {
-        let login = self.0.basic_auth().and_then(|it| it.to_str().ok());
-        let login = login.map(|it| format!("Proxy-Authorization: {it}\r\n")).unwrap_or_default();
-        let request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{login}\r\n");
+    /// Sends `CONNECT` for `target` to the proxy at the address `proxy`, and returns the stream once the tunnel is open.
+    async fn send_connect(&self, env: &Env, proxy: &str, target: &str) -> Result<Stream, Failure> {
+        let authorization = self.0.basic_auth().and_then(|header| header.to_str().ok());
+        let authorization = authorization
+            .map(|credentials| format!("Proxy-Authorization: {credentials}\r\n"))
+            .unwrap_or_default();
+        let request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{authorization}\r\n");
         let mut stream = tls::connect_plain(env, proxy).await?;
         stream.write_all(request.as_bytes()).await?;
 
-        // The client speaks first in TLS, so no byte follows the proxy's answer.
-        let mut answer = Vec::with_capacity(ANSWER_BYTES_MAX);
+        // The client speaks first in TLS, so no byte follows the proxy's response.
+        let mut response = Vec::with_capacity(RESPONSE_BYTES_MAX);
         loop {
-            if stream.read_buf(&mut answer).await? == 0 || answer.len() > ANSWER_BYTES_MAX {
+            if stream.read_buf(&mut response).await? == 0 || response.len() > RESPONSE_BYTES_MAX {
                 return Err("it gave no complete answer".into());
             }
 
             let mut headers = [httparse::EMPTY_HEADER; 100];
             let mut head = httparse::Response::new(&mut headers);
-            if head.parse(&answer)?.is_complete() {
+            if head.parse(&response)?.is_complete() {
                 let status = hyper::StatusCode::from_u16(head.code.unwrap_or_default())?;
                 return if status.is_success() {
                     Ok(stream)
@@ -93,7 +92,7 @@ impl Proxy {
 
 fn is_loopback(host: &str) -> bool {
     let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
-    host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|it| it.is_loopback())
+    host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
 }
 
 #[cfg(test)]
@@ -161,8 +160,8 @@ mod tests {
 
             assert!(request.starts_with("CONNECT store.example:443 "), "{request}");
             assert!(request.contains("Basic YWRhOmFAYg=="), "{request}");
-            let expected = expected.map(|it| format!("the proxy 127.0.0.1:3128 of HTTPS_PROXY: it answered {it} for store.example:443"));
-            assert_eq!(outcome.err().map(|it| it.to_string()), expected);
+            let expected = expected.map(|status| format!("the proxy 127.0.0.1:3128 of HTTPS_PROXY: it answered {status} for store.example:443"));
+            assert_eq!(outcome.err().map(|error| error.to_string()), expected);
         }
     }
 }

@@ -20,7 +20,7 @@ fn unsigned(header: &Value, changes: &Value) -> String {
     [header, &claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".")
 }
 
-fn check(signed: &str, signature: impl AsRef<[u8]>) -> Result<Claims, Rejected> {
+fn check(signed: &str, signature: impl AsRef<[u8]>) -> Result<Claims, TokenRejection> {
     let expected = OauthSettings {
         issuer: Some("idp".to_owned()),
         audiences: vec!["walser".to_owned()],
@@ -29,7 +29,7 @@ fn check(signed: &str, signature: impl AsRef<[u8]>) -> Result<Claims, Rejected> 
         ..OauthSettings::default()
     };
     let token = format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature));
-    Keys { keys: vec![json!(7), public(1)] }.check(&token, &expected, 1_000_000)
+    JsonWebKeySet { keys: vec![json!(7), public(1)] }.check(&token, &expected, 1_000_000)
 }
 
 #[test]
@@ -39,14 +39,14 @@ fn every_claim_is_checked() {
     for (changes, expected) in [
         (json!({"aud": ["other", "walser"], "iat": 900}), accepted(Some(900_000), 2_030_000)),
         (json!({"exp": 980, "nbf": 1020}), accepted(None, 1_010_000)),
-        (json!({"exp": 970}), Err(Rejected::Time)),
-        (json!({"exp": null}), Err(Rejected::Time)),
-        (json!({"nbf": 1031}), Err(Rejected::Time)),
-        (json!({"nbf": "soon"}), Err(Rejected::Time)),
-        (json!({"iss": "other"}), Err(Rejected::Issuer)),
-        (json!({"aud": ["other"]}), Err(Rejected::Audience)),
-        (json!({"aud": null}), Err(Rejected::Audience)),
-        (json!({"sub": ""}), Err(Rejected::User)),
+        (json!({"exp": 970}), Err(TokenRejection::Time)),
+        (json!({"exp": null}), Err(TokenRejection::Time)),
+        (json!({"nbf": 1031}), Err(TokenRejection::Time)),
+        (json!({"nbf": "soon"}), Err(TokenRejection::Time)),
+        (json!({"iss": "other"}), Err(TokenRejection::Issuer)),
+        (json!({"aud": ["other"]}), Err(TokenRejection::Audience)),
+        (json!({"aud": null}), Err(TokenRejection::Audience)),
+        (json!({"sub": ""}), Err(TokenRejection::User)),
     ] {
         let signed = unsigned(&json!({"alg": "EdDSA"}), &changes);
         assert_eq!(check(&signed, pair(1).sign(signed.as_bytes())), expected, "{changes}");
@@ -56,22 +56,22 @@ fn every_claim_is_checked() {
 #[test]
 fn only_the_issuers_key_signs() {
     let with = |header: Value| unsigned(&header, &json!({}));
-    assert_eq!(check(&with(json!({"alg": "none"})), b""), Err(Rejected::Signature));
+    assert_eq!(check(&with(json!({"alg": "none"})), b""), Err(TokenRejection::Signature));
 
     let signed = with(json!({"alg": "HS256"}));
     let with_public_key =
         access::Hash::Sha256.sign(&access::Secret::new(pair(1).public_key()), signed.as_bytes());
-    assert_eq!(check(&signed, with_public_key.expose()), Err(Rejected::Signature));
+    assert_eq!(check(&signed, with_public_key.expose()), Err(TokenRejection::Signature));
 
     let signed = with(json!({"alg": "EdDSA", "jwk": public(2)}));
-    assert_eq!(check(&signed, pair(2).sign(signed.as_bytes())), Err(Rejected::Signature));
+    assert_eq!(check(&signed, pair(2).sign(signed.as_bytes())), Err(TokenRejection::Signature));
 
     let changed = unsigned(&json!({"alg": "EdDSA"}), &json!({"sub": "admin"}));
     assert_eq!(
         check(&changed, pair(1).sign(with(json!({"alg": "EdDSA"})).as_bytes())),
-        Err(Rejected::Signature)
+        Err(TokenRejection::Signature)
     );
 
     let signed = with(json!({"alg": "EdDSA", "crit": ["x"], "x": true}));
-    assert_eq!(check(&signed, pair(1).sign(signed.as_bytes())), Err(Rejected::Malformed));
+    assert_eq!(check(&signed, pair(1).sign(signed.as_bytes())), Err(TokenRejection::Malformed));
 }

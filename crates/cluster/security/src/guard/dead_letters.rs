@@ -11,6 +11,7 @@ impl Decision {
     /// Whether dead letters could leak the records of `source`: some user may not read it, but may configure `group`, and may write and
     /// read its dead-letter topic `target`.
     #[must_use]
+    #[deprecated = "RN:pub:8290088:reveals_letters:dead_letters_leak_source"]
     pub fn reveals_letters(
         config: &SecurityConfig,
         acls: &Acls,
@@ -21,20 +22,22 @@ impl Decision {
         let group = Resource::group(group);
         let source = Resource::topic(source);
         let target = Resource::topic(target);
+        // Only a principal that an ACL on the group or the target names can have these permissions.
         acls.covering(group).chain(acls.covering(target)).any(|acl| {
-            let who = (&*acl.principal, address_of(acl));
-            let may =
-                |action, resource| Decision::of(config, acls, who, action, resource).is_allowed();
-            may(Action::AlterConfigs, group)
-                && may(Action::Write, target)
-                && may(Action::Read, target)
-                && !may(Action::Read, source)
+            let subject = (&*acl.principal, sample_address(acl));
+            let is_allowed = |action, resource| {
+                Decision::of(config, acls, subject, action, resource).is_allowed()
+            };
+            is_allowed(Action::AlterConfigs, group)
+                && is_allowed(Action::Write, target)
+                && is_allowed(Action::Read, target)
+                && !is_allowed(Action::Read, source)
         })
     }
 
-    /// Finds an ACL that denies writing `target` to a user who may write to `source`. Records do not name their writer, so any record in
-    /// `source` may be that user's.
+    /// Finds an ACL that denies writing the dead-letter topic `target` to a user who may write to `source`. Records do not name their writer, so any record in `source` may be that user's.
     #[must_use]
+    #[deprecated = "RN:pub:6619472:denied_writer:acl_denying_source_writer"]
     pub fn denied_writer<'a>(
         config: &SecurityConfig,
         acls: &'a Acls,
@@ -48,12 +51,12 @@ impl Decision {
         // Either ACL may be the one that names the user or the address.
         denials.into_iter().find_map(|denial| {
             acls.covering(source).chain([denial]).find_map(|acl| {
-                let named = if denial.principal == "User:*" { acl } else { denial };
-                let who = (&*named.principal, address_of(acl));
-                let decision = Decision::of(config, acls, who, Action::Write, source);
+                let principal_acl = if denial.principal == "User:*" { acl } else { denial };
+                let writer = (&*principal_acl.principal, sample_address(acl));
+                let decision = Decision::of(config, acls, writer, Action::Write, source);
                 let is_writer = decision.is_allowed()
                     && !matches!(decision, Decision::Open | Decision::SuperUser);
-                acls.denying(&named.principal, address_of(acl), Action::Write, target)
+                acls.denying(&principal_acl.principal, sample_address(acl), Action::Write, target)
                     .filter(|_| is_writer)
             })
         })
@@ -61,8 +64,8 @@ impl Decision {
 }
 
 /// A sample address that an ACL applies to. `0.0.0.0` if it applies to any host.
-fn address_of(acl: &Acl) -> IpAddr {
-    acl.host.split('/').next().and_then(|it| it.parse().ok()).unwrap_or([0; 4].into())
+fn sample_address(acl: &Acl) -> IpAddr {
+    acl.host.split('/').next().and_then(|address| address.parse().ok()).unwrap_or([0; 4].into())
 }
 
 #[cfg(test)]

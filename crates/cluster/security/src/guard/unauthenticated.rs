@@ -7,21 +7,20 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::limits::STRANGERS_PER_ADDRESS_MAX;
-
 #[derive(Clone, Debug, Default)]
-pub(super) struct Strangers(Arc<Mutex<HashMap<IpAddr, usize>>>);
+pub(super) struct UnauthenticatedCounts(Arc<Mutex<HashMap<IpAddr, usize>>>);
 
 /// A connection that has not logged in yet. It counts towards its address's limit until this is dropped.
 #[derive(Debug)]
-pub struct Stranger(Strangers, IpAddr);
+#[deprecated = "RN:pub:4059068:Stranger:UnauthenticatedConnection"]
+pub struct Stranger(UnauthenticatedCounts, IpAddr);
 
-impl Strangers {
-    /// Counts a connection, unless its address is at the limit. There is no limit if the node `is_open`, that is, checks no permissions.
-    pub(super) fn count(&self, address: IpAddr, is_open: bool) -> Option<Stranger> {
+impl UnauthenticatedCounts {
+    /// Counts a connection that has not authenticated yet. `None` if its address already has `limit` of those.
+    pub(super) fn track(&self, address: IpAddr, limit: Option<usize>) -> Option<Stranger> {
         let mut counts = self.0.lock();
         let count = counts.entry(address).or_default();
-        if !is_open && *count >= STRANGERS_PER_ADDRESS_MAX {
+        if limit.is_some_and(|limit| *count >= limit) {
             return None;
         }
 

@@ -10,23 +10,23 @@ use tokio::runtime::Handle;
 use crate::caller::Caller;
 
 #[derive(Default)]
-pub(super) struct Holdings(pub(super) Mutex<Table>);
+pub(super) struct HeldResources(pub(super) Mutex<HeldResourceTable>);
 
 #[derive(Default)]
-pub(super) struct Table {
+pub(super) struct HeldResourceTable {
     /// By principal, and by a hash of what is held.
-    pub(super) all: HashMap<Box<str>, HashMap<u64, Holding>>,
+    pub(super) by_principal: HashMap<Box<str>, HashMap<u64, HeldResource>>,
     pub(super) swept_at: Duration,
 }
 
-pub(super) struct Holding {
+pub(super) struct HeldResource {
     pub(super) caller: Caller,
-    pub(super) ends_at: Duration,
+    pub(super) expires_at: Duration,
     pub(super) runtime: Handle,
     pub(super) release: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
 
-impl std::fmt::Debug for Holdings {
+impl std::fmt::Debug for HeldResources {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Holdings")
     }

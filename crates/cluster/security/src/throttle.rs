@@ -16,12 +16,14 @@ const QUOTA_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One quota of one client.
 #[derive(Clone)]
+#[deprecated = "RN:pub:8425048:Allowance:ClientQuota"]
 pub struct Allowance {
     /// The guard that meters it.
     pub guard: Arc<Guard>,
     /// The client's user.
     pub caller: Caller,
     /// The client's id.
+    #[deprecated = "RN:pub:9423327:client:client_id"]
     pub client: Arc<str>,
     /// What the quota limits.
     pub kind: QuotaKind,
@@ -36,47 +38,49 @@ impl std::fmt::Debug for Allowance {
 impl Allowance {
     /// How long the client would have to wait under the present quota.
     #[must_use]
+    #[deprecated = "RN:pub:3063767:debt:throttle_time"]
     pub fn debt(&self) -> Duration {
         self.guard.charge(&self.caller, &self.client, self.kind, 0.0)
     }
 }
 
 /// Ends after its length. What other clients with the same quota use meanwhile does not prolong it.
-pub struct Pause(Box<Waiting>);
+#[deprecated = "RN:pub:7908863:Pause:ClientThrottle"]
+pub struct Pause(Box<ThrottleState>);
 
-struct Waiting {
-    allowance: Allowance,
+struct ThrottleState {
+    quota: Allowance,
     timer: Timer,
     /// What remains once the timer is due.
-    rest: Duration,
+    remaining: Duration,
 }
 
 impl Pause {
-    /// Begins a pause.
+    /// Begins to throttle a client for `length`. The wait runs in steps, so that it can end early if the quota is raised.
     #[must_use]
-    pub fn new(allowance: Allowance, length: Duration) -> Pause {
+    pub fn new(quota: Allowance, length: Duration) -> Pause {
         let step = length.min(QUOTA_CHECK_INTERVAL);
-        Pause(Box::new(Waiting {
-            allowance,
+        Pause(Box::new(ThrottleState {
+            quota,
             timer: Timer::at(Deadline::after(step)),
-            rest: length.saturating_sub(step),
+            remaining: length.saturating_sub(step),
         }))
     }
 
-    /// `Ready` once the pause is over, and ever after.
+    /// `Ready` once the throttle time is over, and ever after. Looks at the quota after each step, and shortens the wait if the quota has been raised.
     pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let Waiting { allowance, timer, rest } = &mut *self.0;
+        let ThrottleState { quota, timer, remaining } = &mut *self.0;
         loop {
             ready!(timer.poll(context));
-            if !rest.is_zero() {
-                *rest = allowance.debt().min(*rest);
+            if !remaining.is_zero() {
+                *remaining = quota.debt().min(*remaining);
             }
-            if rest.is_zero() {
+            if remaining.is_zero() {
                 return Poll::Ready(());
             }
 
-            let step = QUOTA_CHECK_INTERVAL.min(*rest);
-            *rest = rest.saturating_sub(step);
+            let step = QUOTA_CHECK_INTERVAL.min(*remaining);
+            *remaining = remaining.saturating_sub(step);
             timer.set(Deadline::after(step));
         }
     }
