@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::balance_keys::RACK_AWARE;
 use crate::list;
-use crate::reader::Reader;
+use crate::reader::SettingsReader;
 
 /// The settings in [`BALANCE_KEYS`](crate::balance_keys::BALANCE_KEYS).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,20 +26,20 @@ pub struct BalanceConfig {
 
 impl BalanceConfig {
     /// Reads the settings for balancing. Kafka's throttled rates, where set, override `balance.bytes.per.second`.
-    pub(crate) fn read(read: Reader<'_>) -> BalanceConfig {
-        let rate = |name: &str| match read.settings.explicit(name) {
-            [] => read.parsed("balance.bytes.per.second"),
-            _ => read.parsed::<u64>(name).max(1),
+    pub(crate) fn read(reader: SettingsReader<'_>) -> BalanceConfig {
+        let rate = |name: &str| match reader.settings.explicit(name) {
+            [] => reader.parsed("balance.bytes.per.second"),
+            _ => reader.parsed::<u64>(name).max(1),
         };
         BalanceConfig {
-            is_enabled: read.boolean("balance.enable"),
-            dead_after: u64::try_from(read.parsed::<i64>("balance.dead.node.ms"))
+            is_enabled: reader.boolean("balance.enable"),
+            dead_after: u64::try_from(reader.parsed::<i64>("balance.dead.node.ms"))
                 .ok()
                 .map(Duration::from_millis),
-            full_percent: read.parsed("balance.disk.max.percent"),
+            full_percent: reader.parsed("balance.disk.max.percent"),
             send_rate: rate("leader.replication.throttled.rate"),
             receive_rate: rate("follower.replication.throttled.rate"),
-            reads_from_followers: read.text("replica.selector.class").as_deref()
+            reads_from_followers: reader.text("replica.selector.class").as_deref()
                 == Some(RACK_AWARE),
         }
     }
@@ -53,14 +53,15 @@ pub struct ThrottledReplicas {
 }
 
 impl ThrottledReplicas {
+    /// Parses the value of `leader.replication.throttled.replicas` or its follower counterpart: `*` or a list of `PARTITION:NODE`.
     pub(crate) fn parse(list: &str) -> ThrottledReplicas {
-        let pair = |item: &str| {
+        let parse_replica = |item: &str| {
             let (partition, node) = item.split_once(':')?;
             partition.trim().parse().ok().zip(node.trim().parse().ok())
         };
         ThrottledReplicas {
             has_all: list::items(list).any(|item| item == "*"),
-            listed: list::items(list).filter_map(pair).collect(),
+            listed: list::items(list).filter_map(parse_replica).collect(),
         }
     }
 

@@ -24,7 +24,7 @@ use crate::protocols::mqtt::MqttConfig;
 use crate::protocols::nats::NatsConfig;
 use crate::protocols::notify::NotifyConfig;
 use crate::protocols::rocketmq::RocketMqConfig;
-use crate::reader::Reader;
+use crate::reader::SettingsReader;
 
 /// The settings in force for a broker.
 #[derive(Clone, Debug, PartialEq)]
@@ -55,6 +55,7 @@ pub struct BrokerConfig {
     /// stands for the port the listener got.
     pub advertised_listeners: Vec<Listener>,
     /// The listeners that have no host and are therefore bound to loopback, as the settings give them.
+    #[deprecated = "RN:pub:9121299:listeners_kept_local:loopback_only_listeners"]
     pub listeners_kept_local: Vec<Listener>,
     /// TLS, logins and permissions.
     pub security: SecurityConfig,
@@ -190,9 +191,10 @@ pub struct StateTopic {
 }
 
 impl StateTopic {
-    fn read(read: Reader<'_>, prefix: &str) -> StateTopic {
-        let int = |name: &str| read.int(&format!("{prefix}.{name}"));
-        let is_set = !read.settings.explicit(&format!("{prefix}.min.isr")).is_empty();
+    /// Reads the settings of a coordinator's state topic, whose names begin with `prefix`. `min.isr` counts only if it was set.
+    fn read(reader: SettingsReader<'_>, prefix: &str) -> StateTopic {
+        let int = |name: &str| reader.int(&format!("{prefix}.{name}"));
+        let is_set = !reader.settings.explicit(&format!("{prefix}.min.isr")).is_empty();
         StateTopic {
             num_partitions: int("num.partitions"),
             segment_bytes: int("segment.bytes"),
@@ -221,26 +223,29 @@ impl BrokerConfig {
     /// Whether `logging.format` is `json`.
     #[must_use]
     pub fn logs_json(&self) -> bool {
-        Reader { settings: self.settings() }.text("logging.format").as_deref() == Some("json")
+        SettingsReader { settings: self.settings() }.text("logging.format").as_deref()
+            == Some("json")
     }
 
-    /// Converts `settings`, or returns everything that is wrong with their combination.
+    /// Builds the typed broker config from `settings`, or returns everything that is wrong with their combination.
     pub fn from_settings(settings: Settings) -> Result<BrokerConfig, Vec<ConfigError>> {
-        let read = Reader { settings: &settings };
-        let (Listeners { listeners, advertised, kept_local, security }, mut errors) =
+        let reader = SettingsReader { settings: &settings };
+        let (Listeners { listeners, advertised, loopback_only, security }, mut errors) =
             listeners::resolve(&settings);
 
         // `broker.id`, Kafka's older name, applies if `node.id` is not set.
-        let broker_id = read.text("broker.id").and_then(|id| id.parse().ok()).filter(|id| *id >= 0);
+        let broker_id =
+            reader.text("broker.id").and_then(|id| id.parse().ok()).filter(|id| *id >= 0);
         let node_id_is_set = !settings.explicit("node.id").is_empty() || broker_id.is_some();
         let node_id = match settings.explicit("node.id") {
-            [] => broker_id.unwrap_or_else(|| read.int("node.id")),
-            _ => read.int("node.id"),
+            [] => broker_id.unwrap_or_else(|| reader.int("node.id")),
+            _ => reader.int("node.id"),
         };
-        let node_listener = listeners::for_nodes(&settings, &listeners, &mut errors);
+        let node_listener =
+            listeners::inter_broker_listener_name(&settings, &listeners, &mut errors);
         let (cluster_join, is_on_join_list) = listeners::members_to_join(&settings, &mut errors);
         let directories =
-            read.text("log.dirs").or_else(|| read.text("log.dir")).unwrap_or_default();
+            reader.text("log.dirs").or_else(|| reader.text("log.dir")).unwrap_or_default();
         let log_dirs: Vec<PathBuf> = list::items(&directories).map(PathBuf::from).collect();
         let security = SecurityConfig::read(&settings, security, &listeners, &mut errors);
         let config = BrokerConfig {
@@ -248,91 +253,95 @@ impl BrokerConfig {
             node_id_is_set,
             cluster_join,
             is_on_join_list,
-            rocketmq: RocketMqConfig::read(read),
-            mqtt: MqttConfig::read(read, &mut errors),
-            amqp: AmqpConfig::read(read),
-            nats: NatsConfig::read(read),
-            notify: NotifyConfig::read(read),
-            balance: crate::balance::BalanceConfig::read(read),
-            remote: crate::remote::RemoteConfig::read(read),
-            mirror_sources_dir: read.text("mirror.sources.dir").filter(|it| !it.is_empty()),
+            rocketmq: RocketMqConfig::read(reader),
+            mqtt: MqttConfig::read(reader, &mut errors),
+            amqp: AmqpConfig::read(reader),
+            nats: NatsConfig::read(reader),
+            notify: NotifyConfig::read(reader),
+            balance: crate::balance::BalanceConfig::read(reader),
+            remote: crate::remote::RemoteConfig::read(reader),
+            mirror_sources_dir: reader
+                .text("mirror.sources.dir")
+                .filter(|directory| !directory.is_empty()),
             node_listener,
-            replica_lag_time_max_ms: read.ms("replica.lag.time.max.ms"),
-            slow_nodes: crate::slow_nodes::SlowNodeConfig::read(read),
-            move_bytes_per_second: read
+            replica_lag_time_max_ms: reader.ms("replica.lag.time.max.ms"),
+            slow_nodes: crate::slow_nodes::SlowNodeConfig::read(reader),
+            move_bytes_per_second: reader
                 .parsed::<f64>("replica.alter.log.dirs.io.max.bytes.per.second")
                 .max(65_536.0),
-            cluster_id: read.text("cluster.id"),
-            broker_rack: read.text("broker.rack").filter(|rack| !rack.is_empty()),
+            cluster_id: reader.text("cluster.id"),
+            broker_rack: reader.text("broker.rack").filter(|rack| !rack.is_empty()),
             advertised_listeners: advertised,
             listeners,
-            listeners_kept_local: kept_local,
+            listeners_kept_local: loopback_only,
             security,
-            metadata_log_dir: read
+            metadata_log_dir: reader
                 .text("metadata.log.dir")
                 .map(PathBuf::from)
                 .or_else(|| log_dirs.first().cloned())
                 .unwrap_or_default(),
             log_dirs,
-            log_dir_reserve_bytes: u64::try_from(read.long("log.dir.reserve.bytes")).ok(),
-            num_network_threads: read.text("num.network.threads").and_then(|n| n.parse().ok()),
-            num_io_threads: read.text("num.io.threads").and_then(|n| n.parse().ok()),
-            auto_create_topics_enable: read.boolean("auto.create.topics.enable"),
-            delete_topic_enable: read.boolean("delete.topic.enable"),
-            num_partitions: read.int("num.partitions"),
+            log_dir_reserve_bytes: u64::try_from(reader.long("log.dir.reserve.bytes")).ok(),
+            num_network_threads: reader.text("num.network.threads").and_then(|n| n.parse().ok()),
+            num_io_threads: reader.text("num.io.threads").and_then(|n| n.parse().ok()),
+            auto_create_topics_enable: reader.boolean("auto.create.topics.enable"),
+            delete_topic_enable: reader.boolean("delete.topic.enable"),
+            num_partitions: reader.int("num.partitions"),
             default_replication_factor: settings
                 .explicit("default.replication.factor")
                 .first()
                 .map(|setting| setting.value.parse().unwrap_or(i16::MAX)),
-            socket_request_max_bytes: read.size("socket.request.max.bytes"),
-            queued_max_request_bytes: read.size("queued.max.request.bytes"),
-            max_new_producers: read.size("max.new.producers"),
-            fetch_max_bytes: read.size("fetch.max.bytes"),
-            max_incremental_fetch_session_cache_slots: read
+            socket_request_max_bytes: reader.size("socket.request.max.bytes"),
+            queued_max_request_bytes: reader.size("queued.max.request.bytes"),
+            max_new_producers: reader.size("max.new.producers"),
+            fetch_max_bytes: reader.size("fetch.max.bytes"),
+            max_incremental_fetch_session_cache_slots: reader
                 .size("max.incremental.fetch.session.cache.slots"),
-            connections_max_idle_ms: u64::try_from(read.long("connections.max.idle.ms")).ok(),
-            max_connections: read.size("max.connections"),
-            max_connections_per_ip: read.size("max.connections.per.ip"),
-            log_cleaner_enable: read.boolean("log.cleaner.enable"),
-            log_cleaner_threads: read.size("log.cleaner.threads"),
-            log_cleaner_backoff_ms: read.ms("log.cleaner.backoff.ms"),
-            log_cleaner_dedupe_buffer_size: read.size("log.cleaner.dedupe.buffer.size"),
-            log_cleaner_io_buffer_load_factor: read.parsed("log.cleaner.io.buffer.load.factor"),
-            log_cleaner_io_max_bytes_per_second: read.parsed("log.cleaner.io.max.bytes.per.second"),
-            log_background_percent_min: read.parsed("log.background.percent.min"),
-            log_scrub_bytes_per_second: read.parsed("log.scrub.bytes.per.second"),
-            log_scrub_interval_ms: u64::try_from(read.long("log.scrub.interval.ms")).ok(),
-            log_retention_check_interval_ms: read.ms("log.retention.check.interval.ms"),
-            log_flush_offset_checkpoint_interval_ms: read
+            connections_max_idle_ms: u64::try_from(reader.long("connections.max.idle.ms")).ok(),
+            max_connections: reader.size("max.connections"),
+            max_connections_per_ip: reader.size("max.connections.per.ip"),
+            log_cleaner_enable: reader.boolean("log.cleaner.enable"),
+            log_cleaner_threads: reader.size("log.cleaner.threads"),
+            log_cleaner_backoff_ms: reader.ms("log.cleaner.backoff.ms"),
+            log_cleaner_dedupe_buffer_size: reader.size("log.cleaner.dedupe.buffer.size"),
+            log_cleaner_io_buffer_load_factor: reader.parsed("log.cleaner.io.buffer.load.factor"),
+            log_cleaner_io_max_bytes_per_second: reader
+                .parsed("log.cleaner.io.max.bytes.per.second"),
+            log_background_percent_min: reader.parsed("log.background.percent.min"),
+            log_scrub_bytes_per_second: reader.parsed("log.scrub.bytes.per.second"),
+            log_scrub_interval_ms: u64::try_from(reader.long("log.scrub.interval.ms")).ok(),
+            log_retention_check_interval_ms: reader.ms("log.retention.check.interval.ms"),
+            log_flush_offset_checkpoint_interval_ms: reader
                 .ms("log.flush.offset.checkpoint.interval.ms"),
-            offsets_topic_num_partitions: read.int("offsets.topic.num.partitions"),
-            offsets_topic_segment_bytes: read.ms("offsets.topic.segment.bytes"),
-            transaction_max_timeout_ms: read.int("transaction.max.timeout.ms"),
-            transactional_id_expiration_ms: read.int("transactional.id.expiration.ms"),
-            transaction_state_topic: StateTopic::read(read, "transaction.state.log"),
-            share_state_topic: StateTopic::read(read, "share.coordinator.state.topic"),
-            offsets_retention_ms: read.ms("offsets.retention.minutes").saturating_mul(60_000),
-            offsets_retention_check_interval_ms: read.ms("offsets.retention.check.interval.ms"),
-            offsets_commit_timeout_ms: read.ms("offsets.commit.timeout.ms"),
-            offset_metadata_max_bytes: read.size("offset.metadata.max.bytes"),
-            group_min_session_timeout_ms: read.int("group.min.session.timeout.ms"),
-            group_max_session_timeout_ms: read.int("group.max.session.timeout.ms"),
-            group_initial_rebalance_delay_ms: read.int("group.initial.rebalance.delay.ms"),
-            group_max_size: read.size("group.max.size"),
-            group_consumer_assignors: group::assignors(read, &mut errors),
-            group_consumer_migration: Migration::read(read),
-            share_sessions_max: read.size("group.share.max.share.sessions"),
+            offsets_topic_num_partitions: reader.int("offsets.topic.num.partitions"),
+            offsets_topic_segment_bytes: reader.ms("offsets.topic.segment.bytes"),
+            transaction_max_timeout_ms: reader.int("transaction.max.timeout.ms"),
+            transactional_id_expiration_ms: reader.int("transactional.id.expiration.ms"),
+            transaction_state_topic: StateTopic::read(reader, "transaction.state.log"),
+            share_state_topic: StateTopic::read(reader, "share.coordinator.state.topic"),
+            offsets_retention_ms: reader.ms("offsets.retention.minutes").saturating_mul(60_000),
+            offsets_retention_check_interval_ms: reader.ms("offsets.retention.check.interval.ms"),
+            offsets_commit_timeout_ms: reader.ms("offsets.commit.timeout.ms"),
+            offset_metadata_max_bytes: reader.size("offset.metadata.max.bytes"),
+            group_min_session_timeout_ms: reader.int("group.min.session.timeout.ms"),
+            group_max_session_timeout_ms: reader.int("group.max.session.timeout.ms"),
+            group_initial_rebalance_delay_ms: reader.int("group.initial.rebalance.delay.ms"),
+            group_max_size: reader.size("group.max.size"),
+            group_consumer_assignors: group::read_assignors(reader, &mut errors),
+            group_consumer_migration: Migration::read(reader),
+            share_sessions_max: reader.size("group.share.max.share.sessions"),
             share_write_timeout: Duration::from_millis(
-                read.ms("share.coordinator.write.timeout.ms"),
+                reader.ms("share.coordinator.write.timeout.ms"),
             ),
-            dead_letter_auto_create: read
+            dead_letter_auto_create: reader
                 .boolean("errors.deadletterqueue.auto.create.topics.enable"),
-            dead_letter_topic_prefix: read.parsed("errors.deadletterqueue.topic.name.prefix"),
+            dead_letter_topic_prefix: reader.parsed("errors.deadletterqueue.topic.name.prefix"),
             group_defaults: Arc::new(GroupSettings::resolve(&settings, &BTreeMap::new())),
             topic_defaults: TopicConfig::from_defaults(&settings),
+            // A placeholder, because `settings` is still borrowed. It is moved in below.
             settings: Settings::new(),
         };
-        errors.extend(config.conflicts(&settings));
+        errors.extend(config.find_conflicts(&settings));
         errors.extend(config.group_defaults.check_heartbeats("group.").err());
         if errors.is_empty() { Ok(BrokerConfig { settings, ..config }) } else { Err(errors) }
     }
@@ -347,7 +356,7 @@ impl BrokerConfig {
         BrokerConfig::from_settings(self.dynamic_settings(every_broker, this_broker)?)
     }
 
-    /// The settings with the changes made at run time, before they are checked against each other.
+    /// Returns this broker's settings with Kafka's dynamic configs applied: the cluster-wide defaults `every_broker`, then `this_broker`. Skips keys that need a restart. Does not check the values against each other.
     pub(crate) fn dynamic_settings(
         &self,
         every_broker: &BTreeMap<String, String>,
@@ -360,9 +369,10 @@ impl BrokerConfig {
             [(every_broker, Source::DynamicDefaultBroker), (this_broker, Source::DynamicBroker)]
         {
             for (name, value) in overrides {
-                let is_live = tables::lookup(Scope::Broker, name)
+                // An unknown key goes on to `set`, which judges it.
+                let is_dynamic = tables::lookup(Scope::Broker, name)
                     .is_none_or(|key| key.update == Update::Live);
-                if is_live {
+                if is_dynamic {
                     errors.extend(settings.set(name, value, source.clone()).err());
                 }
             }
@@ -370,17 +380,18 @@ impl BrokerConfig {
         if errors.is_empty() { Ok(settings) } else { Err(errors) }
     }
 
-    /// Sets the node id that the data directory or the cluster has for this broker. `from` says
-    /// which of them.
+    /// Sets the node id that the data directory or the cluster has for this broker. `source_name` says which of them, for messages.
     #[must_use]
-    pub fn with_node_id(self, node_id: i32, from: &str) -> BrokerConfig {
+    pub fn with_node_id(self, node_id: i32, source_name: &str) -> BrokerConfig {
         let mut settings = self.settings.clone();
-        let source = Source::Flag(from.into());
-        let set = settings.set("node.id", &node_id.to_string(), source);
-        match set.map_err(|error| vec![error]).and_then(|()| BrokerConfig::from_settings(settings))
+        let source = Source::Flag(source_name.into());
+        let result = settings.set("node.id", &node_id.to_string(), source);
+        match result
+            .map_err(|error| vec![error])
+            .and_then(|()| BrokerConfig::from_settings(settings))
         {
             Ok(config) => config,
-            // An id that is out of range is refused where it is compared with that of the directory.
+            // An id that is out of range is rejected later, where it is compared with that of the data directory.
             Err(_) => BrokerConfig { node_id, ..self },
         }
     }
@@ -392,19 +403,19 @@ impl BrokerConfig {
     }
 
     /// Returns an error for each pair of settings that contradict each other, and for log directories that overlap.
-    fn conflicts(&self, settings: &Settings) -> Vec<ConfigError> {
+    fn find_conflicts(&self, settings: &Settings) -> Vec<ConfigError> {
         let mut errors = Vec::new();
-        let mut conflict = |key: &str, problem: String, fix: String| {
+        let mut add_conflict = |key: &str, problem: String, fix: String| {
             let source = settings.explicit(key).first().map(|setting| setting.source.clone());
-            let at = At::source(source.unwrap_or(Source::Default));
-            errors.push(ConfigError::Conflict { problem, fix, at });
+            let location = At::from_source(source.unwrap_or(Source::Default));
+            errors.push(ConfigError::Conflict { problem, fix, at: location });
         };
 
         // A memory limit must not make valid settings invalid. A request above its lowered budget is read while no other is.
         let is_lowered =
             settings.lowered_defaults().any(|(key, _)| key == "queued.max.request.bytes");
         if self.queued_max_request_bytes < self.socket_request_max_bytes && !is_lowered {
-            conflict(
+            add_conflict(
                 "queued.max.request.bytes",
                 format!(
                     "queued.max.request.bytes={} has no room for one request of socket.request.max.bytes={}",
@@ -415,7 +426,7 @@ impl BrokerConfig {
         }
 
         if self.group_min_session_timeout_ms > self.group_max_session_timeout_ms {
-            conflict(
+            add_conflict(
                 "group.min.session.timeout.ms",
                 format!(
                     "group.min.session.timeout.ms={} is above group.max.session.timeout.ms={}",
@@ -430,7 +441,7 @@ impl BrokerConfig {
             && setting.value != node_id
             && setting.value != "-1"
         {
-            conflict(
+            add_conflict(
                 "broker.id",
                 format!("broker.id={} is not node.id={node_id}", setting.value),
                 "leave out broker.id, the older name of the same setting".to_owned(),
@@ -458,7 +469,7 @@ impl BrokerConfig {
                     format!("{} of log.dirs lies in {}", other.display(), directory.display())
                 };
                 let fix = "give each disk one directory of its own".to_owned();
-                conflict("log.dirs", problem, fix);
+                add_conflict("log.dirs", problem, fix);
             }
         }
         errors

@@ -11,7 +11,7 @@ use super::tables;
 use super::value;
 use crate::broker_keys::BROKER_KEYS;
 use crate::group_keys::GROUP_KEYS;
-use crate::reader::inherited;
+use crate::reader::inherited_default;
 use crate::topic_keys::TOPIC_KEYS;
 
 /// One setting with its value.
@@ -39,6 +39,7 @@ pub struct DescribedConfig {
 
 impl DescribedConfig {
     /// A read-only pseudo-setting with this broker's release. Kafka's protocol has no field for the release.
+    #[deprecated = "RN:pub:6597517:release:walser_version"]
     pub fn release() -> DescribedConfig {
         DescribedConfig {
             name: "walser.version",
@@ -55,10 +56,10 @@ impl DescribedConfig {
 
     /// A read-only pseudo-setting with the time at which the first of this broker's certificates expires.
     #[must_use]
-    pub fn certificate_expiry(at_ms: i64) -> DescribedConfig {
+    pub fn certificate_expiry(expires_ms: i64) -> DescribedConfig {
         DescribedConfig {
             name: "walser.certificate.expires.ms",
-            value: Some(at_ms.to_string()),
+            value: Some(expires_ms.to_string()),
             value_type: ValueType::Long,
             documentation: "When the first of this broker's certificates expires.",
             ..DescribedConfig::release()
@@ -102,13 +103,13 @@ pub fn keys_not_written_back(scope: Scope) -> Vec<String> {
 }
 
 impl BrokerConfig {
-    /// Describes every setting of a topic with `overrides`. Ignores unknown keys and invalid values in the
-    /// map; they cannot have been set.
+    /// Describes every setting of a topic with `overrides`, for DescribeConfigs. Ignores unknown keys and invalid values in the map; they cannot have been set.
     #[must_use]
     pub fn describe_topic(&self, overrides: &BTreeMap<String, String>) -> Vec<DescribedConfig> {
-        let at = At::source(Source::DynamicTopic);
-        let override_of =
-            |key: &'static ConfigKey| value::check(key, overrides.get(key.name)?, &at).ok();
+        let location = At::from_source(Source::DynamicTopic);
+        let override_of = |key: &'static ConfigKey| {
+            value::validate(key, overrides.get(key.name)?, &location).ok()
+        };
         TOPIC_KEYS
             .iter()
             .map(|key| self.describe_key(key, override_of(key), &Source::DynamicTopic))
@@ -118,14 +119,14 @@ impl BrokerConfig {
     /// Describes every setting of a group with `overrides`.
     #[must_use]
     pub fn describe_group(&self, overrides: &BTreeMap<String, String>) -> Vec<DescribedConfig> {
-        let override_of = |key| group::own_value(self.settings(), key, overrides);
+        let override_of = |key| group::override_value(self.settings(), key, overrides);
         GROUP_KEYS
             .iter()
             .map(|key| self.describe_key(key, override_of(key), &Source::DynamicGroup))
             .collect()
     }
 
-    /// Describes every setting of this broker.
+    /// Describes every setting of this broker, for DescribeConfigs. A setting's synonyms are its values from all sources, and the first is in force.
     #[must_use]
     pub fn describe_broker(&self) -> Vec<DescribedConfig> {
         BROKER_KEYS
@@ -151,6 +152,7 @@ impl BrokerConfig {
     /// Describes the settings that were changed at run time for all brokers. Kafka reports them for the
     /// broker with an empty name.
     #[must_use]
+    #[deprecated = "RN:pub:901620:describe_every_broker:describe_cluster_defaults"]
     pub fn describe_every_broker(overrides: &BTreeMap<String, String>) -> Vec<DescribedConfig> {
         overrides
             .iter()
@@ -181,7 +183,7 @@ impl BrokerConfig {
         override_value: Option<String>,
         override_source: &Source,
     ) -> DescribedConfig {
-        let (default, _, default_source) = inherited(self.settings(), key);
+        let (default, _, default_source) = inherited_default(self.settings(), key);
         let (value, source) = match &override_value {
             Some(value) => (value.clone(), override_source.clone()),
             None => (default, default_source),
@@ -221,23 +223,23 @@ impl BrokerConfig {
         }
     }
 
-    /// All values of a broker setting with their sources, from the strongest to the default. Secret values are hidden.
+    /// All values of a broker setting with their sources, from the highest precedence to the default. Secret values are hidden.
     fn synonyms_of(&self, key: &'static ConfigKey) -> Vec<DescribedSynonym> {
-        let shown = |value: &str| (!key.is_sensitive()).then(|| value.to_owned());
+        let unless_secret = |value: &str| (!key.is_sensitive()).then(|| value.to_owned());
         let mut synonyms: Vec<DescribedSynonym> = self
             .settings()
             .explicit(key.name)
             .iter()
             .map(|setting| DescribedSynonym {
                 name: key.name,
-                value: shown(&setting.value),
+                value: unless_secret(&setting.value),
                 source: setting.source.clone(),
             })
             .collect();
 
         synonyms.extend(self.settings().default_of(key).map(|value| DescribedSynonym {
             name: key.name,
-            value: shown(&value),
+            value: unless_secret(&value),
             source: Source::Default,
         }));
         synonyms

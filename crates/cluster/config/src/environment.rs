@@ -60,7 +60,10 @@ pub(crate) enum NamingConvention {
 }
 
 /// Translates an environment variable into its naming convention and the name of its setting. `None` if the variable is not a setting.
-pub(crate) fn setting(variable: &str, value: &str) -> Option<(NamingConvention, String)> {
+pub(crate) fn setting_of_variable(
+    variable: &str,
+    value: &str,
+) -> Option<(NamingConvention, String)> {
     if CLUSTER_ID_VARIABLES.contains(&variable) {
         return (!value.is_empty()).then(|| (NamingConvention::Kafka, "cluster.id".to_owned()));
     }
@@ -72,7 +75,7 @@ pub(crate) fn setting(variable: &str, value: &str) -> Option<(NamingConvention, 
     } else {
         (NamingConvention::Kafka, variable.strip_prefix("KAFKA_")?)
     };
-    if RESERVED_VARIABLES.contains(&variable) || is_of_kubernetes(name, value) {
+    if RESERVED_VARIABLES.contains(&variable) || is_kubernetes_service_variable(name, value) {
         return None;
     }
 
@@ -82,23 +85,23 @@ pub(crate) fn setting(variable: &str, value: &str) -> Option<(NamingConvention, 
     {
         return None;
     }
-    Some((convention, dotted(name)))
+    Some((convention, to_setting_name(name)))
 }
 
 /// Converts a variable's name, without its prefix, to a setting's name. As in Kafka's container images, `_` becomes a dot, `__` an
 /// underscore and `___` a dash.
-fn dotted(name: &str) -> String {
+fn to_setting_name(name: &str) -> String {
     name.to_lowercase().replace("___", "-").replace("__", "\0").replace('_', ".").replace('\0', "_")
 }
 
 /// Whether this is a variable that Kubernetes sets for a service. `name` is the variable's name without its prefix. The check looks at
 /// the end of the name, because a service `walser-console` gets `WALSER_CONSOLE_SERVICE_HOST`.
-fn is_of_kubernetes(name: &str, value: &str) -> bool {
-    let ends = |ending: &str| {
+fn is_kubernetes_service_variable(name: &str, value: &str) -> bool {
+    let ends_with_words = |ending: &str| {
         name.strip_suffix(ending).is_some_and(|rest| rest.is_empty() || rest.ends_with('_'))
     };
     let is_address = value.split_once("://").is_some_and(|(scheme, _)| {
-        ["tcp", "udp", "sctp"].iter().any(|known| scheme.eq_ignore_ascii_case(known))
+        ["tcp", "udp", "sctp"].iter().any(|protocol| scheme.eq_ignore_ascii_case(protocol))
     });
 
     // PORT_9092_TCP, with _ADDR, _PORT or _PROTO behind it.
@@ -109,10 +112,10 @@ fn is_of_kubernetes(name: &str, value: &str) -> bool {
             && words.next().is_some_and(|word| ["TCP", "UDP", "SCTP"].contains(&word))
     });
 
-    ends("SERVICE_HOST")
-        || ends("SERVICE_PORT")
+    ends_with_words("SERVICE_HOST")
+        || ends_with_words("SERVICE_PORT")
         || name.starts_with("SERVICE_PORT_")
         || name.contains("_SERVICE_PORT_")
-        || (ends("PORT") && is_address)
+        || (ends_with_words("PORT") && is_address)
         || names_port
 }

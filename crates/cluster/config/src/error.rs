@@ -8,10 +8,12 @@ use super::source::Source;
 /// The file, variable or flag that gave an invalid setting, as the prefix of an error message. Empty for values that came over the
 /// network.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:3087590:At:ErrorLocation"]
 pub struct At(Option<Source>);
 
 impl At {
-    pub(crate) fn source(source: Source) -> At {
+    /// The location to name in an error about a value from `source`. Defaults and dynamic configs have none.
+    pub(crate) fn from_source(source: Source) -> At {
         match source {
             Source::File(..) | Source::Environment(_) | Source::Flag(_) => At(Some(source)),
             Source::Default
@@ -51,6 +53,7 @@ pub enum ConfigError {
     },
     /// Kafka has the key, and it would change nothing here.
     #[error("{at}'{name}' is a {} setting of Kafka that has no effect in Walser", .scope.name())]
+    #[deprecated = "RN:pub:8713308:NotServed:Unsupported"]
     NotServed {
         /// Where keys were looked for.
         scope: Scope,

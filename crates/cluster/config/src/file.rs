@@ -27,6 +27,7 @@ pub enum Format {
 impl Format {
     /// The format a file name stands for: `.toml` is TOML, all else is properties.
     #[must_use]
+    #[deprecated = "RN:pub:801108:of:from_path"]
     pub fn of(path: &std::path::Path) -> Format {
         match path.extension() {
             Some(extension) if extension.eq_ignore_ascii_case("toml") => Format::Toml,
@@ -55,9 +56,10 @@ pub fn read_plain_properties(
     path: &str,
     bytes: &[u8],
 ) -> Result<BTreeMap<String, String>, ConfigError> {
-    let text = text_of(Format::Properties, bytes)
-        .map_err(|(line, problem)| syntax(&Arc::from(path), line, problem.to_owned()))?;
-    let entries = properties(&Arc::from(path), &text.replace('\\', "\\\\"))?;
+    let text = decode_text(Format::Properties, bytes)
+        .map_err(|(line, problem)| syntax_error(&Arc::from(path), line, problem.to_owned()))?;
+    // Doubling each backslash makes the Java properties parser keep it.
+    let entries = parse_properties(&Arc::from(path), &text.replace('\\', "\\\\"))?;
     Ok(entries.into_iter().map(|entry| (entry.name, entry.value.trim().to_owned())).collect())
 }
 
@@ -67,18 +69,18 @@ pub(crate) fn parse(
     format: Format,
     bytes: &[u8],
 ) -> Result<Vec<Entry>, ConfigError> {
-    let text =
-        text_of(format, bytes).map_err(|(line, problem)| syntax(path, line, problem.to_owned()))?;
+    let text = decode_text(format, bytes)
+        .map_err(|(line, problem)| syntax_error(path, line, problem.to_owned()))?;
     match format {
-        Format::Properties => properties(path, &text),
-        Format::Toml => toml(path, &text),
+        Format::Properties => parse_properties(path, &text),
+        Format::Toml => parse_toml(path, &text),
     }
 }
 
 /// Decodes a file to text without a byte-order mark. The error has a line number and the reason.
-fn text_of(format: Format, bytes: &[u8]) -> Result<String, (usize, &'static str)> {
-    let (encoding, mark_len) = Encoding::for_bom(bytes).unwrap_or((UTF_8, 0));
-    let rest = &bytes[mark_len..];
+fn decode_text(format: Format, bytes: &[u8]) -> Result<String, (usize, &'static str)> {
+    let (encoding, bom_len) = Encoding::for_bom(bytes).unwrap_or((UTF_8, 0));
+    let rest = &bytes[bom_len..];
     let text = match encoding.decode_without_bom_handling_and_without_replacement(rest) {
         Some(text) => text.into_owned(),
         None if encoding != UTF_8 => {
@@ -105,19 +107,19 @@ fn text_of(format: Format, bytes: &[u8]) -> Result<String, (usize, &'static str)
     Ok(text)
 }
 
-fn syntax(path: &Arc<str>, line: usize, problem: String) -> ConfigError {
-    ConfigError::Syntax { problem, at: At::source(Source::File(path.clone(), line)) }
+fn syntax_error(path: &Arc<str>, line: usize, problem: String) -> ConfigError {
+    ConfigError::Syntax { problem, at: At::from_source(Source::File(path.clone(), line)) }
 }
 
 /// What Java takes for blanks.
 const BLANKS: [char; 3] = [' ', '\t', '\u{c}'];
 
 /// Parses Java properties: skips comments, joins continued lines, and resolves escapes.
-fn properties(path: &Arc<str>, text: &str) -> Result<Vec<Entry>, ConfigError> {
+fn parse_properties(path: &Arc<str>, text: &str) -> Result<Vec<Entry>, ConfigError> {
     let mut entries = Vec::new();
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let mut lines = text.split('\n').zip(1..);
-    while let Some((first, number)) = lines.next() {
+    while let Some((first, line_number)) = lines.next() {
         let mut line = first.trim_start_matches(BLANKS).to_owned();
         if line.is_empty() || line.starts_with(['#', '!']) {
             continue;
@@ -126,22 +128,30 @@ fn properties(path: &Arc<str>, text: &str) -> Result<Vec<Entry>, ConfigError> {
         while is_continued(&line) {
             line.pop();
             match lines.next() {
-                Some((more, _)) => line.push_str(more.trim_start_matches(BLANKS)),
+                Some((next_line, _)) => line.push_str(next_line.trim_start_matches(BLANKS)),
                 None => break,
             }
         }
 
-        let (name, value) = split(&line);
+        let (name, value) = split_key_value(&line);
         let unescape = |text: &str| {
             unescape(text).ok_or_else(|| {
-                syntax(path, number, "\\u must be followed by four hexadecimal digits".to_owned())
+                syntax_error(
+                    path,
+                    line_number,
+                    "\\u must be followed by four hexadecimal digits".to_owned(),
+                )
             })
         };
         let name = unescape(name)?;
         if name.is_empty() {
-            return Err(syntax(path, number, "there is a value without a key".to_owned()));
+            return Err(syntax_error(
+                path,
+                line_number,
+                "there is a value without a key".to_owned(),
+            ));
         }
-        entries.push(Entry { name, value: unescape(value)?, line: number });
+        entries.push(Entry { name, value: unescape(value)?, line: line_number });
     }
     Ok(entries)
 }
@@ -151,13 +161,13 @@ fn is_continued(line: &str) -> bool {
     line.chars().rev().take_while(|c| *c == '\\').count() % 2 == 1
 }
 
-/// Key and value of a line, both still escaped.
-fn split(line: &str) -> (&str, &str) {
+/// Splits a line of Java properties into key and value at the first unescaped `=`, `:` or blank. Both stay escaped.
+fn split_key_value(line: &str) -> (&str, &str) {
     let mut escaped = false;
     let end = line.find(|c: char| {
-        let ends = !escaped && (c == '=' || c == ':' || BLANKS.contains(&c));
+        let ends_key = !escaped && (c == '=' || c == ':' || BLANKS.contains(&c));
         escaped = c == '\\' && !escaped;
-        ends
+        ends_key
     });
     let Some(end) = end else { return (line, "") };
     let (name, rest) = line.split_at(end);
@@ -199,11 +209,11 @@ fn unescape(text: &str) -> Option<String> {
 }
 
 /// Parses TOML, and flattens nested tables into names with dots.
-fn toml(path: &Arc<str>, text: &str) -> Result<Vec<Entry>, ConfigError> {
+fn parse_toml(path: &Arc<str>, text: &str) -> Result<Vec<Entry>, ConfigError> {
     let line_of = |position: usize| 1 + text.bytes().take(position).filter(|b| *b == b'\n').count();
     let document = toml::de::DeTable::parse(text).map_err(|error| {
         let line = error.span().map_or(1, |span| line_of(span.start));
-        syntax(path, line, format!("not TOML: {}", error.message()))
+        syntax_error(path, line, format!("not TOML: {}", error.message()))
     })?;
 
     let mut entries = Vec::new();
@@ -218,7 +228,7 @@ fn toml(path: &Arc<str>, text: &str) -> Result<Vec<Entry>, ConfigError> {
             }
 
             let Some(value) = toml_text(value.get_ref()) else {
-                return Err(syntax(
+                return Err(syntax_error(
                     path,
                     line,
                     format!("{name} must be text, a number, true, false or a list of these"),
@@ -241,7 +251,7 @@ fn toml_text(value: &toml::de::DeValue<'_>) -> Option<String> {
             i64::from_str_radix(number.as_str(), number.radix()).ok()?.to_string()
         }
         DeValue::Float(number) => number.as_str().to_owned(),
-        DeValue::Boolean(truth) => truth.to_string(),
+        DeValue::Boolean(boolean) => boolean.to_string(),
         DeValue::Array(items) => items
             .iter()
             .map(|item| toml_text(item.get_ref()))

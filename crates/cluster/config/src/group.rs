@@ -1,7 +1,6 @@
 //! Typed group settings: the group's own values over the broker's defaults.
 //!
-//! A value outside the broker's bounds is refused when it is set. If the bounds change later, the nearest
-//! value within them is in force.
+//! A value outside the broker's bounds is rejected when it is set. If the bounds change later, the nearest value within them is in force.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -17,7 +16,7 @@ use super::value;
 use crate::offset_reset::OffsetReset;
 use crate::protocols::rocketmq::ConsumeOrder;
 use crate::protocols::rocketmq::keys::LEASE_DEFAULTS;
-use crate::reader::{Reader, inherited};
+use crate::reader::{SettingsReader, inherited_default};
 use crate::tables::lookup;
 
 type Overrides = BTreeMap<String, String>;
@@ -94,6 +93,7 @@ pub struct TaskSettings {
 
 /// In which directions a group with members may change its protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:5880642:Migration:MigrationPolicy"]
 pub struct Migration {
     /// From the classic protocol to the consumer protocol.
     pub upgrade: bool,
@@ -102,8 +102,8 @@ pub struct Migration {
 }
 
 impl Migration {
-    pub(crate) fn read(read: Reader<'_>) -> Migration {
-        let policy: String = read.parsed("group.consumer.migration.policy");
+    pub(crate) fn read(reader: SettingsReader<'_>) -> Migration {
+        let policy: String = reader.parsed("group.consumer.migration.policy");
         let allows = |direction| policy == direction || policy == "bidirectional";
         Migration { upgrade: allows("upgrade"), downgrade: allows("downgrade") }
     }
@@ -111,10 +111,13 @@ impl Migration {
 
 /// Reads `group.consumer.assignors` as short names. Files written for Kafka may have class names. Adds an error if an item is unknown,
 /// or if there is none.
-pub(crate) fn assignors(read: Reader<'_>, errors: &mut Vec<ConfigError>) -> Vec<String> {
+pub(crate) fn read_assignors(
+    reader: SettingsReader<'_>,
+    errors: &mut Vec<ConfigError>,
+) -> Vec<String> {
     let key = "group.consumer.assignors";
-    let value: String = read.parsed(key);
-    let short = |name: &str| match name
+    let value: String = reader.parsed(key);
+    let short_name = |name: &str| match name
         .trim_start_matches("org.apache.kafka.coordinator.group.assignor.")
     {
         "uniform" | "UniformAssignor" => Some("uniform".to_owned()),
@@ -122,20 +125,20 @@ pub(crate) fn assignors(read: Reader<'_>, errors: &mut Vec<ConfigError>) -> Vec<
         _ => None,
     };
 
-    let names = list::items(&value).map(short).collect::<Option<Vec<_>>>().unwrap_or_default();
+    let names = list::items(&value).map(short_name).collect::<Option<Vec<_>>>().unwrap_or_default();
     if names.is_empty()
-        && let Some(setting) = read.settings.explicit(key).first()
+        && let Some(setting) = reader.settings.explicit(key).first()
     {
         let expected = "uniform, range or both".to_owned();
-        let at = At::source(setting.source.clone());
-        errors.push(ConfigError::Value { key, value, expected, at });
+        let location = At::from_source(setting.source.clone());
+        errors.push(ConfigError::Value { key, value, expected, at: location });
     }
     names
 }
 
 impl QueueSettings {
     /// Builds the typed settings of a share group from their values.
-    fn resolve(values: &Values<'_>) -> QueueSettings {
+    fn resolve(values: &GroupValues<'_>) -> QueueSettings {
         let ms = |name: &str| Duration::from_millis(values.get(name));
         let text = |name: &str| values.get::<String>(name);
         let retry_backoff = ms("share.retry.backoff.ms");
@@ -157,24 +160,24 @@ impl QueueSettings {
 }
 
 impl GroupSettings {
-    /// Applies `overrides`, the group's own settings, over the broker's. A setting that is not understood
-    /// counts as not set: another release may have stored it.
+    /// Builds a group's typed settings from its dynamic `overrides` and the broker's defaults. An override that is not understood counts as not set: another release may have stored it.
     pub(crate) fn resolve(settings: &Settings, overrides: &Overrides) -> GroupSettings {
-        let values = Values { settings, overrides, defaults: &[] };
+        let values = GroupValues { settings, overrides, defaults: &[] };
         let ms = |name: &str| Duration::from_millis(values.get(name));
-        let members = |kind: &str| MemberSettings {
+        let member_settings = |kind: &str| MemberSettings {
             session_timeout: ms(&format!("{kind}.session.timeout.ms")),
             heartbeat_interval: ms(&format!("{kind}.heartbeat.interval.ms")),
             assignment_interval: ms(&format!("{kind}.assignment.interval.ms")),
-            size_max: Reader { settings }.parsed(&format!("group.{kind}.max.size")),
+            size_max: SettingsReader { settings }.parsed(&format!("group.{kind}.max.size")),
         };
 
         GroupSettings {
-            consumer: members("consumer"),
-            share: members("share"),
-            streams: members("streams"),
+            consumer: member_settings("consumer"),
+            share: member_settings("share"),
+            streams: member_settings("streams"),
             queue: QueueSettings::resolve(&values),
-            leases: QueueSettings::resolve(&Values { defaults: LEASE_DEFAULTS, ..values }),
+            // RocketMQ's consumers, which lease single records, have other defaults than share groups.
+            leases: QueueSettings::resolve(&GroupValues { defaults: LEASE_DEFAULTS, ..values }),
             consume_order: ConsumeOrder::parse(&values.get::<String>("rocketmq.consume.order")),
             tasks: TaskSettings {
                 standby_replicas: values.get("streams.num.standby.replicas"),
@@ -185,7 +188,8 @@ impl GroupSettings {
         }
     }
 
-    /// Checks a change of a group's own settings: new values against their bounds, and all against each other.
+    /// Checks a change of a group's dynamic configs: each new value against the broker's bounds, and the heartbeat intervals against the session timeouts.
+    #[deprecated = "RN:pub:509749:check:validate_change"]
     pub fn check(
         settings: &Settings,
         before: &Overrides,
@@ -196,7 +200,7 @@ impl GroupSettings {
                 return Err(ConfigError::Conflict {
                     problem: format!("{name}={value} is beyond the broker's {bound}={limit}"),
                     fix: "change that setting first".to_owned(),
-                    at: At::source(Source::DynamicGroup),
+                    at: At::from_source(Source::DynamicGroup),
                 });
             }
         }
@@ -217,7 +221,7 @@ impl GroupSettings {
                          {prefix}{kind}.session.timeout.ms={timeout}"
                     ),
                     fix: "lower the first or raise the second".to_owned(),
-                    at: At::source(Source::Default),
+                    at: At::from_source(Source::Default),
                 });
             }
         }
@@ -226,48 +230,53 @@ impl GroupSettings {
 }
 
 /// The values in force for one group.
-struct Values<'a> {
+struct GroupValues<'a> {
     settings: &'a Settings,
     overrides: &'a Overrides,
     /// Names and values that replace the usual defaults.
     defaults: &'a [(&'a str, &'a str)],
 }
 
-impl Values<'_> {
+impl GroupValues<'_> {
     /// Parses the effective value of a group setting: the group's override, or else the entry in `defaults`, or else the broker's
     /// default.
     fn get<T: FromStr>(&self, name: &str) -> T {
         let value = lookup(Scope::Group, name).and_then(|key| {
-            let own = own_value(self.settings, key, self.overrides);
-            let own =
-                own.or_else(|| Some(self.defaults.iter().find(|it| it.0 == name)?.1.to_owned()));
-            own.unwrap_or_else(|| inherited(self.settings, key).0).parse().ok()
+            let value = override_value(self.settings, key, self.overrides)
+                .or_else(|| {
+                    let (_, default) = self.defaults.iter().find(|(other, _)| *other == name)?;
+                    Some((*default).to_owned())
+                })
+                .unwrap_or_else(|| inherited_default(self.settings, key).0);
+            value.parse().ok()
         });
         value.unwrap_or_else(|| unreachable!("{name} is in the registry and was checked"))
     }
 }
 
 /// The value that a group has set for `key`, clamped to the broker's bounds. `None` if it has set none, or an invalid one.
-pub(crate) fn own_value(
+pub(crate) fn override_value(
     settings: &Settings,
     key: &'static ConfigKey,
     overrides: &Overrides,
 ) -> Option<String> {
-    let own =
-        value::check(key, overrides.get(key.name)?, &At::source(Source::DynamicGroup)).ok()?;
-    Some(violated_bound(settings, key.name, &own).map_or(own, |(_, limit)| limit.to_string()))
+    let value =
+        value::validate(key, overrides.get(key.name)?, &At::from_source(Source::DynamicGroup))
+            .ok()?;
+    Some(violated_bound(settings, key.name, &value).map_or(value, |(_, limit)| limit.to_string()))
 }
 
 /// If `value` is outside the broker's bounds for the group setting `name`, returns the name and the value of the violated bound.
 fn violated_bound(settings: &Settings, name: &str, value: &str) -> Option<(&'static str, i64)> {
     let value = value.parse::<i64>().ok()?;
     let (kind, rest) = name.split_once('.')?;
+    // `KIND.NAME` is bounded by `group.KIND.min.NAME` and `group.KIND.max.NAME`, without a leading `num.`.
     let bound = |side: &str| {
         let key = lookup(
             Scope::Broker,
             &format!("group.{kind}.{side}.{}", rest.trim_start_matches("num.")),
         )?;
-        Some((key.name, Reader { settings }.parsed::<i64>(key.name)))
+        Some((key.name, SettingsReader { settings }.parsed::<i64>(key.name)))
     };
     let below = bound("min").filter(|(_, min)| value < *min);
     below.or_else(|| bound("max").filter(|(_, max)| value > *max))

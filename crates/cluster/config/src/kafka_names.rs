@@ -1,7 +1,7 @@
 //! Kafka settings that are no settings of Walser, so that a file written for Kafka starts a broker.
 //!
 //! Three kinds: names that change nothing here ([`WITHOUT_EFFECT`]); names that promise something
-//! Walser does not do, which are accepted only with a value that asks for nothing ([`GUARDED`]); and
+//! Walser does not do, which are accepted only with a value that asks for nothing ([`RESTRICTED_SETTINGS`]); and
 //! topic settings of other Kafka releases, which mirrored topics bring along
 //! ([`TOPIC_NAMES_OF_OTHER_RELEASES`]). A name moves into a table of keys when it takes effect.
 
@@ -9,45 +9,46 @@
 const PREFIXES_WITHOUT_EFFECT: &[&str] = &["confluent.", "zookeeper."];
 
 /// Words in the names of Confluent's settings that check or hide something.
-const PROTECTING_WORDS: &[&str] =
+const SECURITY_WORDS: &[&str] =
     &["audit", "auth", "encrypt", "fips", "require", "security", "validation"];
 
 /// What Walser makes of a Kafka setting that it does not have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum Compatibility {
     /// The value changes nothing.
     WithoutEffect,
     /// The value asks for what Walser does anyway.
-    Met,
+    Satisfied,
     /// The value asks for something that Walser does not do: what, and what to do about it.
-    Unmet(&'static str, &'static str),
+    Unsupported(&'static str, &'static str),
 }
 
-/// Classifies a broker setting of Kafka that Walser does not have, by its name and value. `None` if Kafka has no such setting either.
-pub(crate) fn judge(name: &str, value: &str) -> Option<Verdict> {
-    let own_name = ListenerKey::parse(name).map_or(name, |it| it.key);
-    if let Ok(at) = GUARDED.binary_search_by(|guard| guard.name.cmp(own_name)) {
-        let guard = GUARDED.get(at)?;
-        return Some(match (guard.is_met)(value.trim()) {
-            true if guard.asks_for == MORE_COPIES => Verdict::WithoutEffect,
-            true => Verdict::Met,
-            false => Verdict::Unmet(guard.asks_for, guard.advice),
+/// Classifies a broker setting of Kafka that Walser does not have, by its name and value: harmless, satisfied anyway, or a request for something unsupported. `None` if Kafka has no such setting either.
+pub(crate) fn classify_setting(name: &str, value: &str) -> Option<Compatibility> {
+    let key = ListenerKey::parse(name).map_or(name, |listener_key| listener_key.key);
+    if let Ok(index) = RESTRICTED_SETTINGS.binary_search_by(|setting| setting.name.cmp(key)) {
+        let setting = RESTRICTED_SETTINGS.get(index)?;
+        return Some(match (setting.is_supported)(value.trim()) {
+            // Walser picks the replication factor of internal topics itself, so a lower one is ignored.
+            true if setting.asks_for == MORE_THAN_THREE_REPLICAS => Compatibility::WithoutEffect,
+            true => Compatibility::Satisfied,
+            false => Compatibility::Unsupported(setting.asks_for, setting.advice),
         });
     }
 
     // These configure a client of Confluent's, and check nothing.
-    let is_client = own_name.contains(".reporter.") || own_name.contains(".exporter.");
-    let protects = !is_client && PROTECTING_WORDS.iter().any(|word| own_name.contains(word));
-    if own_name.starts_with("confluent.") && protects && !is_false(value.trim()) {
-        return Some(Verdict::Unmet(
+    let is_client = key.contains(".reporter.") || key.contains(".exporter.");
+    let is_security_check = !is_client && SECURITY_WORDS.iter().any(|word| key.contains(word));
+    if key.starts_with("confluent.") && is_security_check && !is_false(value.trim()) {
+        return Some(Compatibility::Unsupported(
             "a check of Confluent's, which Walser does not have",
             LEAVE_OUT,
         ));
     }
 
-    let is_known = WITHOUT_EFFECT.binary_search(&own_name).is_ok()
+    let is_known = WITHOUT_EFFECT.binary_search(&key).is_ok()
         || PREFIXES_WITHOUT_EFFECT.iter().any(|prefix| name.starts_with(prefix));
-    is_known.then_some(Verdict::WithoutEffect)
+    is_known.then_some(Compatibility::WithoutEffect)
 }
 
 /// The parts of a setting's name that applies to one listener. For example, `listener.name.internal.plain.sasl.jaas.config` is the key
@@ -59,37 +60,37 @@ pub(crate) struct ListenerKey<'a> {
 }
 
 impl ListenerKey<'_> {
+    /// Parses `listener.name.LISTENER.[MECHANISM.]KEY`. Only SASL keys and the re-authentication limit can have a mechanism.
     pub(crate) fn parse(name: &str) -> Option<ListenerKey<'_>> {
         let (listener, rest) = name.strip_prefix("listener.name.")?.split_once('.')?;
-        let split = rest
+        let mechanism_and_key = rest
             .split_once('.')
             .filter(|(_, key)| key.starts_with("sasl.") || *key == "connections.max.reauth.ms");
-        Some(ListenerKey {
-            listener,
-            mechanism: split.map(|it| it.0),
-            key: split.map_or(rest, |it| it.1),
+        Some(match mechanism_and_key {
+            Some((mechanism, key)) => ListenerKey { listener, mechanism: Some(mechanism), key },
+            None => ListenerKey { listener, mechanism: None, key: rest },
         })
     }
 }
 
 /// A Kafka setting that Walser does not have, and accepts only with certain values.
-pub(crate) struct GuardedSetting {
+pub(crate) struct RestrictedSetting {
     pub(crate) name: &'static str,
     /// Whether Walser does what the value asks for.
-    is_met: fn(&str) -> bool,
+    is_supported: fn(&str) -> bool,
     /// What other values ask for.
     asks_for: &'static str,
     /// What to do about them.
     advice: &'static str,
 }
 
-const fn guard(
+const fn restricted(
     name: &'static str,
-    is_met: fn(&str) -> bool,
+    is_supported: fn(&str) -> bool,
     asks_for: &'static str,
     advice: &'static str,
-) -> GuardedSetting {
-    GuardedSetting { name, is_met, asks_for, advice }
+) -> RestrictedSetting {
+    RestrictedSetting { name, is_supported, asks_for, advice }
 }
 
 fn is_empty(value: &str) -> bool {
@@ -105,7 +106,7 @@ fn is_never(_: &str) -> bool {
 }
 
 /// Accepts any value. It is for settings where Walser always has the stricter behaviour.
-fn is_moot(_: &str) -> bool {
+fn is_any(_: &str) -> bool {
     true
 }
 
@@ -119,14 +120,14 @@ fn is_up_to_three(value: &str) -> bool {
 
 /// Whether the value is empty or names a Java class that comes with Kafka. Walser behaves like those classes. A custom class would
 /// decide differently, and nobody would notice.
-pub(crate) fn is_class_of_kafka(value: &str) -> bool {
+pub(crate) fn is_builtin_class(value: &str) -> bool {
     value.is_empty()
         || value.starts_with("org.apache.kafka.")
         || value.starts_with("kafka.security.")
 }
 
 /// Whether the value names one of the defaults of Java's own TLS implementation.
-fn is_usual_in_java(value: &str) -> bool {
+fn is_java_tls_default(value: &str) -> bool {
     const USUAL: [&str; 13] = [
         "",
         "DRBG",
@@ -154,9 +155,10 @@ fn is_one_node(value: &str) -> bool {
     crate::list::items(value).count() <= 1
 }
 
-pub(crate) const OWN_CLASS: &str = "a class of your own, which Walser cannot run";
+pub(crate) const CUSTOM_CLASS: &str = "a class of your own, which Walser cannot run";
 const OTHER_TLS: &str = "another implementation of TLS, which Walser does not have";
-const MORE_COPIES: &str = "more than the three copies that Walser gives its own topics";
+const MORE_THAN_THREE_REPLICAS: &str =
+    "more than the three copies that Walser gives its own topics";
 const REASSIGN: &str = "leave the setting out, and add copies with kafka-reassign-partitions.sh";
 const OLD_QUOTA: &str = "a quota in the form that Kafka 3.0 removed";
 const USE_QUOTAS: &str = "use 'walser quota set'";
@@ -168,42 +170,42 @@ const OLD_ADDRESS: &str = "an address in the form that Kafka 3.0 removed";
 
 /// Settings that are accepted only with a value that asks for nothing, sorted.
 #[rustfmt::skip]
-pub(crate) static GUARDED: &[GuardedSetting] = &[
-    guard("advertised.host.name", is_never, OLD_ADDRESS, USE_ADVERTISED),
-    guard("advertised.port", is_never, OLD_ADDRESS, USE_ADVERTISED),
-    guard("alter.config.policy.class.name", is_empty, OWN_CLASS, LEAVE_OUT),
-    guard("client.quota.callback.class", is_empty, OWN_CLASS, LEAVE_OUT),
-    guard("config.providers", is_empty, "values from elsewhere, which Walser does not fetch", "write the values themselves"),
-    guard("controller.quorum.voters", is_one_node, CLUSTER, "leave the setting out; start the first broker alone, and the others with cluster.join"),
-    guard("cordoned.log.dirs", is_empty, "log directories that get no new partitions, which Walser does not have yet", LEAVE_OUT),
-    guard("create.topic.policy.class.name", is_empty, OWN_CLASS, LEAVE_OUT),
-    guard("delegation.token.master.key", is_empty, "delegation tokens by a name that Kafka 4.0 removed", "set delegation.token.secret.key"),
-    guard("host.name", is_never, OLD_ADDRESS, USE_LISTENERS),
-    guard("log.message.timestamp.difference.max.ms", |it| is_at_least(it, i64::MAX), "a limit in the form that Kafka 4.0 removed", "set log.message.timestamp.before.max.ms and log.message.timestamp.after.max.ms"),
-    guard("max.connections.per.ip.overrides", is_empty, "a limit for single addresses, which Walser does not have yet", "set max.connections.per.ip for all"),
-    guard("max.request.partition.size.limit", |it| is_at_least(it, 2000), "pages of fewer than Walser's 2000 partitions", LEAVE_OUT),
-    guard("offsets.topic.replication.factor", is_up_to_three, MORE_COPIES, REASSIGN),
-    guard("port", is_never, OLD_ADDRESS, USE_LISTENERS),
-    guard("process.roles", has_both_roles, CLUSTER, "set process.roles=broker,controller, or leave the setting out"),
-    guard("quota.consumer.default", is_never, OLD_QUOTA, USE_QUOTAS),
-    guard("quota.producer.default", is_never, OLD_QUOTA, USE_QUOTAS),
-    guard("remote.log.storage.system.enable", is_false, "Kafka's plug-ins for tiered storage", "leave the setting out, and set remote.storage.url"),
-    guard("sasl.oauthbearer.jwt.validator.class", is_class_of_kafka, OWN_CLASS, LEAVE_OUT),
-    guard("sasl.server.max.receive.size", |it| is_at_least(it, 64 << 10), "authentication requests below Walser's limit of 64 KiB", LEAVE_OUT),
-    guard("security.providers", is_empty, OWN_CLASS, LEAVE_OUT),
-    guard("share.coordinator.state.topic.replication.factor", is_up_to_three, MORE_COPIES, REASSIGN),
-    guard("ssl.allow.dn.changes", is_moot, "", ""),
-    guard("ssl.allow.san.changes", is_moot, "", ""),
-    guard("ssl.engine.factory.class", is_class_of_kafka, OWN_CLASS, LEAVE_OUT),
-    guard("ssl.keymanager.algorithm", is_usual_in_java, OTHER_TLS, LEAVE_OUT),
-    guard("ssl.protocol", is_usual_in_java, OTHER_TLS, "set ssl.enabled.protocols"),
-    guard("ssl.provider", is_usual_in_java, OTHER_TLS, LEAVE_OUT),
-    guard("ssl.secure.random.implementation", is_usual_in_java, OTHER_TLS, LEAVE_OUT),
-    guard("ssl.trustmanager.algorithm", is_usual_in_java, OTHER_TLS, LEAVE_OUT),
-    guard("tls.client.auth", |it| ["", "none"].contains(&it), "client certificates by a name of Bitnami's image", "set ssl.client.auth"),
-    guard("transaction.partition.verification.enable", is_moot, "", ""),
-    guard("transaction.state.log.replication.factor", is_up_to_three, MORE_COPIES, REASSIGN),
-    guard("zookeeper.set.acl", is_false, "ACLs in ZooKeeper, which Walser does not use", LEAVE_OUT),
+pub(crate) static RESTRICTED_SETTINGS: &[RestrictedSetting] = &[
+    restricted("advertised.host.name", is_never, OLD_ADDRESS, USE_ADVERTISED),
+    restricted("advertised.port", is_never, OLD_ADDRESS, USE_ADVERTISED),
+    restricted("alter.config.policy.class.name", is_empty, CUSTOM_CLASS, LEAVE_OUT),
+    restricted("client.quota.callback.class", is_empty, CUSTOM_CLASS, LEAVE_OUT),
+    restricted("config.providers", is_empty, "values from elsewhere, which Walser does not fetch", "write the values themselves"),
+    restricted("controller.quorum.voters", is_one_node, CLUSTER, "leave the setting out; start the first broker alone, and the others with cluster.join"),
+    restricted("cordoned.log.dirs", is_empty, "log directories that get no new partitions, which Walser does not have yet", LEAVE_OUT),
+    restricted("create.topic.policy.class.name", is_empty, CUSTOM_CLASS, LEAVE_OUT),
+    restricted("delegation.token.master.key", is_empty, "delegation tokens by a name that Kafka 4.0 removed", "set delegation.token.secret.key"),
+    restricted("host.name", is_never, OLD_ADDRESS, USE_LISTENERS),
+    restricted("log.message.timestamp.difference.max.ms", |value| is_at_least(value, i64::MAX), "a limit in the form that Kafka 4.0 removed", "set log.message.timestamp.before.max.ms and log.message.timestamp.after.max.ms"),
+    restricted("max.connections.per.ip.overrides", is_empty, "a limit for single addresses, which Walser does not have yet", "set max.connections.per.ip for all"),
+    restricted("max.request.partition.size.limit", |value| is_at_least(value, 2000), "pages of fewer than Walser's 2000 partitions", LEAVE_OUT),
+    restricted("offsets.topic.replication.factor", is_up_to_three, MORE_THAN_THREE_REPLICAS, REASSIGN),
+    restricted("port", is_never, OLD_ADDRESS, USE_LISTENERS),
+    restricted("process.roles", has_both_roles, CLUSTER, "set process.roles=broker,controller, or leave the setting out"),
+    restricted("quota.consumer.default", is_never, OLD_QUOTA, USE_QUOTAS),
+    restricted("quota.producer.default", is_never, OLD_QUOTA, USE_QUOTAS),
+    restricted("remote.log.storage.system.enable", is_false, "Kafka's plug-ins for tiered storage", "leave the setting out, and set remote.storage.url"),
+    restricted("sasl.oauthbearer.jwt.validator.class", is_builtin_class, CUSTOM_CLASS, LEAVE_OUT),
+    restricted("sasl.server.max.receive.size", |value| is_at_least(value, 64 << 10), "authentication requests below Walser's limit of 64 KiB", LEAVE_OUT),
+    restricted("security.providers", is_empty, CUSTOM_CLASS, LEAVE_OUT),
+    restricted("share.coordinator.state.topic.replication.factor", is_up_to_three, MORE_THAN_THREE_REPLICAS, REASSIGN),
+    restricted("ssl.allow.dn.changes", is_any, "", ""),
+    restricted("ssl.allow.san.changes", is_any, "", ""),
+    restricted("ssl.engine.factory.class", is_builtin_class, CUSTOM_CLASS, LEAVE_OUT),
+    restricted("ssl.keymanager.algorithm", is_java_tls_default, OTHER_TLS, LEAVE_OUT),
+    restricted("ssl.protocol", is_java_tls_default, OTHER_TLS, "set ssl.enabled.protocols"),
+    restricted("ssl.provider", is_java_tls_default, OTHER_TLS, LEAVE_OUT),
+    restricted("ssl.secure.random.implementation", is_java_tls_default, OTHER_TLS, LEAVE_OUT),
+    restricted("ssl.trustmanager.algorithm", is_java_tls_default, OTHER_TLS, LEAVE_OUT),
+    restricted("tls.client.auth", |value| ["", "none"].contains(&value), "client certificates by a name of Bitnami's image", "set ssl.client.auth"),
+    restricted("transaction.partition.verification.enable", is_any, "", ""),
+    restricted("transaction.state.log.replication.factor", is_up_to_three, MORE_THAN_THREE_REPLICAS, REASSIGN),
+    restricted("zookeeper.set.acl", is_false, "ACLs in ZooKeeper, which Walser does not use", LEAVE_OUT),
 ];
 
 /// Topic settings that Kafka 4.4 does not have and an older release does, sorted. They are
@@ -214,7 +216,7 @@ pub(crate) static TOPIC_NAMES_OF_OTHER_RELEASES: &[&str] = &[
     "message.timestamp.difference.max.ms",
 ];
 
-/// Settings of Kafka that change nothing here, sorted. A setting that protects anything belongs in [`GUARDED`].
+/// Settings of Kafka that change nothing here, sorted. A setting that protects anything belongs in [`RESTRICTED_SETTINGS`].
 #[rustfmt::skip]
 pub(crate) static WITHOUT_EFFECT: &[&str] = &[
     "add.partitions.to.txn.retry.backoff.max.ms",

@@ -24,6 +24,7 @@ pub enum ValueType {
 impl ValueType {
     /// Its number in `DescribeConfigs`.
     #[must_use]
+    #[deprecated = "RN:pub:4283218:kafka_number:wire_code"]
     pub fn kafka_number(self) -> i8 {
         match self {
             ValueType::Boolean => 1,
@@ -53,6 +54,7 @@ impl ValueType {
 
 /// Which values of its type a setting accepts.
 #[derive(Clone, Copy, Debug, PartialEq)]
+#[deprecated = "RN:pub:6819677:Valid:ValidValues"]
 pub enum Valid {
     /// All of them.
     Any,
@@ -61,6 +63,7 @@ pub enum Valid {
     /// Whole numbers from the first to the second, or -1 for the codec's own default.
     RangeOrDefault(i64, i64),
     /// Numbers from 0 to 1, both included.
+    #[deprecated = "RN:pub:7334882:Share:Fraction"]
     Share,
     /// Numbers above 0.
     Positive,
@@ -114,6 +117,7 @@ impl Scope {
 
 /// When a changed value takes effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:8812087:Update:UpdateMode"]
 pub enum Update {
     /// At once.
     Live,
@@ -156,6 +160,7 @@ pub struct Synonym {
 impl Synonym {
     /// Converts a value of the broker setting to the unit of the topic setting. Negative numbers mean "no limit", and stay as they are.
     #[must_use]
+    #[deprecated = "RN:pub:3562609:scaled:convert_unit"]
     pub fn scaled(&self, value: &str) -> String {
         match value.parse::<i64>() {
             Ok(number) if self.factor != 1 && number >= 0 => {
@@ -197,7 +202,7 @@ pub struct ConfigKey {
 }
 
 impl ConfigKey {
-    /// A broker key that takes effect at the next start, of medium importance.
+    /// Defines a broker setting of medium importance, whose changes take effect at the next start.
     pub(crate) const fn broker(
         name: &'static str,
         value_type: ValueType,
@@ -221,7 +226,7 @@ impl ConfigKey {
         }
     }
 
-    /// A topic key; always live. Its default is its strongest synonym's.
+    /// Defines a topic setting, which can change at run time. Its default comes from `synonyms`, the broker settings that it inherits.
     pub(crate) const fn topic(
         name: &'static str,
         value_type: ValueType,
@@ -245,7 +250,7 @@ impl ConfigKey {
         }
     }
 
-    /// A group key. It gets its default like a topic key.
+    /// Defines a group setting, which can change at run time. Its default comes from `synonyms`, the broker settings that it inherits.
     pub(crate) const fn group(
         name: &'static str,
         value_type: ValueType,
@@ -283,7 +288,7 @@ impl ConfigKey {
         self
     }
 
-    /// A topic key of Kafka that Walser keeps, shows and does nothing with; it has Kafka's default.
+    /// Defines a topic setting of Kafka that Walser stores and reports, but that has no effect. It has Kafka's default.
     pub(crate) const fn without_effect(
         name: &'static str,
         value_type: ValueType,
@@ -318,13 +323,15 @@ impl ConfigKey {
 
     /// The environment variable that sets it, for broker keys.
     #[must_use]
+    #[deprecated = "RN:pub:3057467:variable:environment_variable"]
     pub fn variable(&self) -> Option<String> {
         (self.scope == Scope::Broker)
             .then(|| format!("WALSER_{}", self.name.replace('.', "_").to_uppercase()))
     }
 
-    /// The accepted values, in words.
+    /// Describes the values that this setting accepts, for error messages and the reference page.
     #[must_use]
+    #[deprecated = "RN:pub:867053:valid_words:describe_valid_values"]
     pub fn valid_words(&self) -> String {
         match self.valid {
             Valid::Any => match self.value_type {

@@ -12,11 +12,11 @@
 //! Not here: reading files or the environment (callers pass the text), and storing what was changed at
 //! run time (that is metadata).
 
+mod auth_requirements;
 mod balance;
 mod balance_keys;
 mod broker;
 mod broker_keys;
-mod demands;
 mod describe;
 mod environment;
 mod error;
@@ -56,10 +56,10 @@ mod value;
 #[cfg(test)]
 mod tests;
 
+pub use auth_requirements::{Demands, FrontEnd};
 pub use balance::{BalanceConfig, ThrottledReplicas};
 pub use broker::{BrokerConfig, StateTopic};
 pub use broker_keys::BROKER_KEYS;
-pub use demands::{Demands, FrontEnd};
 pub use describe::{DescribedConfig, DescribedSynonym, keys_not_written_back};
 pub use environment::RESERVED_VARIABLES;
 pub use error::ConfigError;
@@ -92,43 +92,45 @@ pub use topic_keys::{AMQP_ONLY, TOPIC_KEYS};
 
 use error::At;
 
-/// The rows of a key, one for each scope that has it.
+/// Finds the definitions of the setting `name`, one for each scope (broker, topic, group) that has it. If none has, returns the more helpful of the broker's and the topic's errors.
+#[deprecated = "RN:pub:2204684:rows:find_in_all_scopes"]
 pub fn rows(name: &str) -> Result<Vec<&'static ConfigKey>, ConfigError> {
-    let found: Vec<_> = Scope::ALL.into_iter().filter_map(|scope| lookup(scope, name)).collect();
-    if !found.is_empty() {
-        return Ok(found);
+    let keys: Vec<_> = Scope::ALL.into_iter().filter_map(|scope| lookup(scope, name)).collect();
+    if !keys.is_empty() {
+        return Ok(keys);
     }
 
-    let at = At::source(Source::Default);
-    let of_broker = tables::find(Scope::Broker, name, &at);
-    match (of_broker, tables::find(Scope::Topic, name, &at)) {
+    let location = At::from_source(Source::Default);
+    let broker_result = tables::find(Scope::Broker, name, &location);
+    match (broker_result, tables::find(Scope::Topic, name, &location)) {
         // Prefer the scope in which Kafka has the name, or one that has a similar name.
-        (Err(ConfigError::Unknown { .. }), Err(better @ ConfigError::NotServed { .. }))
-        | (Err(ConfigError::Unknown { nearest: None, .. }), Err(better))
-        | (Err(better), _) => Err(better),
+        (Err(ConfigError::Unknown { .. }), Err(error @ ConfigError::NotServed { .. }))
+        | (Err(ConfigError::Unknown { nearest: None, .. }), Err(error))
+        | (Err(error), _) => Err(error),
         (Ok(key), _) => Ok(vec![key]),
     }
 }
 
 /// Checks a value for a topic setting and returns it in its normal form.
 pub fn validate_topic_override(name: &str, value: &str) -> Result<String, ConfigError> {
-    let at = At::source(Source::DynamicTopic);
-    let key = tables::find(Scope::Topic, name, &at)?;
-    value::check(key, value, &at)
+    let location = At::from_source(Source::DynamicTopic);
+    let key = tables::find(Scope::Topic, name, &location)?;
+    value::validate(key, value, &location)
 }
 
 /// Checks a value for a group setting and returns it in its normal form.
 pub fn validate_group_override(name: &str, value: &str) -> Result<String, ConfigError> {
-    let at = At::source(Source::DynamicGroup);
-    value::check(tables::find(Scope::Group, name, &at)?, value, &at)
+    let location = At::from_source(Source::DynamicGroup);
+    value::validate(tables::find(Scope::Group, name, &location)?, value, &location)
 }
 
 /// Whether `name` is a topic setting of an older or newer Kafka release than the one that Walser follows. Mirrored topics bring such
 /// settings along. They are accepted and not stored. Returns false if the value sets a limit that would be lost.
 #[must_use]
+#[deprecated = "RN:pub:6787201:is_of_other_release:is_from_other_kafka_release"]
 pub fn is_of_other_release(name: &str, value: Option<&str>) -> bool {
     if name == "message.timestamp.difference.max.ms" {
-        return value.is_none_or(|it| it.trim().parse() == Ok(i64::MAX));
+        return value.is_none_or(|limit| limit.trim().parse() == Ok(i64::MAX));
     }
     kafka_names::TOPIC_NAMES_OF_OTHER_RELEASES.binary_search(&name).is_ok()
 }
@@ -140,18 +142,17 @@ pub fn is_without_effect(name: &str, value: &str) -> bool {
     lookup(Scope::Topic, name).is_some_and(|key| !key.has_effect && key.default != Some(value))
 }
 
-/// Checks a value for a setting of a running broker and returns it in its normal form. Refuses keys that
-/// take effect only at the next start.
+/// Checks a value for a dynamic broker config and returns it in its normal form. Rejects keys that take effect only at the next start, also with a `listener.name.` prefix.
 pub fn validate_broker_override(name: &str, value: &str) -> Result<String, ConfigError> {
-    let at = At::source(Source::DynamicBroker);
-    let of_listener =
-        kafka_names::ListenerKey::parse(name).and_then(|it| lookup(Scope::Broker, it.key));
-    let key = match of_listener.filter(|key| key.update == Update::Restart) {
+    let location = At::from_source(Source::DynamicBroker);
+    let listener_setting = kafka_names::ListenerKey::parse(name)
+        .and_then(|listener_key| lookup(Scope::Broker, listener_key.key));
+    let key = match listener_setting.filter(|key| key.update == Update::Restart) {
         Some(key) => key,
-        None => tables::find(Scope::Broker, name, &at)?,
+        None => tables::find(Scope::Broker, name, &location)?,
     };
     if key.update == Update::Restart {
         return Err(ConfigError::NeedsRestart { key: key.name });
     }
-    value::check(key, value, &at)
+    value::validate(key, value, &location)
 }

@@ -5,21 +5,21 @@ pub(crate) fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 
-/// Adds the items of `more` that `list` does not have yet.
+/// Adds the items of `additions` that the comma-separated `list` does not have yet.
 #[must_use]
-pub fn list_append(list: &str, more: &str) -> String {
-    let mut all: Vec<&str> = items(list).collect();
-    for item in items(more) {
-        if !all.contains(&item) {
-            all.push(item);
+pub fn list_append(list: &str, additions: &str) -> String {
+    let mut merged: Vec<&str> = items(list).collect();
+    for item in items(additions) {
+        if !merged.contains(&item) {
+            merged.push(item);
         }
     }
-    all.join(",")
+    merged.join(",")
 }
 
-/// Removes the items of `less` from `list`.
+/// Removes the items of `removals` from the comma-separated `list`.
 #[must_use]
-pub fn list_subtract(list: &str, less: &str) -> String {
-    let less: Vec<&str> = items(less).collect();
-    items(list).filter(|item| !less.contains(item)).collect::<Vec<_>>().join(",")
+pub fn list_subtract(list: &str, removals: &str) -> String {
+    let removals: Vec<&str> = items(removals).collect();
+    items(list).filter(|item| !removals.contains(item)).collect::<Vec<_>>().join(",")
 }

@@ -24,7 +24,7 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Parses `NAME://HOST:PORT`.
+    /// Parses `NAME://HOST:PORT`. An IPv6 host needs brackets, and the host may be empty.
     #[must_use]
     pub fn parse(text: &str) -> Option<Listener> {
         let (name, address) = text.split_once("://")?;
@@ -61,6 +61,7 @@ impl Listener {
 
     /// Whether the host is empty or a wildcard address such as `0.0.0.0`. A client cannot connect to such an address.
     #[must_use]
+    #[deprecated = "RN:pub:1145196:is_every_address:is_wildcard"]
     pub fn is_every_address(&self) -> bool {
         self.host.is_empty()
             || self.host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified())

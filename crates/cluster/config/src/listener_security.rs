@@ -10,7 +10,7 @@ use metadata::Security;
 use crate::error::{At, ConfigError};
 use crate::list;
 use crate::listener::Listener;
-use crate::reader::Reader;
+use crate::reader::SettingsReader;
 use crate::settings::Settings;
 use crate::source::Source;
 use crate::tls::{TlsSettings, jaas_options};
@@ -35,6 +35,7 @@ pub struct ListenerSecurity {
     /// How tokens are checked, if OAUTHBEARER is on.
     pub oauth: Option<OauthSettings>,
     /// `connections.max.reauth.ms`, if it is a limit.
+    #[deprecated = "RN:pub:2767854:session_ms_max:reauth_ms_max"]
     pub session_ms_max: Option<i64>,
 }
 
@@ -69,12 +70,14 @@ pub struct OauthSettings {
 impl ListenerSecurity {
     /// Whether clients authenticate, with SASL or with a certificate.
     #[must_use]
+    #[deprecated = "RN:pub:9690190:has_login:has_authentication"]
     pub fn has_login(&self) -> bool {
         self.protocol.has_sasl() || self.client_auth != ClientAuth::None
     }
 
     /// Whether the cluster's own authority issues this listener's certificate.
     #[must_use]
+    #[deprecated = "RN:pub:2076640:is_managed:uses_cluster_ca"]
     pub fn is_managed(&self) -> bool {
         self.protocol.has_tls() && self.tls.keys.is_none()
     }
@@ -82,69 +85,85 @@ impl ListenerSecurity {
     /// Reads the TLS and SASL settings of `listener`, including its `listener.name.NAME.` overrides. Adds what is invalid or unsafe to
     /// `errors`.
     pub(crate) fn read(
-        all: &Settings,
+        broker_settings: &Settings,
         listener: &Listener,
         protocol: Security,
         errors: &mut Vec<ConfigError>,
     ) -> ListenerSecurity {
-        let settings = &all.of_listener(&listener.name);
-        let read = Reader { settings };
-        let text = |name: &str| read.text(name).filter(|value| !value.is_empty());
-        let tls = TlsSettings::read(|name| read.text(name));
+        let settings = &broker_settings.for_listener(&listener.name);
+        let reader = SettingsReader { settings };
+        let text = |name: &str| reader.text(name).filter(|value| !value.is_empty());
+        let tls = TlsSettings::read(|name| reader.text(name));
 
-        // As in Kafka, a SASL listener asks for certificates only by a setting of its own.
-        let is_own = settings.explicit(CLIENT_AUTH) != all.explicit(CLIENT_AUTH);
-        let may_ask = protocol.has_tls() && (is_own || !protocol.has_sasl());
-        let asked = text(CLIENT_AUTH).filter(|_| may_ask);
-        let client_auth = match asked.map(|it| it.to_ascii_lowercase()).as_deref() {
+        // As in Kafka, a SASL listener asks for certificates only by a `listener.name.` override.
+        let has_override = settings.explicit(CLIENT_AUTH) != broker_settings.explicit(CLIENT_AUTH);
+        let may_ask_for_certificate = protocol.has_tls() && (has_override || !protocol.has_sasl());
+        let client_auth_value = text(CLIENT_AUTH).filter(|_| may_ask_for_certificate);
+        let client_auth = match client_auth_value.map(|value| value.to_ascii_lowercase()).as_deref()
+        {
             None | Some("none") => ClientAuth::None,
             Some("requested") => ClientAuth::Requested,
             Some("required") => ClientAuth::Required,
             Some(other) => {
-                errors.push(conflict(
+                errors.push(conflict_error(
                     settings,
                     CLIENT_AUTH,
                     format!("{CLIENT_AUTH}={other} is unknown"),
                     "set required, requested or none",
                 ));
+                // The error stops the start. Until then, assume the strictest value.
                 ClientAuth::Required
             }
         };
 
+        // A listener without a keystore uses the cluster's CA, which it also trusts.
         if client_auth != ClientAuth::None && tls.keys.is_some() && tls.trust.is_none() {
             let problem = format!("{listener} asks for client certificates and trusts no CA");
-            errors.push(conflict(settings, CLIENT_AUTH, problem, "set ssl.truststore.location"));
+            errors.push(conflict_error(
+                settings,
+                CLIENT_AUTH,
+                problem,
+                "set ssl.truststore.location",
+            ));
         }
 
-        let mechanisms =
-            if protocol.has_sasl() { mechanisms(settings, protocol, errors) } else { Vec::new() };
+        let mechanisms = if protocol.has_sasl() {
+            read_mechanisms(settings, protocol, errors)
+        } else {
+            Vec::new()
+        };
         let jaas = text("sasl.jaas.config").filter(|_| mechanisms.contains(&Mechanism::Plain));
         let options = jaas_options(&jaas.unwrap_or_default()).into_iter();
-        let found = ListenerSecurity {
+        let security = ListenerSecurity {
             name: listener.name.clone(),
             protocol,
             tls,
             client_auth,
             mapping_rules: text("ssl.principal.mapping.rules"),
             plain_users: options
-                .filter_map(|(name, it)| Some((name.strip_prefix("user_")?.to_owned(), it)))
+                .filter_map(|(name, password)| {
+                    Some((name.strip_prefix("user_")?.to_owned(), password))
+                })
                 .collect(),
             oauth: mechanisms
                 .contains(&Mechanism::OauthBearer)
-                .then(|| OauthSettings::read(read, errors)),
+                .then(|| OauthSettings::read(reader, errors)),
             mechanisms,
-            session_ms_max: Some(read.parsed("connections.max.reauth.ms")).filter(|ms| *ms > 0),
+            session_ms_max: Some(reader.parsed("connections.max.reauth.ms")).filter(|ms| *ms > 0),
         };
 
+        // The default super user is `admin`, a name that an external issuer or CA could give to anybody.
         let maps_foreign_names =
-            protocol.has_tls() && found.tls.trust.is_some() && found.mapping_rules.is_some();
-        if (found.oauth.is_some() || maps_foreign_names) && all.explicit("super.users").is_empty() {
+            protocol.has_tls() && security.tls.trust.is_some() && security.mapping_rules.is_some();
+        if (security.oauth.is_some() || maps_foreign_names)
+            && broker_settings.explicit("super.users").is_empty()
+        {
             let problem = format!(
                 "another system names the users of {listener}, and its 'admin' would be a super user"
             );
-            errors.push(conflict(settings, "listeners", problem, "set super.users"));
+            errors.push(conflict_error(settings, "listeners", problem, "set super.users"));
         }
-        found
+        security
     }
 }
 
@@ -156,39 +175,41 @@ const KEYS_URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
 
 impl OauthSettings {
     /// Reads the settings for OAUTHBEARER. Adds an error if the issuer or the audience would go unchecked without an explicit opt-out.
-    fn read(read: Reader<'_>, errors: &mut Vec<ConfigError>) -> OauthSettings {
-        let audiences = read.text("sasl.oauthbearer.expected.audience").unwrap_or_default();
-        let found = OauthSettings {
-            keys_url: read.text(KEYS_URL).unwrap_or_default(),
-            refresh: Duration::from_millis(read.ms("sasl.oauthbearer.jwks.endpoint.refresh.ms")),
-            issuer: read.text("sasl.oauthbearer.expected.issuer").filter(|it| !it.is_empty()),
+    fn read(reader: SettingsReader<'_>, errors: &mut Vec<ConfigError>) -> OauthSettings {
+        let audiences = reader.text("sasl.oauthbearer.expected.audience").unwrap_or_default();
+        let oauth = OauthSettings {
+            keys_url: reader.text(KEYS_URL).unwrap_or_default(),
+            refresh: Duration::from_millis(reader.ms("sasl.oauthbearer.jwks.endpoint.refresh.ms")),
+            issuer: reader
+                .text("sasl.oauthbearer.expected.issuer")
+                .filter(|issuer| !issuer.is_empty()),
             audiences: list::items(&audiences).map(str::to_owned).collect(),
-            user_claim: read.parsed("sasl.oauthbearer.sub.claim.name"),
-            skew_seconds: read.parsed("sasl.oauthbearer.clock.skew.seconds"),
+            user_claim: reader.parsed("sasl.oauthbearer.sub.claim.name"),
+            skew_seconds: reader.parsed("sasl.oauthbearer.clock.skew.seconds"),
         };
 
         for (claim, is_expected) in
-            [("issuer", found.issuer.is_some()), ("audience", !found.audiences.is_empty())]
+            [("issuer", oauth.issuer.is_some()), ("audience", !oauth.audiences.is_empty())]
         {
             let opt_out = format!("sasl.oauthbearer.allow.unverified.{claim}");
-            if !is_expected && !read.boolean(&opt_out) {
+            if !is_expected && !reader.boolean(&opt_out) {
                 let problem = format!("OAUTHBEARER would accept tokens of any {claim}");
                 let fix = format!("set sasl.oauthbearer.expected.{claim}, or {opt_out}=true");
-                errors.push(conflict(read.settings, KEYS_URL, problem, &fix));
+                errors.push(conflict_error(reader.settings, KEYS_URL, problem, &fix));
             }
         }
-        found
+        oauth
     }
 }
 
 /// The SASL mechanisms of a listener: those in `sasl.enabled.mechanisms`, or else all that can work there. Adds an error for each named
 /// mechanism that is unknown, unsafe or not configured.
-fn mechanisms(
+fn read_mechanisms(
     settings: &Settings,
     protocol: Security,
     errors: &mut Vec<ConfigError>,
 ) -> Vec<Mechanism> {
-    let read = Reader { settings };
+    let reader = SettingsReader { settings };
     let problem_with = |mechanism| match mechanism {
         None => Some((
             "is not a mechanism of Walser",
@@ -197,25 +218,34 @@ fn mechanisms(
         Some(Mechanism::Plain) if !protocol.has_tls() => {
             Some(("would send passwords without encryption", "use SASL_SSL, or SCRAM"))
         }
-        Some(Mechanism::OauthBearer) if read.text(KEYS_URL).is_none() => {
+        Some(Mechanism::OauthBearer) if reader.text(KEYS_URL).is_none() => {
             Some(("needs keys to check tokens with", "set sasl.oauthbearer.jwks.endpoint.url"))
         }
         Some(_) => None,
     };
-    let Some(named) = read.text(MECHANISMS).filter(|it| !it.is_empty()) else {
-        return Mechanism::ALL.into_iter().filter(|it| problem_with(Some(*it)).is_none()).collect();
+    let Some(enabled) = reader.text(MECHANISMS).filter(|value| !value.is_empty()) else {
+        return Mechanism::ALL
+            .into_iter()
+            .filter(|mechanism| problem_with(Some(*mechanism)).is_none())
+            .collect();
     };
 
-    for name in list::items(&named) {
+    for name in list::items(&enabled) {
         if let Some((problem, fix)) = problem_with(Mechanism::named(name)) {
-            errors.push(conflict(settings, MECHANISMS, format!("{name} {problem}"), fix));
+            errors.push(conflict_error(settings, MECHANISMS, format!("{name} {problem}"), fix));
         }
     }
-    list::items(&named).filter_map(Mechanism::named).collect()
+    list::items(&enabled).filter_map(Mechanism::named).collect()
 }
 
 /// Builds a conflict error that points to where `key` was set.
-pub(crate) fn conflict(settings: &Settings, key: &str, problem: String, fix: &str) -> ConfigError {
-    let source = settings.explicit(key).first().map_or(Source::Default, |it| it.source.clone());
-    ConfigError::Conflict { problem, fix: fix.to_owned(), at: At::source(source) }
+pub(crate) fn conflict_error(
+    settings: &Settings,
+    key: &str,
+    problem: String,
+    fix: &str,
+) -> ConfigError {
+    let source =
+        settings.explicit(key).first().map_or(Source::Default, |setting| setting.source.clone());
+    ConfigError::Conflict { problem, fix: fix.to_owned(), at: At::from_source(source) }
 }

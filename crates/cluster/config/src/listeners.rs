@@ -10,22 +10,23 @@ use crate::list;
 use crate::listener::{Listener, parse_list};
 use crate::listener_security::ListenerSecurity;
 use crate::listeners;
-use crate::reader::Reader;
+use crate::reader::SettingsReader;
 use crate::settings::Settings;
 use crate::source::Source;
 
-/// Changes the port of the only listener for clients, and of its advertised address where that has the
-/// same port. `source` is what asks for it.
+/// Changes the port of the only listener for clients, and of its advertised address where that has the same port. `source` is where the new port comes from, such as a flag.
 pub(crate) fn set_port(
     settings: &mut Settings,
     port: u16,
     source: &Source,
 ) -> Result<(), ConfigError> {
-    let read = Reader { settings };
-    let list = |key: &str| read.text(key).and_then(|text| parse_list(&text)).unwrap_or_default();
-    let controllers = read.text("controller.listener.names").unwrap_or_default();
-    let mut listeners = list("listeners");
-    let mut advertised = list("advertised.listeners");
+    let reader = SettingsReader { settings };
+    let read_listeners = |key: &str| {
+        reader.text(key).and_then(|to_setting| parse_list(&to_setting)).unwrap_or_default()
+    };
+    let controllers = reader.text("controller.listener.names").unwrap_or_default();
+    let mut listeners = read_listeners("listeners");
+    let mut advertised = read_listeners("advertised.listeners");
     let mut for_clients =
         listeners.iter_mut().filter(|listener| !is_for_controllers(&controllers, listener));
 
@@ -33,19 +34,22 @@ pub(crate) fn set_port(
         return Err(ConfigError::Conflict {
             problem: "a port alone needs exactly one listener for clients".to_owned(),
             fix: "set listeners=NAME://HOST:PORT,...".to_owned(),
-            at: At::source(source.clone()),
+            at: At::from_source(source.clone()),
         });
     };
 
-    let before = std::mem::replace(&mut listener.port, port);
+    let old_port = std::mem::replace(&mut listener.port, port);
     let name = listener.name.clone();
-    let text = |all: &[Listener]| all.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-    settings.set("listeners", &text(&listeners), source.clone())?;
+    let to_setting = |entries: &[Listener]| {
+        entries.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+    };
+    settings.set("listeners", &to_setting(&listeners), source.clone())?;
 
-    let same = |listener: &&mut Listener| listener.name == name && listener.port == before;
-    if let Some(listener) = advertised.iter_mut().find(same) {
+    let has_old_port =
+        |listener: &&mut Listener| listener.name == name && listener.port == old_port;
+    if let Some(listener) = advertised.iter_mut().find(has_old_port) {
         listener.port = port;
-        settings.set("advertised.listeners", &text(&advertised), source.clone())?;
+        settings.set("advertised.listeners", &to_setting(&advertised), source.clone())?;
     }
     Ok(())
 }
@@ -57,50 +61,62 @@ fn is_for_controllers(names: &str, listener: &Listener) -> bool {
 
 /// The name of the listener that other brokers connect to: `inter.broker.listener.name`, or else the listener named like
 /// `security.inter.broker.protocol`, or else the first. Adds an error if the setting names no listener.
-pub(crate) fn for_nodes(
+pub(crate) fn inter_broker_listener_name(
     settings: &Settings,
     listeners: &[Listener],
     errors: &mut Vec<ConfigError>,
 ) -> String {
-    let protocol = Reader { settings }.text("security.inter.broker.protocol").unwrap_or_default();
+    let protocol =
+        SettingsReader { settings }.text("security.inter.broker.protocol").unwrap_or_default();
     let by_protocol =
         listeners.iter().find(|listener| listener.name.eq_ignore_ascii_case(&protocol));
-    let first =
+    let default_name =
         by_protocol.or(listeners.first()).map(|listener| listener.name.clone()).unwrap_or_default();
-    let Some(setting) = settings.explicit(FOR_NODES).first() else { return first };
+    let Some(setting) = settings.explicit(INTER_BROKER_LISTENER).first() else {
+        return default_name;
+    };
 
     match listeners.iter().find(|listener| listener.name.eq_ignore_ascii_case(&setting.value)) {
         Some(listener) => listener.name.clone(),
         None => {
             errors.push(ConfigError::Conflict {
-                problem: format!("{FOR_NODES}={} is not the name of a listener", setting.value),
-                fix: format!("name one of listeners, such as {first}, or leave it out"),
-                at: At::source(setting.source.clone()),
+                problem: format!(
+                    "{INTER_BROKER_LISTENER}={} is not the name of a listener",
+                    setting.value
+                ),
+                fix: format!("name one of listeners, such as {default_name}, or leave it out"),
+                at: At::from_source(setting.source.clone()),
             });
-            first
+            default_name
         }
     }
 }
 
-const FOR_NODES: &str = "inter.broker.listener.name";
+const INTER_BROKER_LISTENER: &str = "inter.broker.listener.name";
 
-/// The members of the cluster that this broker joins, without the broker itself, and whether the list names it too.
+/// Returns the addresses of the other nodes through which this broker joins its cluster, and whether the list also names this broker, which may then found the cluster.
 ///
-/// A `server.properties` of Kafka for a single broker names that broker's own controller.
+/// The list comes from `cluster.join`, the join token or `controller.quorum.bootstrap.servers`, in that order.
 pub(crate) fn members_to_join(
     settings: &Settings,
     errors: &mut Vec<ConfigError>,
 ) -> (Vec<String>, bool) {
     let join_setting = settings.explicit("cluster.join").first();
-    let token = settings.explicit("cluster.join.token").first().filter(|it| it.value.contains('@'));
+    let token = settings
+        .explicit("cluster.join.token")
+        .first()
+        .filter(|setting| setting.value.contains('@'));
     let kafka_setting = settings.explicit("controller.quorum.bootstrap.servers").first();
     let Some(setting) = join_setting.or(token).or(kafka_setting) else {
         return (Vec::new(), false);
     };
-    let read = Reader { settings };
-    let list = |key: &str| read.text(key).and_then(|text| parse_list(&text)).unwrap_or_default();
-    let own_listeners: Vec<Listener> =
-        list("listeners").into_iter().chain(list("advertised.listeners")).collect();
+    let reader = SettingsReader { settings };
+    let read_listeners =
+        |key: &str| reader.text(key).and_then(|text| parse_list(&text)).unwrap_or_default();
+    let local_listeners: Vec<Listener> = read_listeners("listeners")
+        .into_iter()
+        .chain(read_listeners("advertised.listeners"))
+        .collect();
     let mut members = Vec::new();
     let mut is_listed = false;
 
@@ -115,12 +131,12 @@ pub(crate) fn members_to_join(
                 problem: format!("'{item}' is not the address of a broker"),
                 fix: "name members of the cluster as HOST:PORT, with commas between them"
                     .to_owned(),
-                at: At::source(setting.source.clone()),
+                at: At::from_source(setting.source.clone()),
             });
             continue;
         };
 
-        let is_own = |listener: &Listener| {
+        let is_this_broker = |listener: &Listener| {
             // 127.0.0.1 and 127.0.0.2 are two addresses, and `localhost` is the first of them.
             let same_host = listener.host.eq_ignore_ascii_case(&member.host)
                 || (member.is_localhost() && listener.is_localhost())
@@ -128,7 +144,7 @@ pub(crate) fn members_to_join(
             same_host && listener.port == member.port
         };
 
-        if own_listeners.iter().any(is_own) {
+        if local_listeners.iter().any(is_this_broker) {
             is_listed = true;
         } else {
             members.push(member.host_and_port());
@@ -148,7 +164,7 @@ pub(crate) struct Listeners {
     /// Where clients of each are told to connect, in the same order.
     pub(crate) advertised: Vec<Listener>,
     /// The listeners that have no host and are therefore bound to loopback, as the settings give them.
-    pub(crate) kept_local: Vec<Listener>,
+    pub(crate) loopback_only: Vec<Listener>,
     /// How each of `listeners` is protected.
     pub(crate) security: Vec<ListenerSecurity>,
 }
@@ -156,29 +172,30 @@ pub(crate) struct Listeners {
 /// Builds the listeners for clients, with their advertised addresses and their security. Also returns everything that is wrong with
 /// them, such as a public listener without TLS or authentication.
 pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
-    let read = Reader { settings };
+    let reader = SettingsReader { settings };
     let mut errors = Vec::new();
-    let mut refuse = |key: &str, problem: String, fix: String| {
+    let mut add_conflict = |key: &str, problem: String, fix: String| {
         let source = settings.explicit(key).first().map(|setting| setting.source.clone());
-        let at = At::source(source.unwrap_or(Source::Default));
-        errors.push(ConfigError::Conflict { problem, fix, at });
+        let location = At::from_source(source.unwrap_or(Source::Default));
+        errors.push(ConfigError::Conflict { problem, fix, at: location });
     };
-    let list = |key: &str| read.text(key).and_then(|text| parse_list(&text)).unwrap_or_default();
-    let controllers = read.text("controller.listener.names").unwrap_or_default();
-    let is_served = |listener: &Listener| !is_for_controllers(&controllers, listener);
-    let protocols = read.text("listener.security.protocol.map").unwrap_or_default();
+    let read_listeners =
+        |key: &str| reader.text(key).and_then(|text| parse_list(&text)).unwrap_or_default();
+    let controllers = reader.text("controller.listener.names").unwrap_or_default();
+    let is_for_clients = |listener: &Listener| !is_for_controllers(&controllers, listener);
+    let protocols = reader.text("listener.security.protocol.map").unwrap_or_default();
     let protocols: BTreeMap<String, String> = list::items(&protocols)
         .filter_map(|item| item.split_once(':'))
         .map(|(name, protocol)| (name.trim().to_uppercase(), protocol.trim().to_uppercase()))
         .collect();
-    let allows_insecure = read.boolean("allow.insecure.listeners");
+    let allows_insecure = reader.boolean("allow.insecure.listeners");
 
     let mut resolved = Listeners::default();
     let mut security_errors = Vec::new();
-    for mut listener in list("listeners").into_iter().filter(is_served) {
+    for mut listener in read_listeners("listeners").into_iter().filter(is_for_clients) {
         let protocol = protocols.get(&listener.name).and_then(|name| Security::named(name));
         if protocol.is_none() {
-            refuse(
+            add_conflict(
                 "listeners",
                 format!("nothing says which protocol {listener} speaks"),
                 format!(
@@ -190,25 +207,26 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
 
         let protocol = protocol.unwrap_or(Security::Plaintext);
         let security = ListenerSecurity::read(settings, &listener, protocol, &mut security_errors);
-        let lack = match (protocol.has_tls(), security.has_login()) {
+        let weakness = match (protocol.has_tls(), security.has_login()) {
             (true, true) => None,
             (true, false) => Some("no authentication"),
             (false, true) => Some("no encryption"),
             (false, false) => Some("neither encryption nor authentication"),
         };
 
-        let lack = if allows_insecure { None } else { lack };
+        let weakness = if allows_insecure { None } else { weakness };
         resolved.security.push(security);
-        if lack.is_some() && listener.host.is_empty() {
-            resolved.kept_local.push(listener.clone());
+        // An insecure listener without a host binds to loopback, so that Kafka's stock file starts safely.
+        if weakness.is_some() && listener.host.is_empty() {
+            resolved.loopback_only.push(listener.clone());
             listener.host = "127.0.0.1".to_owned();
-        } else if let Some(lack) = lack
+        } else if let Some(weakness) = weakness
             && !listener.is_loopback()
         {
-            refuse(
+            add_conflict(
                 "listeners",
                 format!(
-                    "{listener} is reachable from other machines and has {lack}"
+                    "{listener} is reachable from other machines and has {weakness}"
                 ),
                 "use SASL_SSL, keep to 127.0.0.1, or start with --insecure to serve anyone who reaches it"
                     .to_owned(),
@@ -220,7 +238,7 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
         let is_same =
             |other: &Listener| (&other.host, other.port) == (&listener.host, listener.port);
         if listener.port != 0 && resolved.listeners.iter().take(index).any(is_same) {
-            refuse(
+            add_conflict(
                 "listeners",
                 format!("{listener} has the address of another listener"),
                 "give each a port of its own".to_owned(),
@@ -228,17 +246,17 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
         }
     }
     if resolved.listeners.is_empty() {
-        refuse(
+        add_conflict(
             "listeners",
             "all listeners are for controllers, which leaves none for clients".to_owned(),
             "add PLAINTEXT://HOST:PORT to listeners".to_owned(),
         );
     }
 
-    let advertised = list("advertised.listeners");
-    for listener in advertised.iter().filter(|listener| is_served(listener)) {
+    let advertised = read_listeners("advertised.listeners");
+    for listener in advertised.iter().filter(|listener| is_for_clients(listener)) {
         if !resolved.listeners.iter().any(|other| other.name == listener.name) {
-            refuse(
+            add_conflict(
                 "advertised.listeners",
                 format!("{listener} is advertised, and listeners has no {}", listener.name),
                 format!("add {}://HOST:PORT to listeners", listener.name),
@@ -246,11 +264,11 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
         }
     }
     for listener in &resolved.listeners {
-        let named = advertised.iter().find(|other| other.name == listener.name);
-        let advertised = named.unwrap_or(listener).clone();
+        let explicit = advertised.iter().find(|other| other.name == listener.name);
+        let advertised = explicit.unwrap_or(listener).clone();
         if advertised.is_every_address() {
-            refuse(
-                if named.is_some() { "advertised.listeners" } else { "listeners" },
+            add_conflict(
+                if explicit.is_some() { "advertised.listeners" } else { "listeners" },
                 format!("clients cannot be told to connect to {advertised}"),
                 format!(
                     "set advertised.listeners={}://HOST:{} with the host they reach this machine by",

@@ -20,15 +20,17 @@ impl OffsetReset {
         match text {
             "latest" => Some(OffsetReset::Latest),
             "earliest" => Some(OffsetReset::Earliest),
-            _ => duration(text.strip_prefix("by_duration:")?).map(OffsetReset::ByDuration),
+            _ => {
+                parse_iso_duration(text.strip_prefix("by_duration:")?).map(OffsetReset::ByDuration)
+            }
         }
     }
 }
 
 /// Parses `PnDTnHnMn.nS`. Any part may be missing, but not all of them.
-fn duration(text: &str) -> Option<Duration> {
-    // The parser would also take forms such as `1h`, a sign, and weeks, which Kafka refuses.
-    let is_kafkas = text.starts_with(['P', 'p']) && !text.contains(['W', 'w']);
-    let span: Span = text.parse().ok().filter(|_| is_kafkas)?;
+fn parse_iso_duration(text: &str) -> Option<Duration> {
+    // The parser would also take forms such as `1h`, a sign, and weeks, which Kafka rejects.
+    let has_kafka_form = text.starts_with(['P', 'p']) && !text.contains(['W', 'w']);
+    let span: Span = text.parse().ok().filter(|_| has_kafka_form)?;
     span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?.try_into().ok()
 }

@@ -4,13 +4,14 @@ use crate::broker::BrokerConfig;
 use crate::list;
 use crate::listener::Listener;
 use crate::protocols::Protocol;
-use crate::reader::Reader;
+use crate::reader::SettingsReader;
 
 impl BrokerConfig {
     /// The items of `protocols`, in lower case.
     #[must_use]
     pub fn protocols(&self) -> Vec<String> {
-        let text = Reader { settings: self.settings() }.text("protocols").unwrap_or_default();
+        let text =
+            SettingsReader { settings: self.settings() }.text("protocols").unwrap_or_default();
         list::items(&text).flat_map(str::split_whitespace).map(str::to_ascii_lowercase).collect()
     }
 
@@ -23,19 +24,20 @@ impl BrokerConfig {
     /// The addresses at which other machines can reach this node, each with its protocol, such as `mqtt 0.0.0.0:1883`.
     #[must_use]
     pub fn public_addresses(&self) -> Vec<String> {
-        let kafka = self.listeners.iter().filter(|it| !it.is_loopback());
+        let kafka = self.listeners.iter().filter(|listener| !listener.is_loopback());
         let mut addresses = Vec::from_iter(kafka.map(ToString::to_string));
 
         for protocol in Protocol::ALL.into_iter().chain([Protocol::NATS_WEBSOCKET]) {
             let listeners = match self.beside_kafka(protocol) {
                 Some((listener, _)) => listener.host_and_port(),
-                None => Reader { settings: self.settings() }
+                None => SettingsReader { settings: self.settings() }
                     .text(&protocol.setting())
                     .unwrap_or_default(),
             };
             for item in list::items(&listeners) {
                 let address = item.rsplit("://").next().unwrap_or(item).trim_end_matches('/');
-                if !Listener::parse(&format!("ANY://{address}")).is_some_and(|it| it.is_loopback())
+                if !Listener::parse(&format!("ANY://{address}"))
+                    .is_some_and(|listener| listener.is_loopback())
                 {
                     addresses.push(format!("{} {address}", protocol.name));
                 }
@@ -44,24 +46,28 @@ impl BrokerConfig {
         addresses
     }
 
-    /// The listener that the setting `protocols` gives `protocol`, and whether it has TLS. The listener has the host and the security of
-    /// Kafka's listener for clients, and the protocol's usual port.
+    /// Derives the listener of another protocol, such as MQTT, that the setting `protocols` enables. It has the host and the security of Kafka's listener for clients, and the protocol's usual port. The bool says whether it has TLS.
     ///
     /// `None` if `protocols` does not name the protocol, or if the protocol has its own `listeners` setting or no usual port.
     #[must_use]
+    #[deprecated = "RN:pub:8919231:beside_kafka:derived_listener"]
     pub fn beside_kafka(&self, protocol: Protocol) -> Option<(Listener, bool)> {
+        // `all` opens no interface for administration, and leaves the default protocols on loopback.
         let is_in_all = !protocol.is_on_by_default
             && ![Protocol::AMQP_MANAGEMENT, Protocol::AMQP_METRICS].contains(&protocol);
-        let is_meant = |name: &String| name == protocol.name || (name == "all" && is_in_all);
+        let enables_protocol =
+            |name: &String| name == protocol.name || (name == "all" && is_in_all);
         if protocol.port == 0
             || self.has_listeners_of(protocol)
-            || !self.protocols().iter().any(is_meant)
+            || !self.protocols().iter().any(enables_protocol)
         {
             return None;
         }
 
-        let all = || self.listeners.iter().zip(&self.security.listeners);
-        let (kafka, security) = all().find(|it| it.0.name != self.node_listener).or(all().next())?;
+        let kafka_listeners = || self.listeners.iter().zip(&self.security.listeners);
+        let (kafka, security) = kafka_listeners()
+            .find(|(listener, _)| listener.name != self.node_listener)
+            .or(kafka_listeners().next())?;
         let has_tls = security.protocol.has_tls();
         let port = if has_tls { protocol.tls_port } else { protocol.port };
         Some((Listener { port, ..kafka.clone() }, has_tls))
@@ -99,8 +105,12 @@ mod tests {
             let mut settings = Settings::new();
             assert_eq!(settings.add_file("file", Format::Properties, file), []);
             let found = BrokerConfig::from_settings(settings).unwrap().beside_kafka(protocol);
-            let found = found.map(|(it, has_tls)| (it.host_and_port(), has_tls));
-            assert_eq!(found, expected.map(|(it, has_tls)| (it.to_owned(), has_tls)), "{file}");
+            let found = found.map(|(listener, has_tls)| (listener.host_and_port(), has_tls));
+            assert_eq!(
+                found,
+                expected.map(|(address, has_tls)| (address.to_owned(), has_tls)),
+                "{file}"
+            );
         }
     }
 }

@@ -9,11 +9,11 @@ use crate::tables;
 /// Reads checked values. Panics on a missing row or a value of another type; the tests of this module cover
 /// every row.
 #[derive(Clone, Copy)]
-pub(crate) struct Reader<'a> {
+pub(crate) struct SettingsReader<'a> {
     pub(crate) settings: &'a Settings,
 }
 
-impl Reader<'_> {
+impl SettingsReader<'_> {
     pub(crate) fn text(self, name: &str) -> Option<String> {
         let Some(key) = tables::lookup(Scope::Broker, name) else {
             unreachable!("{name} is read but not in the registry");
@@ -49,14 +49,13 @@ impl Reader<'_> {
     }
 }
 
-/// The default of a topic or group setting: its value in normal form, the name of the setting that provides it, and the value's source.
-/// A broker setting that was set wins over one that only has a default.
-pub(crate) fn inherited(
+/// The default of a topic or group setting: its value in normal form, the name of the setting that provides it, and the value's source. It is the key's fixed default, or else comes from one of its synonyms, which are broker settings. One that was set wins over one that only has a default.
+pub(crate) fn inherited_default(
     settings: &Settings,
     key: &key::ConfigKey,
 ) -> (String, &'static str, Source) {
-    if let Some(own) = key.default {
-        return (own.to_owned(), key.name, Source::Default);
+    if let Some(fixed_default) = key.default {
+        return (fixed_default.to_owned(), key.name, Source::Default);
     }
 
     let candidates = || {
@@ -77,5 +76,5 @@ pub(crate) fn inherited(
 
 /// Whether a list value has an item.
 pub(crate) fn has_item(list: &str, item: &str) -> bool {
-    list::items(list).any(|found| found == item)
+    list::items(list).any(|other| other == item)
 }

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use access::Secret;
 
-use crate::reader::Reader;
+use crate::reader::SettingsReader;
 
 /// Where the credentials for S3 come from. No source falls back to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:3151978:BucketLogin:BucketCredentials"]
 pub enum BucketLogin {
     /// The id and the secret of an access key. Either may be empty.
     Keys(String, Secret),
@@ -32,14 +33,17 @@ pub struct BucketConfig {
     /// `remote.storage.checksum`, unless that is `none`.
     pub checksum: Option<String>,
     /// `remote.storage.ca.file`.
+    #[deprecated = "RN:pub:7066766:authorities:ca_file"]
     pub authorities: Option<PathBuf>,
     /// `remote.storage.credentials`.
+    #[deprecated = "RN:pub:5789805:login:credentials"]
     pub login: BucketLogin,
 }
 
 impl BucketConfig {
-    /// A bucket without further settings, which is enough for a directory.
+    /// An object store at `url` without further settings, which is enough for a `file:` URL.
     #[must_use]
+    #[deprecated = "RN:pub:3947047:at:from_url"]
     pub fn at(url: &str) -> BucketConfig {
         BucketConfig {
             url: url.to_owned(),
@@ -55,6 +59,7 @@ impl BucketConfig {
 
 /// The settings in [`REMOTE_KEYS`](crate::remote_keys::REMOTE_KEYS).
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:615599:RemoteConfig:RemoteStorageConfig"]
 pub struct RemoteConfig {
     /// `None` without a URL.
     pub bucket: Option<BucketConfig>,
@@ -73,6 +78,7 @@ pub struct RemoteConfig {
     /// `remote.storage.owner.id`.
     pub owner_id: String,
     /// `remote.storage.ahead.found.ms`.
+    #[deprecated = "RN:pub:4762718:ahead_found_ms:unknown_uploads_found_ms"]
     pub ahead_found_ms: i64,
     /// `log.retention.hold`.
     pub holds_retention: bool,
@@ -82,10 +88,11 @@ pub struct RemoteConfig {
 
 impl RemoteConfig {
     /// Reads the settings of tiered storage. There is a bucket only if `remote.storage.url` is set.
-    pub(crate) fn read(read: Reader<'_>) -> RemoteConfig {
-        let text =
-            |name: &str| read.text(&format!("remote.storage.{name}")).filter(|it| !it.is_empty());
-        let login = match text("credentials").as_deref() {
+    pub(crate) fn read(reader: SettingsReader<'_>) -> RemoteConfig {
+        let text = |name: &str| {
+            reader.text(&format!("remote.storage.{name}")).filter(|value| !value.is_empty())
+        };
+        let credentials = match text("credentials").as_deref() {
             Some("environment") => BucketLogin::Environment,
             Some("instance") => BucketLogin::Instance,
             _ => BucketLogin::Keys(
@@ -99,22 +106,22 @@ impl RemoteConfig {
                 endpoint: text("endpoint"),
                 region: text("region"),
                 is_virtual_hosted: text("addressing")
-                    .filter(|it| it != "auto")
-                    .map(|it| it == "virtual"),
-                checksum: text("checksum").filter(|it| it != "none"),
+                    .filter(|style| style != "auto")
+                    .map(|style| style == "virtual"),
+                checksum: text("checksum").filter(|algorithm| algorithm != "none"),
                 authorities: text("ca.file").map(PathBuf::from),
-                login,
+                login: credentials,
             }),
-            cache_bytes: read.parsed("remote.storage.cache.bytes"),
-            upload_rate: read.parsed("remote.log.manager.copy.max.bytes.per.second"),
-            interval: Duration::from_millis(read.ms("remote.log.manager.task.interval.ms")),
-            check_interval: Duration::from_millis(read.ms("remote.storage.check.interval.ms")),
-            delete_grace_ms: read.parsed("remote.storage.delete.grace.ms"),
-            owner_id: read.text("remote.storage.owner.id").unwrap_or_default(),
-            is_delete_paused: read.boolean("remote.storage.delete.paused"),
-            ahead_found_ms: read.parsed("remote.storage.ahead.found.ms"),
-            holds_retention: read.boolean("log.retention.hold"),
-            is_read_only: read.boolean("remote.storage.read.only"),
+            cache_bytes: reader.parsed("remote.storage.cache.bytes"),
+            upload_rate: reader.parsed("remote.log.manager.copy.max.bytes.per.second"),
+            interval: Duration::from_millis(reader.ms("remote.log.manager.task.interval.ms")),
+            check_interval: Duration::from_millis(reader.ms("remote.storage.check.interval.ms")),
+            delete_grace_ms: reader.parsed("remote.storage.delete.grace.ms"),
+            owner_id: reader.text("remote.storage.owner.id").unwrap_or_default(),
+            is_delete_paused: reader.boolean("remote.storage.delete.paused"),
+            ahead_found_ms: reader.parsed("remote.storage.ahead.found.ms"),
+            holds_retention: reader.boolean("log.retention.hold"),
+            is_read_only: reader.boolean("remote.storage.read.only"),
         }
     }
 }

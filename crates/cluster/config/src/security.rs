@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use access::Secret;
 
-use super::demands::Demands;
+use super::auth_requirements::Demands;
 use super::error::ConfigError;
 use super::list;
 use super::listener::Listener;
 use super::settings::Settings;
-use crate::listener_security::{ListenerSecurity, conflict};
-use crate::reader::Reader;
+use crate::listener_security::{ListenerSecurity, conflict_error};
+use crate::reader::SettingsReader;
 
 /// How a broker is protected.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,8 +21,10 @@ pub struct SecurityConfig {
     /// `allow.insecure.listeners`.
     pub allows_insecure: bool,
     /// `allow.start.without.login`.
+    #[deprecated = "RN:pub:9469590:may_drop_logins:may_start_without_authentication"]
     pub may_drop_logins: bool,
     /// Whether permissions are checked.
+    #[deprecated = "RN:pub:3863586:is_enforced:enforces_acls"]
     pub is_enforced: bool,
     /// `super.users`.
     pub super_users: Vec<String>,
@@ -47,6 +49,7 @@ pub struct SecurityConfig {
     /// `max.connection.creation.rate`, if it is a limit.
     pub connections_per_second: Option<i32>,
     /// `audit.log.enable`.
+    #[deprecated = "RN:pub:9204744:audits:has_audit_log"]
     pub audits: bool,
     /// `cluster.node.hosts`.
     pub node_hosts: Vec<String>,
@@ -54,38 +57,40 @@ pub struct SecurityConfig {
     pub proxies: Vec<String>,
     /// `proxy.protocol.ports`.
     pub proxied_ports: Vec<u16>,
-    /// What the other front ends demand.
+    /// The authentication that the other protocols must require.
+    #[deprecated = "RN:pub:5295693:demands:auth_requirements"]
     pub demands: Demands,
 }
 
 impl SecurityConfig {
-    /// Reads the security settings of the whole node, and adds invalid values to `errors`. Permissions are enforced if any listener has a
-    /// login, or an authorizer is set.
+    /// Reads the security settings of the whole node, and adds invalid values to `errors`. ACLs are enforced if any listener authenticates its clients, or an authorizer is set.
     pub(crate) fn read(
         settings: &Settings,
         listeners: Vec<ListenerSecurity>,
         addresses: &[Listener],
         errors: &mut Vec<ConfigError>,
     ) -> SecurityConfig {
-        let read = Reader { settings };
-        let text = |name| read.text(name).filter(|value| !value.is_empty());
-        let named = text("super.users").unwrap_or_default();
-        let super_users: Vec<String> = named
+        let reader = SettingsReader { settings };
+        let text = |name| reader.text(name).filter(|value| !value.is_empty());
+        let super_users_text = text("super.users").unwrap_or_default();
+        let super_users: Vec<String> = super_users_text
             .split(';')
             .map(str::trim)
-            .filter(|it| !it.is_empty())
+            .filter(|principal| !principal.is_empty())
             .map(str::to_owned)
             .collect();
 
         let is_enforced = text("authorizer.class.name").is_some()
             || listeners.iter().any(ListenerSecurity::has_login);
         if is_enforced
-            && super_users.iter().any(|it| !it.starts_with("User:") || it.contains(",User:"))
+            && super_users
+                .iter()
+                .any(|principal| !principal.starts_with("User:") || principal.contains(",User:"))
         {
-            errors.push(conflict(
+            errors.push(conflict_error(
                 settings,
                 "super.users",
-                format!("super.users={named} is not a list of principals"),
+                format!("super.users={super_users_text} is not a list of principals"),
                 "write User:NAME;User:OTHER",
             ));
         }
@@ -94,10 +99,13 @@ impl SecurityConfig {
             |key| Vec::from_iter(list::items(&text(key).unwrap_or_default()).map(str::to_owned));
         let proxies = items("proxy.protocol.addresses");
         let ports = items("proxy.protocol.ports");
-        for item in proxies.iter().filter(|it| access::is_in_network(it, [0; 4].into()).is_none()) {
+        // Only the syntax is checked here, so any address will do.
+        for item in
+            proxies.iter().filter(|network| access::is_in_network(network, [0; 4].into()).is_none())
+        {
             let key = "proxy.protocol.addresses";
             let fix = "write addresses or networks, such as 10.0.0.7,10.1.0.0/16";
-            errors.push(conflict(
+            errors.push(conflict_error(
                 settings,
                 key,
                 format!("{key} has '{item}', which is no address"),
@@ -105,10 +113,10 @@ impl SecurityConfig {
             ));
         }
 
-        for item in ports.iter().filter(|it| it.parse::<u16>().is_err()) {
+        for item in ports.iter().filter(|port| port.parse::<u16>().is_err()) {
             let key = "proxy.protocol.ports";
             let fix = "write numbers, such as 1883,5672";
-            errors.push(conflict(
+            errors.push(conflict_error(
                 settings,
                 key,
                 format!("{key} has '{item}', which is no port"),
@@ -117,44 +125,47 @@ impl SecurityConfig {
         }
 
         SecurityConfig {
-            may_drop_logins: read.boolean("allow.start.without.login"),
-            allows_insecure: read.boolean("allow.insecure.listeners"),
+            may_drop_logins: reader.boolean("allow.start.without.login"),
+            allows_insecure: reader.boolean("allow.insecure.listeners"),
             is_enforced,
             super_users,
-            allows_without_acl: read.boolean("allow.everyone.if.no.acl.found"),
+            allows_without_acl: reader.boolean("allow.everyone.if.no.acl.found"),
             admin_password: text("admin.password").map(Secret::new),
             join_token: text("cluster.join.token").map(Secret::new),
             authority_location: text("cluster.authority.location").map(PathBuf::from),
             certificate_hosts: items("ssl.certificate.hosts"),
             token_key: text("delegation.token.secret.key").map(Secret::new),
-            token_lifetime_ms: read.parsed("delegation.token.expiry.time.ms"),
-            token_lifetime_ms_max: read.parsed("delegation.token.max.lifetime.ms"),
+            token_lifetime_ms: reader.parsed("delegation.token.expiry.time.ms"),
+            token_lifetime_ms_max: reader.parsed("delegation.token.max.lifetime.ms"),
             failed_login_delay: Duration::from_millis(
-                read.ms("connection.failed.authentication.delay.ms"),
+                reader.ms("connection.failed.authentication.delay.ms"),
             ),
-            connections_per_second: Some(read.parsed("max.connection.creation.rate"))
+            connections_per_second: Some(reader.parsed("max.connection.creation.rate"))
                 .filter(|rate| (1..i32::MAX).contains(rate)),
-            audits: read.boolean("audit.log.enable"),
+            audits: reader.boolean("audit.log.enable"),
             node_hosts: list::items(&text("cluster.node.hosts").unwrap_or_default())
                 .map(str::to_owned)
                 .collect(),
             proxies,
-            proxied_ports: ports.iter().filter_map(|it| it.parse().ok()).collect(),
-            demands: Demands::read(read, &listeners, addresses),
+            proxied_ports: ports.iter().filter_map(|port| port.parse().ok()).collect(),
+            demands: Demands::read(reader, &listeners, addresses),
             listeners,
         }
     }
 
     /// Whether clients log in at some listener. An authorizer alone checks permissions without that.
     #[must_use]
+    #[deprecated = "RN:pub:521549:has_login:has_authentication"]
     pub fn has_login(&self) -> bool {
         self.listeners.iter().any(ListenerSecurity::has_login)
     }
 
     /// The first super user whose name is not the subject of a certificate.
     #[must_use]
+    #[deprecated = "RN:pub:2459412:admin:admin_user"]
     pub fn admin(&self) -> Option<&str> {
-        let mut names = self.super_users.iter().filter_map(|it| it.strip_prefix("User:"));
+        let mut names =
+            self.super_users.iter().filter_map(|principal| principal.strip_prefix("User:"));
         names.find(|name| !name.contains('=') && *name != "ANONYMOUS")
     }
 }

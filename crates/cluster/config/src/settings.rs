@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::environment::{self, NamingConvention};
 use super::error::{At, ConfigError};
 use super::file::{self, Format};
-use super::kafka_names::{self, ListenerKey, Verdict};
+use super::kafka_names::{self, Compatibility, ListenerKey};
 use super::key::{ConfigKey, Scope};
 use super::memory;
 use super::security_keys::{CLASS_KEYS, SECURITY_KEYS};
@@ -32,7 +32,7 @@ pub struct Settings {
     /// The values that were set, strongest first. Keys without a value are absent.
     values: BTreeMap<&'static str, Vec<Setting>>,
     /// What `listener.name.NAME.` sets, by the name in lower case.
-    of_listeners: BTreeMap<String, Settings>,
+    listener_overrides: BTreeMap<String, Settings>,
     /// Names that were set and change nothing.
     without_effect: BTreeSet<String>,
     /// The memory limit of the process, which lowers some defaults.
@@ -46,83 +46,97 @@ impl Settings {
         Settings::default()
     }
 
-    /// Sets a broker key. The same source a second time replaces what it said before. A setting of
-    /// Kafka that Walser does not have is accepted unless it asks for something Walser does not do.
+    /// Validates a value and sets it for a broker key, which may have a `listener.name.NAME.` prefix. The same source a second time replaces its earlier value. A setting of Kafka that Walser does not have is accepted unless it asks for something Walser does not do.
     pub fn set(&mut self, name: &str, value: &str, source: Source) -> Result<(), ConfigError> {
-        let at = At::source(source.clone());
+        let location = At::from_source(source.clone());
         let name = name.trim();
         if let Some(ListenerKey { listener, mechanism, key }) = ListenerKey::parse(name)
-            && SECURITY_KEYS.iter().any(|row| row.name == key)
+            && SECURITY_KEYS.iter().any(|definition| definition.name == key)
         {
             // Only PLAIN has users in its JAAS line.
-            let is_other_jaas =
-                key == "sasl.jaas.config" && mechanism.is_some_and(|it| it != "plain");
+            let is_other_jaas = key == "sasl.jaas.config"
+                && mechanism.is_some_and(|mechanism| mechanism != "plain");
             let is_per_listener = ["ssl.", "sasl.", "connections.", "principal."]
                 .iter()
-                .any(|it| key.starts_with(it));
+                .any(|prefix| key.starts_with(prefix));
             if is_other_jaas {
-                return self.apply_verdict(name, value, Verdict::WithoutEffect, at);
+                return self.handle_unimplemented(
+                    name,
+                    value,
+                    Compatibility::WithoutEffect,
+                    location,
+                );
             }
 
             if !is_per_listener {
-                let verdict =
-                    Verdict::Unmet("a value for one listener", "set it for the whole broker");
-                return self.apply_verdict(name, value, verdict, at);
+                let compatibility = Compatibility::Unsupported(
+                    "a value for one listener",
+                    "set it for the whole broker",
+                );
+                return self.handle_unimplemented(name, value, compatibility, location);
             }
 
-            let listener_settings = self.of_listeners.entry(listener.to_lowercase()).or_default();
+            let listener_settings =
+                self.listener_overrides.entry(listener.to_lowercase()).or_default();
             // The SASL mechanisms of a listener share one value of `connections.max.reauth.ms`, and the shortest limit wins.
-            let shorter = |known: &Setting| {
-                known.value.parse().is_ok_and(|known: i64| {
-                    known > 0 && value.trim().parse().is_ok_and(|new: i64| new == 0 || new > known)
+            let is_shorter = |current: &Setting| {
+                current.value.parse().is_ok_and(|current_ms: i64| {
+                    // 0 means no limit.
+                    current_ms > 0
+                        && value
+                            .trim()
+                            .parse()
+                            .is_ok_and(|new_ms: i64| new_ms == 0 || new_ms > current_ms)
                 })
             };
-            let is_session = mechanism.is_some() && key == "connections.max.reauth.ms";
-            if is_session && listener_settings.explicit(key).iter().any(shorter) {
+            let is_mechanism_reauth = mechanism.is_some() && key == "connections.max.reauth.ms";
+            if is_mechanism_reauth && listener_settings.explicit(key).iter().any(is_shorter) {
                 return Ok(());
             }
             return listener_settings.set(key, value, source);
         }
 
         if tables::lookup(Scope::Broker, name).is_none()
-            && let Some(verdict) = kafka_names::judge(name, value)
+            && let Some(compatibility) = kafka_names::classify_setting(name, value)
         {
-            return self.apply_verdict(name, value, verdict, at);
+            return self.handle_unimplemented(name, value, compatibility, location);
         }
 
-        let key = tables::find(Scope::Broker, name, &at)?;
-        if CLASS_KEYS.contains(&key.name) && !kafka_names::is_class_of_kafka(value.trim()) {
-            let verdict = Verdict::Unmet(kafka_names::OWN_CLASS, kafka_names::LEAVE_OUT);
-            return self.apply_verdict(name, value, verdict, at);
+        let key = tables::find(Scope::Broker, name, &location)?;
+        // Walser cannot run a custom Java class, and ignoring one would skip its checks.
+        if CLASS_KEYS.contains(&key.name) && !kafka_names::is_builtin_class(value.trim()) {
+            let compatibility =
+                Compatibility::Unsupported(kafka_names::CUSTOM_CLASS, kafka_names::LEAVE_OUT);
+            return self.handle_unimplemented(name, value, compatibility, location);
         }
 
-        let value = value::check(key, value, &at)?;
+        let value = value::validate(key, value, &location)?;
         let settings = self.values.entry(key.name).or_default();
-        settings.retain(|setting| rank(&setting.source) != rank(&source));
+        settings.retain(|setting| precedence(&setting.source) != precedence(&source));
         settings.push(Setting { value, source });
-        settings.sort_by_key(|setting| std::cmp::Reverse(rank(&setting.source)));
+        settings.sort_by_key(|setting| std::cmp::Reverse(precedence(&setting.source)));
         Ok(())
     }
 
-    /// Handles a Kafka setting that Walser does not store. Ignores it, remembers its name for the warning, or fails, as `verdict` says.
-    fn apply_verdict(
+    /// Handles a Kafka setting that Walser does not store. Ignores it, remembers its name for a warning, or fails, as `compatibility` says.
+    fn handle_unimplemented(
         &mut self,
         name: &str,
         value: &str,
-        verdict: Verdict,
-        at: At,
+        compatibility: Compatibility,
+        location: At,
     ) -> Result<(), ConfigError> {
-        match verdict {
-            Verdict::Met => {}
-            Verdict::WithoutEffect => {
+        match compatibility {
+            Compatibility::Satisfied => {}
+            Compatibility::WithoutEffect => {
                 self.without_effect.insert(name.to_owned());
             }
-            Verdict::Unmet(asks_for, advice) => {
-                let shown = if may_be_secret(name) { "(hidden)" } else { value.trim() };
+            Compatibility::Unsupported(asks_for, advice) => {
+                let display_value = if may_be_secret(name) { "(hidden)" } else { value.trim() };
                 return Err(ConfigError::Conflict {
-                    problem: format!("{name}={shown} asks for {asks_for}"),
+                    problem: format!("{name}={display_value} asks for {asks_for}"),
                     fix: advice.to_owned(),
-                    at,
+                    at: location,
                 });
             }
         }
@@ -130,10 +144,10 @@ impl Settings {
     }
 
     /// The broker's settings, with the `listener.name.NAME.` overrides of the listener `name` applied.
-    pub(crate) fn of_listener(&self, name: &str) -> Settings {
+    pub(crate) fn for_listener(&self, name: &str) -> Settings {
         let mut values = self.values.clone();
-        if let Some(own) = self.of_listeners.get(&name.to_lowercase()) {
-            values.extend(own.values.clone());
+        if let Some(overrides) = self.listener_overrides.get(&name.to_lowercase()) {
+            values.extend(overrides.values.clone());
         }
         Settings { values, ..Settings::default() }
     }
@@ -145,16 +159,16 @@ impl Settings {
 
     /// Sets `KEY=VALUE` from the command line.
     pub fn set_flag(&mut self, assignment: &str) -> Result<(), ConfigError> {
-        let shown = match assignment.split_once('=') {
+        let display_flag = match assignment.split_once('=') {
             Some((name, _)) if may_be_secret(name) => format!("--set {name}=(hidden)"),
             _ => format!("--set {assignment}"),
         };
-        let source = Source::Flag(Arc::from(shown));
+        let source = Source::Flag(Arc::from(display_flag));
         match assignment.split_once('=') {
             Some((name, value)) => self.set(name, value, source),
             None => Err(ConfigError::Syntax {
                 problem: "a setting is given as KEY=VALUE".to_owned(),
-                at: At::source(source),
+                at: At::from_source(source),
             }),
         }
     }
@@ -180,22 +194,21 @@ impl Settings {
         errors
     }
 
-    /// Takes the settings among the variables of an environment and returns everything that is wrong
-    /// with them. [`super::environment`] says which variables are settings.
+    /// Applies the environment variables that are settings (`WALSER_*`, `KAFKA_CFG_*` and `KAFKA_*`), and returns everything that is wrong with them.
     pub fn add_environment(
         &mut self,
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Vec<ConfigError> {
-        let setting = |(variable, value): (String, String)| {
-            let (convention, name) = environment::setting(&variable, &value)?;
+        let to_assignment = |(variable, value): (String, String)| {
+            let (convention, name) = environment::setting_of_variable(&variable, &value)?;
             Some((convention, variable, name, value))
         };
-        let mut found: Vec<_> = variables.into_iter().filter_map(setting).collect();
+        let mut assignments: Vec<_> = variables.into_iter().filter_map(to_assignment).collect();
 
         // A later value replaces an earlier one, so the strongest naming convention has to come last.
-        found.sort();
+        assignments.sort();
         let mut errors = Vec::new();
-        for (convention, variable, name, value) in found {
+        for (convention, variable, name, value) in assignments {
             let source = Source::Environment(Arc::from(variable.as_str()));
             match self.set(&name, &value, source) {
                 // Programs that use Kafka have variables of this form as well.
@@ -206,7 +219,7 @@ impl Settings {
                 }) if convention != NamingConvention::Walser => {
                     self.without_effect.insert(variable);
                 }
-                done => errors.extend(done.err()),
+                result => errors.extend(result.err()),
             }
         }
         errors
@@ -221,11 +234,12 @@ impl Settings {
     }
 
     /// Replaces all values of a key with that of the cluster. `None` leaves the key unset.
-    pub(crate) fn overrule(&mut self, key: &'static ConfigKey, value: Option<&str>) {
+    pub(crate) fn set_cluster_value(&mut self, key: &'static ConfigKey, value: Option<&str>) {
         self.values.remove(key.name);
         let source = Source::Flag(Arc::from("the cluster"));
-        self.values
-            .extend(value.map(|it| (key.name, vec![Setting { value: it.to_owned(), source }])));
+        self.values.extend(
+            value.map(|value| (key.name, vec![Setting { value: value.to_owned(), source }])),
+        );
     }
 
     /// The values that were set for a key, strongest first.
@@ -253,13 +267,16 @@ impl Settings {
     }
 
     /// Lowers the defaults of budgets and caches, so that they fit into a memory limit. Values that are set stay as they are.
+    #[deprecated = "RN:pub:9033649:fit_defaults_into:set_memory_limit"]
     pub fn fit_defaults_into(&mut self, memory_limit_bytes: u64) {
         self.memory_limit_bytes = Some(memory_limit_bytes);
     }
 
     /// The settings whose value in force comes from the memory limit, each with that value.
     pub fn lowered_defaults(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        let unset = memory::PARTS.into_iter().filter(|(name, _)| self.explicit(name).is_empty());
+        let unset = memory::MEMORY_LIMIT_DIVISORS
+            .into_iter()
+            .filter(|(name, _)| self.explicit(name).is_empty());
         unset.filter_map(|(name, _)| {
             let key = tables::lookup(Scope::Broker, name)?;
             Some((name, self.lowered_default(key)?))
@@ -281,8 +298,8 @@ fn may_be_secret(name: &str) -> bool {
         || name.ends_with(".token")
 }
 
-/// The strength of a source. Sources of the same rank replace each other.
-fn rank(source: &Source) -> u8 {
+/// The precedence of a source: the higher one wins. Sources of the same rank replace each other.
+fn precedence(source: &Source) -> u8 {
     match source {
         Source::Default => 0,
         Source::File(..) => 1,

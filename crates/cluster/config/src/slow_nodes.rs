@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use metadata::Latencies;
 
-use crate::reader::Reader;
+use crate::reader::SettingsReader;
 
 /// When the cluster goes on without a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,8 +16,9 @@ pub struct SlowNodeConfig {
 }
 
 impl SlowNodeConfig {
-    pub(crate) fn read(read: Reader<'_>) -> SlowNodeConfig {
-        let time = |name| Duration::from_millis(read.ms(name));
+    /// Reads the latencies above which a node counts as slow, and how long to wait for a replica after a crash. A negative wait means no limit.
+    pub(crate) fn read(reader: SettingsReader<'_>) -> SlowNodeConfig {
+        let time = |name| Duration::from_millis(reader.ms(name));
         SlowNodeConfig {
             limits: Latencies {
                 stall: time("slow.node.stall.ms"),
@@ -25,7 +26,7 @@ impl SlowNodeConfig {
                 timer: time("slow.node.delay.ms"),
                 round_trip: time("slow.node.delay.ms"),
             },
-            crash_recovery_wait: read
+            crash_recovery_wait: reader
                 .parsed::<i64>("crash.recovery.wait.ms")
                 .try_into()
                 .ok()

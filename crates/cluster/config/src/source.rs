@@ -25,8 +25,9 @@ pub enum Source {
 }
 
 impl Source {
-    /// The number `DescribeConfigs` uses for it.
+    /// The code for this config source in a DescribeConfigs response.
     #[must_use]
+    #[deprecated = "RN:pub:7445578:kafka_number:wire_code"]
     pub fn kafka_number(&self) -> i8 {
         match self {
             Source::DynamicTopic => 1,

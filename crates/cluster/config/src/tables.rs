@@ -19,60 +19,68 @@ impl Scope {
     }
 }
 
-/// The row of a key.
+/// Finds the definition of a setting.
 #[must_use]
 pub fn lookup(scope: Scope, name: &str) -> Option<&'static ConfigKey> {
     let keys = scope.keys();
-    let at = keys.binary_search_by(|key| key.name.cmp(name)).ok()?;
-    keys.get(at)
+    let index = keys.binary_search_by(|key| key.name.cmp(name)).ok()?;
+    keys.get(index)
 }
 
-/// The key whose name is closest to one that does not exist, if any is close.
+/// Suggests the setting whose name is closest to a misspelled `name`, if any is close: one edit, plus one for every five characters.
 #[must_use]
+#[deprecated = "RN:pub:2025548:nearest:nearest_name"]
 pub fn nearest(scope: Scope, name: &str) -> Option<&'static str> {
     let name = name.to_lowercase().replace(['_', '-'], ".");
-    let others: &[&str] = match scope {
+    let kafka_only_names: &[&str] = match scope {
         Scope::Broker => kafka_names::WITHOUT_EFFECT,
         Scope::Topic | Scope::Group => &[],
     };
-    let names = scope.keys().iter().map(|key| key.name).chain(others.iter().copied());
-    let (distance, nearest) =
-        names.map(|other| (edits(&name, other), other)).min_by_key(|(distance, _)| *distance)?;
+    let names = scope.keys().iter().map(|key| key.name).chain(kafka_only_names.iter().copied());
+    let (distance, nearest) = names
+        .map(|other| (edit_distance(&name, other), other))
+        .min_by_key(|(distance, _)| *distance)?;
     (distance <= 1 + name.len() / 5).then_some(nearest)
 }
 
-/// The row of a key, or the error that names the nearest one.
-pub(crate) fn find(scope: Scope, name: &str, at: &At) -> Result<&'static ConfigKey, ConfigError> {
+/// Finds the definition of a setting. The error says that only Kafka has it, or suggests a similar name or another scope.
+pub(crate) fn find(
+    scope: Scope,
+    name: &str,
+    location: &At,
+) -> Result<&'static ConfigKey, ConfigError> {
     lookup(scope, name).ok_or_else(|| {
-        if scope == Scope::Broker && kafka_names::judge(name, "").is_some() {
-            return ConfigError::NotServed { scope, name: name.to_owned(), at: at.clone() };
+        if scope == Scope::Broker && kafka_names::classify_setting(name, "").is_some() {
+            return ConfigError::NotServed { scope, name: name.to_owned(), at: location.clone() };
         }
         ConfigError::Unknown {
             scope,
             name: name.to_owned(),
             nearest: nearest(scope, name),
             other_scope: Scope::ALL.into_iter().find(|other| lookup(*other, name).is_some()),
-            at: at.clone(),
+            at: location.clone(),
         }
     })
 }
 
 /// The edit distance of two names: insertions, deletions, replacements and swaps of neighbours.
-fn edits(from: &str, to: &str) -> usize {
+fn edit_distance(from: &str, to: &str) -> usize {
     let from: Vec<char> = from.chars().collect();
     let to: Vec<char> = to.chars().collect();
-    let mut before_last: Vec<usize> = Vec::new();
-    let mut last: Vec<usize> = (0..=to.len()).collect();
+    let mut row_before_previous: Vec<usize> = Vec::new();
+    let mut previous_row: Vec<usize> = (0..=to.len()).collect();
     for (i, a) in from.iter().enumerate() {
         let mut row = vec![i + 1];
         for (j, b) in to.iter().enumerate() {
-            let mut best = (last[j] + usize::from(a != b)).min(last[j + 1] + 1).min(row[j] + 1);
+            let mut best = (previous_row[j] + usize::from(a != b))
+                .min(previous_row[j + 1] + 1)
+                .min(row[j] + 1);
             if i > 0 && j > 0 && *a == to[j - 1] && from[i - 1] == *b {
-                best = best.min(before_last[j - 1] + 1);
+                best = best.min(row_before_previous[j - 1] + 1);
             }
             row.push(best);
         }
-        before_last = std::mem::replace(&mut last, row);
+        row_before_previous = std::mem::replace(&mut previous_row, row);
     }
-    last.last().copied().unwrap_or_default()
+    previous_row.last().copied().unwrap_or_default()
 }

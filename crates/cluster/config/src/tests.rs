@@ -57,7 +57,7 @@ fn tables_are_sorted_and_without_duplicates() {
     for names in [kafka_names::WITHOUT_EFFECT, kafka_names::TOPIC_NAMES_OF_OTHER_RELEASES] {
         assert!(names.windows(2).all(|pair| pair[0] < pair[1]), "Kafka's names are not sorted");
     }
-    assert!(kafka_names::GUARDED.windows(2).all(|pair| pair[0].name < pair[1].name));
+    assert!(kafka_names::RESTRICTED_SETTINGS.windows(2).all(|pair| pair[0].name < pair[1].name));
 }
 
 #[test]
@@ -71,14 +71,14 @@ fn every_row_is_complete() {
         assert!(key.doc.ends_with('.'), "{} is not documented in a sentence", key.name);
         assert_eq!(lookup(key.scope, key.name), Some(key));
         assert!(
-            key.scope == Scope::Topic || kafka_names::judge(key.name, "").is_none(),
+            key.scope == Scope::Topic || kafka_names::classify_setting(key.name, "").is_none(),
             "{} is served",
             key.name
         );
 
         if let Some(default) = key.default {
-            let at = At::source(Source::Default);
-            assert_eq!(value::check(key, default, &at).as_deref(), Ok(default), "{}", key.name);
+            let at = At::from_source(Source::Default);
+            assert_eq!(value::validate(key, default, &at).as_deref(), Ok(default), "{}", key.name);
         }
     }
 }

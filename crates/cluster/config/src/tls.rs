@@ -9,6 +9,7 @@ use super::list;
 
 /// Where keys or certificates are.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:552287:Store:KeyStoreSource"]
 pub enum Store {
     /// In a PEM or PKCS#12 file, which has this password.
     File(PathBuf, Secret),
@@ -20,10 +21,12 @@ pub enum Store {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsSettings {
     /// Its key and certificates.
+    #[deprecated = "RN:pub:2716411:keys:keystore"]
     pub keys: Option<Store>,
     /// `ssl.key.password`.
     pub key_password: Secret,
     /// The authorities that it trusts.
+    #[deprecated = "RN:pub:3480165:trust:truststore"]
     pub trust: Option<Store>,
     /// `ssl.enabled.protocols`; empty for all.
     pub versions: Vec<String>,
@@ -34,7 +37,7 @@ pub struct TlsSettings {
 }
 
 impl TlsSettings {
-    /// Reads the settings through `get`.
+    /// Reads Kafka's `ssl.*` settings through `get`. PEM text in the settings wins over a file.
     pub fn read(get: impl Fn(&str) -> Option<String>) -> TlsSettings {
         let text = |name: &str| get(name).filter(|value| !value.is_empty());
         let secret = |name: &str| Secret::new(text(name).unwrap_or_default());
@@ -53,12 +56,12 @@ impl TlsSettings {
             versions: list("ssl.enabled.protocols"),
             suites: list("ssl.cipher.suites"),
             ignores_host: get("ssl.endpoint.identification.algorithm")
-                .is_some_and(|it| it.is_empty()),
+                .is_some_and(|algorithm| algorithm.is_empty()),
         }
     }
 }
 
-/// The options of a line such as `Module required name="value" other=word;`.
+/// Parses the options of a JAAS line such as `Module required name="value" other=word;`. A value may be quoted, and a backslash escapes the next character.
 #[must_use]
 pub fn jaas_options(mut line: &str) -> BTreeMap<String, Secret> {
     let mut options = BTreeMap::new();

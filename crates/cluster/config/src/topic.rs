@@ -6,16 +6,17 @@ use log::{Cleanup, Compression, Durability, LogConfig, Tiering};
 use records::{Codec, TimestampType};
 
 use super::settings::Settings;
-use crate::reader::{Reader, has_item, inherited};
+use crate::reader::{SettingsReader, has_item, inherited_default};
 use crate::topic_keys::TOPIC_KEYS;
 
 /// Describes what an acknowledgement means for a topic with these settings, as a continuation of
 /// "acknowledged". Takes the values that `DescribeConfigs` reports. `None` if the durability is unknown.
 #[must_use]
+#[deprecated = "RN:pub:9809724:acknowledgement:describe_acknowledgement"]
 pub fn acknowledgement(durability: &str, flush_messages: &str, flush_ms: &str) -> Option<String> {
-    let bounded = |text: &str| text.parse::<i64>().ok().filter(|bound| *bound < i64::MAX);
-    let messages = bounded(flush_messages);
-    let ms = bounded(flush_ms);
+    let parse_limit = |text: &str| text.parse::<i64>().ok().filter(|bound| *bound < i64::MAX);
+    let messages = parse_limit(flush_messages);
+    let ms = parse_limit(flush_ms);
     match durability {
         "fsync" => Some("once on stable storage".to_owned()),
         "relaxed" if messages == Some(1) || ms == Some(0) => {
@@ -50,8 +51,10 @@ pub struct TopicConfig {
     /// `delivery.delay`.
     pub delivery_delay: bool,
     /// `confluent.key.schema.validation`.
+    #[deprecated = "RN:pub:3359957:demands_key_schema:requires_key_schema"]
     pub demands_key_schema: bool,
     /// `confluent.value.schema.validation`.
+    #[deprecated = "RN:pub:3290980:demands_value_schema:requires_value_schema"]
     pub demands_value_schema: bool,
     /// `errors.deadletterqueue.group.enable`.
     pub dead_letter_enabled: bool,
@@ -91,7 +94,7 @@ impl TopicConfig {
             .iter()
             .map(|key| match overrides.get(key.name) {
                 Some(value) => (key.name, value.clone()),
-                None => (key.name, inherited(settings, key).0),
+                None => (key.name, inherited_default(settings, key).0),
             })
             .collect();
 
@@ -105,6 +108,7 @@ impl TopicConfig {
         };
         let int = |name: &str| i32::try_from(long(name)).unwrap_or(i32::MAX);
         let bytes = |name: &str| u32::try_from(long(name)).unwrap_or_default();
+        // A negative value means no limit.
         let limit = |name: &str| u64::try_from(long(name)).ok();
         let ms = |name: &str| limit(name).unwrap_or_default();
         let double = |name: &str| match text(name).parse::<f64>() {
@@ -181,7 +185,8 @@ impl TopicConfig {
                 key_index: (text("key.index.enable") == "true").then_some(INDEXED_HEADERS),
                 flush_messages: limit("flush.messages").unwrap_or(u64::MAX),
                 flush_ms: limit("flush.ms").filter(|ms| *ms < i64::MAX.unsigned_abs()),
-                producer_id_expiration_ms: Reader { settings }.ms("producer.id.expiration.ms"),
+                producer_id_expiration_ms: SettingsReader { settings }
+                    .ms("producer.id.expiration.ms"),
                 ..LogConfig::default()
             },
             min_insync_replicas: {

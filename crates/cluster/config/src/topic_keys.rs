@@ -10,11 +10,11 @@ use super::key::{ConfigKey, Synonym};
 const INT_MAX: i64 = i32::MAX as i64;
 const LONG_MAX: i64 = i64::MAX;
 
-pub(crate) const fn same(name: &'static str) -> Synonym {
+pub(crate) const fn synonym(name: &'static str) -> Synonym {
     Synonym { name, factor: 1 }
 }
 
-const fn times(name: &'static str, factor: i64) -> Synonym {
+const fn scaled_synonym(name: &'static str, factor: i64) -> Synonym {
     Synonym { name, factor }
 }
 
@@ -37,14 +37,14 @@ pub static TOPIC_KEYS: &[ConfigKey] = &[
         "cleanup.policy",
         List,
         EachOf(&["compact", "delete"]),
-        &[same("log.cleanup.policy")],
+        &[synonym("log.cleanup.policy")],
         "What happens to old records. 'delete' drops segments whose retention has passed. 'compact' keeps only the last record of each key, and refuses records without a key. An empty value keeps everything.",
     ),
     ConfigKey::topic(
         "compression.gzip.level",
         Int,
         RangeOrDefault(1, 9),
-        &[same("compression.gzip.level")],
+        &[synonym("compression.gzip.level")],
         "The compression level if compression.type is gzip.",
     ),
     ConfigKey::without_effect(
@@ -58,14 +58,14 @@ pub static TOPIC_KEYS: &[ConfigKey] = &[
         "compression.type",
         Text,
         OneOf(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"]),
-        &[same("compression.type")],
+        &[synonym("compression.type")],
         "How batches are stored. 'producer' keeps them as the producer sent them. Any other value recompresses batches that came in another form.",
     ),
     ConfigKey::topic(
         "compression.zstd.level",
         Int,
         Range(-131_072, 22),
-        &[same("compression.zstd.level")],
+        &[synonym("compression.zstd.level")],
         "The compression level if compression.type is zstd.",
     ),
     ConfigKey::topic("confluent.key.schema.validation", Boolean, Any, &[], "Whether the key of each new record must be null, or carry the schema id of a version that is not deleted in the subject TOPIC-key. The leader then decompresses every batch.").with_default("false").low().not_in_kafka("Apache Kafka has no schema registry"),
@@ -74,7 +74,7 @@ pub static TOPIC_KEYS: &[ConfigKey] = &[
         "delete.retention.ms",
         Long,
         Range(0, LONG_MAX),
-        &[same("log.cleaner.delete.retention.ms")],
+        &[synonym("log.cleaner.delete.retention.ms")],
         "How long compaction keeps tombstones and transaction markers. A consumer that lags less than this sees every deletion.",
     ),
 ConfigKey::topic("delivery.delay", Boolean, Any, &[], "Whether a record with the header walser-deliver-at or walser-deliver-after is held back until that time. Once enabled, this setting cannot be disabled, and the topic cannot be compacted.").with_default("false").not_in_kafka("Kafka has no such setting and delivers every record at once"),
@@ -82,7 +82,7 @@ ConfigKey::topic("delivery.delay", Boolean, Any, &[], "Whether a record with the
         "durability",
         Text,
         OneOf(&["fsync", "relaxed"]),
-        &[same("log.durability")],
+        &[synonym("log.durability")],
         "What an acknowledgement with acks=all means. 'fsync': the record is on stable storage. 'relaxed': it is in the page cache, and a power failure may lose it; flush.messages and flush.ms limit how much.",
     )
     .high()
@@ -92,7 +92,7 @@ ConfigKey::topic("errors.deadletterqueue.group.enable", Boolean, Any, &[], "Whet
         "file.delete.delay.ms",
         Long,
         Range(0, LONG_MAX),
-        &[same("log.segment.delete.delay.ms")],
+        &[synonym("log.segment.delete.delay.ms")],
         "How long the files of a dropped segment stay on disk for reads that are still in progress.",
     )
     .low(),
@@ -100,14 +100,14 @@ ConfigKey::topic("errors.deadletterqueue.group.enable", Boolean, Any, &[], "Whet
         "flush.messages",
         Long,
         Range(1, LONG_MAX),
-        &[same("log.flush.interval.messages")],
+        &[synonym("log.flush.interval.messages")],
         "With durability=relaxed, how many records a partition may acknowledge before it is synced. 1 syncs every record. No effect with durability=fsync, which always syncs.",
     ),
     ConfigKey::topic(
         "flush.ms",
         Long,
         Range(0, LONG_MAX),
-        &[same("log.flush.interval.ms"), same("log.flush.scheduler.interval.ms")],
+        &[synonym("log.flush.interval.ms"), synonym("log.flush.scheduler.interval.ms")],
         "With durability=relaxed, how many milliseconds after an append a partition is synced at the latest. 0 syncs before each acknowledgement. No effect with durability=fsync, which always syncs.",
     )
     .differs("Kafka checks it only every log.flush.scheduler.interval.ms, which is never by default; values from 1 to 9 count as 10"),
@@ -116,34 +116,34 @@ ConfigKey::topic("errors.deadletterqueue.group.enable", Boolean, Any, &[], "Whet
         "index.interval.bytes",
         Int,
         Range(0, INT_MAX),
-        &[same("log.index.interval.bytes")],
+        &[synonym("log.index.interval.bytes")],
         "The number of record bytes between two entries of the offset index.",
     )
     .low(),
 ConfigKey::topic("journal.enable", Boolean, Any, &[], "Whether records become durable through the journal, which syncs all partitions at once. The journal keeps a second copy of each record until it reuses that space. With false, each partition syncs its own segment, which is slower, but no copy of a deleted record remains in the journal.").with_default("true").low().not_in_kafka("Kafka has no journal"),
     ConfigKey::topic("key.index.enable", Boolean, Any, &[], "Whether each replica keeps an index of record keys, RocketMQ keys and message ids, so that a search does not have to scan the topic. The index takes 8 bytes for each key and id. Existing records are indexed in the background.").with_default("false").low().not_in_kafka("Kafka has no index of keys"),
     ConfigKey::topic("leader.replication.throttled.replicas", List, Any, &[], "The leaders that are throttled when they send to out-of-sync followers: PARTITION:NODE, or * for all. Sending to replicas that a move adds is always throttled.").with_default("").low(),
-    ConfigKey::topic("local.retention.bytes", Long, Range(-2, LONG_MAX), &[same("log.local.retention.bytes")], "With remote.storage.enable, the size at which a partition drops uploaded segments from its disks. -2 means retention.bytes."),
-    ConfigKey::topic("local.retention.ms", Long, Range(-2, LONG_MAX), &[same("log.local.retention.ms")], "With remote.storage.enable, how many milliseconds after its newest record an uploaded segment is dropped from the disks. -2 means retention.ms."),
+    ConfigKey::topic("local.retention.bytes", Long, Range(-2, LONG_MAX), &[synonym("log.local.retention.bytes")], "With remote.storage.enable, the size at which a partition drops uploaded segments from its disks. -2 means retention.bytes."),
+    ConfigKey::topic("local.retention.ms", Long, Range(-2, LONG_MAX), &[synonym("log.local.retention.ms")], "With remote.storage.enable, how many milliseconds after its newest record an uploaded segment is dropped from the disks. -2 means retention.ms."),
     ConfigKey::topic(
         "max.compaction.lag.ms",
         Long,
         Range(1, LONG_MAX),
-        &[same("log.cleaner.max.compaction.lag.ms")],
+        &[synonym("log.cleaner.max.compaction.lag.ms")],
         "The longest time that a record may stay uncompacted, whatever min.cleanable.dirty.ratio says. Segments are closed early enough for it.",
     ),
     ConfigKey::topic(
         "max.decompressed.message.bytes",
         Int,
         Range(1, INT_MAX),
-        &[same("max.decompressed.message.bytes")],
+        &[synonym("max.decompressed.message.bytes")],
         "The largest decompressed size of one record in a compressed batch, counting its key, value and headers. A whole batch is always limited to 64 MiB.",
     ),
     ConfigKey::topic(
         "max.message.bytes",
         Int,
         Range(0, INT_MAX),
-        &[same("message.max.bytes")],
+        &[synonym("message.max.bytes")],
         "The largest record batch, as it is stored.",
     )
     .high(),
@@ -151,42 +151,42 @@ ConfigKey::topic("journal.enable", Boolean, Any, &[], "Whether records become du
         "message.timestamp.after.max.ms",
         Long,
         Range(0, LONG_MAX),
-        &[same("log.message.timestamp.after.max.ms")],
+        &[synonym("log.message.timestamp.after.max.ms")],
         "How far a record's timestamp may be ahead of the broker's clock. Records further ahead are refused with INVALID_TIMESTAMP.",
     ),
     ConfigKey::topic(
         "message.timestamp.before.max.ms",
         Long,
         Range(0, LONG_MAX),
-        &[same("log.message.timestamp.before.max.ms")],
+        &[synonym("log.message.timestamp.before.max.ms")],
         "How far a record's timestamp may be behind the broker's clock. Records further behind are refused with INVALID_TIMESTAMP.",
     ),
     ConfigKey::topic(
         "message.timestamp.type",
         Text,
         OneOf(&["CreateTime", "LogAppendTime"]),
-        &[same("log.message.timestamp.type")],
+        &[synonym("log.message.timestamp.type")],
         "Which clock gives records their timestamps. CreateTime: the producer's. LogAppendTime: the broker's.",
     ),
     ConfigKey::topic(
         "min.cleanable.dirty.ratio",
         Double,
         Share,
-        &[same("log.cleaner.min.cleanable.ratio")],
+        &[synonym("log.cleaner.min.cleanable.ratio")],
         "The fraction of a partition that must be uncompacted before it is compacted. A lower value compacts more often and saves disk space.",
     ),
     ConfigKey::topic(
         "min.compaction.lag.ms",
         Long,
         Range(0, LONG_MAX),
-        &[same("log.cleaner.min.compaction.lag.ms")],
+        &[synonym("log.cleaner.min.compaction.lag.ms")],
         "The minimum age of a record before it may be compacted.",
     ),
     ConfigKey::topic(
         "min.insync.replicas",
         Int,
         Range(1, INT_MAX),
-        &[same("min.insync.replicas")],
+        &[synonym("min.insync.replicas")],
         "The minimum number of in-sync replicas (ISR) for a write with acks=all. With fewer, the write is refused with NOT_ENOUGH_REPLICAS.",
     )
     .high(),
@@ -206,7 +206,7 @@ ConfigKey::without_effect("remote.copy.lag.ms", Long, "0", Range(-1, LONG_MAX), 
         "retention.bytes",
         Long,
         Range(-1, LONG_MAX),
-        &[same("log.retention.bytes")],
+        &[synonym("log.retention.bytes")],
         "The size at which a partition drops its oldest segments. -1 sets no limit.",
     )
     .high(),
@@ -215,9 +215,9 @@ ConfigKey::without_effect("remote.copy.lag.ms", Long, "0", Range(-1, LONG_MAX), 
         Long,
         Range(-1, LONG_MAX),
         &[
-            same("log.retention.ms"),
-            times("log.retention.minutes", 60_000),
-            times("log.retention.hours", 3_600_000),
+            synonym("log.retention.ms"),
+            scaled_synonym("log.retention.minutes", 60_000),
+            scaled_synonym("log.retention.hours", 3_600_000),
         ],
         "How many milliseconds after its newest record a segment is dropped. -1 keeps it forever.",
     )
@@ -226,14 +226,14 @@ ConfigKey::without_effect("remote.copy.lag.ms", Long, "0", Range(-1, LONG_MAX), 
         "segment.bytes",
         Int,
         Range(1_048_576, INT_MAX),
-        &[same("log.segment.bytes")],
+        &[synonym("log.segment.bytes")],
         "The size at which a segment file is closed and the next one begins. Retention drops whole segments.",
     ),
     ConfigKey::topic(
         "segment.index.bytes",
         Int,
         Range(4, INT_MAX),
-        &[same("log.index.size.max.bytes")],
+        &[synonym("log.index.size.max.bytes")],
         "The size of an offset index at which its segment is closed.",
     )
     .low(),
@@ -248,14 +248,14 @@ ConfigKey::without_effect("remote.copy.lag.ms", Long, "0", Range(-1, LONG_MAX), 
         "segment.ms",
         Long,
         Range(1, LONG_MAX),
-        &[same("log.roll.ms"), times("log.roll.hours", 3_600_000)],
+        &[synonym("log.roll.ms"), scaled_synonym("log.roll.hours", 3_600_000)],
         "How many milliseconds after its first record a segment is closed even if it is not full, so that retention can drop it.",
     ),
     ConfigKey::topic(
         "unclean.leader.election.enable",
         Boolean,
         Any,
-        &[same("unclean.leader.election.enable")],
+        &[synonym("unclean.leader.election.enable")],
         "Whether a replica that is not in sync may become leader if no in-sync replica is left. Records may be lost. It makes no difference to partitions with one replica.",
     )
     .high(),

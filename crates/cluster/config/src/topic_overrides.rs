@@ -11,11 +11,11 @@ use crate::topic::TopicConfig;
 use crate::value;
 
 impl TopicConfig {
-    /// The settings of an existing topic. Where its own compaction lag contradicts the broker's default, its own wins.
+    /// The effective settings of an existing topic. If the minimum compaction lag is above the maximum, the one that the topic has set wins.
     ///
-    /// This cannot fail, and a setting that is not understood (another release may have stored it) counts as not set. Otherwise
-    /// the topic would lose its other settings: a compacted one would lose records to the default policy.
+    /// This cannot fail, and a setting that is not understood (another release may have stored it) counts as not set. Otherwise the topic would lose its other settings: a compacted one would lose records to the default policy.
     #[must_use]
+    #[deprecated = "RN:pub:9956964:in_force:effective"]
     pub fn in_force(broker: &BrokerConfig, overrides: &BTreeMap<String, String>) -> TopicConfig {
         let mut config = TopicConfig::with_overrides(broker, overrides);
         let min = config.log.min_compaction_lag_ms;
@@ -34,68 +34,69 @@ impl TopicConfig {
             return broker.topic_defaults.clone();
         }
 
-        let at = At::source(Source::DynamicTopic);
-        let mut checked = BTreeMap::new();
+        let location = At::from_source(Source::DynamicTopic);
+        let mut valid_overrides = BTreeMap::new();
         for (name, value) in overrides {
-            let known = tables::find(Scope::Topic, name, &at)
-                .and_then(|key| Ok((key.name, value::check(key, value, &at)?)));
-            match known {
+            let result = tables::find(Scope::Topic, name, &location)
+                .and_then(|key| Ok((key.name, value::validate(key, value, &location)?)));
+            match result {
                 Ok((name, value)) => {
-                    checked.insert(name, value);
+                    valid_overrides.insert(name, value);
                 }
                 Err(error) => tracing::warn!(%error, "a stored topic setting is not understood"),
             }
         }
-        TopicConfig::build(broker.settings(), &checked)
+        TopicConfig::build(broker.settings(), &valid_overrides)
     }
 
-    /// Applies `overrides`, the topic's own settings, over the broker's defaults. Refuses those that contradict each other.
+    /// Applies a topic's `overrides` over the broker's defaults. Rejects those that contradict each other.
     pub fn resolve(
         broker: &BrokerConfig,
         overrides: &BTreeMap<String, String>,
     ) -> Result<TopicConfig, ConfigError> {
-        let built = TopicConfig::with_overrides(broker, overrides);
-        let at = At::source(Source::DynamicTopic);
+        let config = TopicConfig::with_overrides(broker, overrides);
+        let location = At::from_source(Source::DynamicTopic);
         if overrides.is_empty() {
-            return Ok(built);
+            return Ok(config);
         }
 
-        let min = built.log.min_compaction_lag_ms;
-        let max = built.log.max_compaction_lag_ms;
+        let min = config.log.min_compaction_lag_ms;
+        let max = config.log.max_compaction_lag_ms;
         if min > max {
             return Err(ConfigError::Conflict {
                 problem: format!(
                     "min.compaction.lag.ms={min} is above max.compaction.lag.ms={max}"
                 ),
                 fix: "lower the first or raise the second".to_owned(),
-                at,
+                at: location,
             });
         }
 
-        if built.delivery_delay && built.log.cleanup.compact {
+        if config.delivery_delay && config.log.cleanup.compact {
             return Err(ConfigError::Conflict {
                 problem: "compaction would drop records that delivery.delay holds back".to_owned(),
                 fix: "set cleanup.policy=delete".to_owned(),
-                at,
+                at: location,
             });
         }
 
-        if built.log.tiering.is_some() {
-            check_tiering(broker, &built, overrides).map_err(|(problem, fix)| {
-                ConfigError::Conflict { problem, fix: fix.to_owned(), at: at.clone() }
+        if config.log.tiering.is_some() {
+            check_tiering(broker, &config, overrides).map_err(|(problem, fix)| {
+                ConfigError::Conflict { problem, fix: fix.to_owned(), at: location.clone() }
             })?;
         }
 
-        if built.dead_letter_enabled && (built.demands_key_schema || built.demands_value_schema) {
+        if config.dead_letter_enabled && (config.demands_key_schema || config.demands_value_schema)
+        {
             return Err(ConfigError::Conflict {
                 problem:
                     "a topic for dead letters has to take any record, so it cannot demand schemas"
                         .to_owned(),
                 fix: "switch its schema validation off".to_owned(),
-                at,
+                at: location,
             });
         }
-        Ok(built)
+        Ok(config)
     }
 }
 
@@ -103,7 +104,7 @@ impl TopicConfig {
 /// problem and its fix.
 fn check_tiering(
     broker: &BrokerConfig,
-    built: &TopicConfig,
+    config: &TopicConfig,
     overrides: &BTreeMap<String, String>,
 ) -> Result<(), (String, &'static str)> {
     if broker.remote.bucket.is_none() {
@@ -112,15 +113,17 @@ fn check_tiering(
             "start all nodes with remote.storage.url",
         ));
     }
-    for (name, whole) in
-        [("retention.ms", built.log.retention_ms), ("retention.bytes", built.log.retention_bytes)]
+    for (name, total) in
+        [("retention.ms", config.log.retention_ms), ("retention.bytes", config.log.retention_bytes)]
     {
-        let local = overrides.get(&format!("local.{name}")).and_then(|it| it.parse::<i64>().ok());
-        if let Some((local, whole)) = local.zip(whole)
-            && u64::try_from(local).map_or(local == -1, |it| it > whole)
+        let local =
+            overrides.get(&format!("local.{name}")).and_then(|value| value.parse::<i64>().ok());
+        if let Some((local, total)) = local.zip(total)
+            // -1 means no local limit, which exceeds any total one. -2 means the same as the total.
+            && u64::try_from(local).map_or(local == -1, |limit| limit > total)
         {
             let problem = format!(
-                "local.{name}={local} keeps more than {name}={whole}, which covers both tiers"
+                "local.{name}={local} keeps more than {name}={total}, which covers both tiers"
             );
             return Err((problem, "lower the first or raise the second"));
         }

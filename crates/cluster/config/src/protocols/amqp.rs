@@ -5,7 +5,7 @@ pub(crate) mod keys;
 use std::time::Duration;
 
 use crate::list;
-use crate::reader::Reader;
+use crate::reader::SettingsReader;
 
 /// The broker's `amqp.*` and `stomp.*` settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,18 +29,19 @@ pub struct AmqpConfig {
 }
 
 impl AmqpConfig {
-    pub(crate) fn read(read: Reader<'_>) -> AmqpConfig {
+    /// Reads the `amqp.*` and `stomp.*` settings.
+    pub(crate) fn read(reader: SettingsReader<'_>) -> AmqpConfig {
         let list =
-            |name| list::items(&read.text(name).unwrap_or_default()).map(str::to_owned).collect();
+            |name| list::items(&reader.text(name).unwrap_or_default()).map(str::to_owned).collect();
         AmqpConfig {
             listeners: list("amqp.listeners"),
             stomp_listeners: list("stomp.listeners"),
             management_listeners: list("amqp.management.listeners"),
             metrics_listeners: list("amqp.metrics.listeners"),
-            announces_rabbitmq: read.parsed("amqp.announce.rabbitmq"),
-            consumer_timeout: Duration::from_millis(read.parsed("amqp.consumer.timeout.ms")),
-            connections_max: read.parsed("amqp.max.connections"),
-            message_bytes_max: read.parsed("amqp.max.message.bytes"),
+            announces_rabbitmq: reader.parsed("amqp.announce.rabbitmq"),
+            consumer_timeout: Duration::from_millis(reader.parsed("amqp.consumer.timeout.ms")),
+            connections_max: reader.parsed("amqp.max.connections"),
+            message_bytes_max: reader.parsed("amqp.max.message.bytes"),
         }
     }
 }

@@ -4,7 +4,7 @@ pub(crate) mod keys;
 
 use crate::broker::BrokerConfig;
 use crate::list;
-use crate::reader::Reader;
+use crate::reader::SettingsReader;
 
 /// The `http.*` settings.
 #[derive(Clone, Debug)]
@@ -24,14 +24,14 @@ pub struct HttpConfig {
 }
 
 impl BrokerConfig {
-    /// The settings of the HTTP front end.
+    /// Reads the `http.*` settings, and normalizes their URLs and the path prefix.
     #[must_use]
     pub fn http(&self) -> HttpConfig {
-        let read = Reader { settings: self.settings() };
-        let text = |name| read.text(name).unwrap_or_default();
+        let reader = SettingsReader { settings: self.settings() };
+        let text = |name| reader.text(name).unwrap_or_default();
         let urls = |name| {
             list::items(&text(name))
-                .map(|it| it.trim_end_matches('/').to_ascii_lowercase())
+                .map(|url| url.trim_end_matches('/').to_ascii_lowercase())
                 .collect()
         };
         let prefix = text("http.path.prefix");
@@ -41,11 +41,11 @@ impl BrokerConfig {
             allowed_origins: urls("http.allowed.origins"),
             path_prefix: prefix
                 .split('/')
-                .filter(|it| !it.is_empty())
-                .flat_map(|it| ["/", it])
+                .filter(|segment| !segment.is_empty())
+                .flat_map(|segment| ["/", segment])
                 .collect(),
-            console_dir: read.text("http.console.dir"),
-            write_timeout_ms: read.parsed("http.write.timeout.ms"),
+            console_dir: reader.text("http.console.dir"),
+            write_timeout_ms: reader.parsed("http.write.timeout.ms"),
         }
     }
 }

@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use crate::error::{At, ConfigError};
 use crate::list;
-use crate::reader::Reader;
+use crate::reader::SettingsReader;
 
 /// Each message is compared with the rules one by one.
 const RULES_MAX: usize = 1_000;
 
 /// A topic mapping: messages whose MQTT topic name begins with `prefix` are stored in `topic`.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:6309144:Rule:MqttMappingRule"]
 pub struct Rule {
     /// Empty, or with a final slash.
     pub prefix: Arc<str>,
@@ -68,35 +69,39 @@ impl MqttConfig {
             .then(|| MqttConfig::batch_bytes_for(self.packet_bytes_max))
     }
     /// Reads the `mqtt.*` settings. Adds invalid topic mappings and filters to `errors`.
-    pub(crate) fn read(read: Reader<'_>, errors: &mut Vec<ConfigError>) -> MqttConfig {
-        let text = |name| read.text(name).unwrap_or_default();
-        let mut refuse = |key: &'static str, value: &str, expected: &str| {
-            if let Some(setting) = read.settings.explicit(key).first() {
+    pub(crate) fn read(reader: SettingsReader<'_>, errors: &mut Vec<ConfigError>) -> MqttConfig {
+        let text = |name| reader.text(name).unwrap_or_default();
+        let mut add_error = |key: &'static str, value: &str, expected: &str| {
+            if let Some(setting) = reader.settings.explicit(key).first() {
                 let value = value.to_owned();
                 let expected = expected.to_owned();
-                let at = At::source(setting.source.clone());
-                errors.push(ConfigError::Value { key, value, expected, at });
+                let location = At::from_source(setting.source.clone());
+                errors.push(ConfigError::Value { key, value, expected, at: location });
             }
         };
 
         let default_rule = Rule { prefix: "".into(), topic: text("mqtt.topic").into() };
-        if !is_topic(&default_rule.topic) {
-            refuse("mqtt.topic", &default_rule.topic, "a topic name that does not begin with '__'");
+        if !is_valid_log_topic(&default_rule.topic) {
+            add_error(
+                "mqtt.topic",
+                &default_rule.topic,
+                "a topic name that does not begin with '__'",
+            );
         }
 
         let mut rules = Vec::new();
         for item in list::items(&text("mqtt.rules")) {
-            match parse(item, &rules, &default_rule) {
+            match parse_rule(item, &rules, &default_rule) {
                 Ok(rule) => rules.push(rule),
-                Err(expected) => refuse("mqtt.rules", item, expected),
+                Err(expected) => add_error("mqtt.rules", item, expected),
             }
         }
 
-        rules.sort_by_key(|it| std::cmp::Reverse(it.prefix.len()));
+        rules.sort_by_key(|rule| std::cmp::Reverse(rule.prefix.len()));
         let exchange_filters =
             Vec::from_iter(list::items(&text("mqtt.amq.topic.filters")).map(str::to_owned));
-        for filter in exchange_filters.iter().filter(|it| !names::is_filter(it)) {
-            refuse(
+        for filter in exchange_filters.iter().filter(|filter| !names::is_filter(filter)) {
+            add_error(
                 "mqtt.amq.topic.filters",
                 filter,
                 "filters such as plant/#, with commas between them",
@@ -105,16 +110,16 @@ impl MqttConfig {
 
         MqttConfig {
             listeners: list::items(&text("mqtt.listeners")).map(str::to_owned).collect(),
-            connections_max: read.parsed("mqtt.max.connections"),
-            in_flight_max: read.parsed("mqtt.max.inflight"),
-            packet_bytes_max: read.parsed("mqtt.max.packet.bytes"),
-            queued_ms_max: read.parsed("mqtt.max.queued.ms"),
-            retained_bytes_max: read.parsed("mqtt.max.retained.bytes"),
-            expiry_seconds_max: read.parsed("mqtt.max.session.expiry.seconds"),
-            sessions_max: read.parsed("mqtt.max.sessions"),
-            state_partitions: read.parsed("mqtt.state.topic.num.partitions"),
-            subscriptions_max: read.parsed("mqtt.max.subscriptions"),
-            drops_denied: read.boolean("mqtt.drop.denied"),
+            connections_max: reader.parsed("mqtt.max.connections"),
+            in_flight_max: reader.parsed("mqtt.max.inflight"),
+            packet_bytes_max: reader.parsed("mqtt.max.packet.bytes"),
+            queued_ms_max: reader.parsed("mqtt.max.queued.ms"),
+            retained_bytes_max: reader.parsed("mqtt.max.retained.bytes"),
+            expiry_seconds_max: reader.parsed("mqtt.max.session.expiry.seconds"),
+            sessions_max: reader.parsed("mqtt.max.sessions"),
+            state_partitions: reader.parsed("mqtt.state.topic.num.partitions"),
+            subscriptions_max: reader.parsed("mqtt.max.subscriptions"),
+            drops_denied: reader.boolean("mqtt.drop.denied"),
             exchange_filters,
             rules,
             default_rule,
@@ -122,6 +127,7 @@ impl MqttConfig {
     }
 
     /// All topic mappings, the longest prefix first. The last one is the default, with the empty prefix.
+    #[deprecated = "RN:pub:419536:rules:mapping_rules"]
     pub fn rules(&self) -> impl Iterator<Item = &Rule> {
         self.rules.iter().chain([&self.default_rule])
     }
@@ -130,34 +136,36 @@ impl MqttConfig {
     /// covers all names which the filter matches.
     #[must_use]
     pub fn rule_for(&self, name: &str) -> &Rule {
-        self.rules.iter().find(|it| name.starts_with(&*it.prefix)).unwrap_or(&self.default_rule)
+        self.rules.iter().find(|rule| name.starts_with(&*rule.prefix)).unwrap_or(&self.default_rule)
     }
 
     /// Converts an MQTT topic name to its routing key at AMQP's exchange `amq.topic`. `None` if `mqtt.amq.topic.filters` does not match
     /// the name, or if it is too long for a routing key.
     #[must_use]
-    pub fn routing_key_of(&self, name: &str) -> Option<String> {
-        let is_shared = self.exchange_filters.iter().any(|it| names::matches(it, name));
-        (is_shared && name.len() <= u8::MAX.into()).then(|| swap_separators(name))
+    pub fn routing_key_of(&self, mqtt_topic: &str) -> Option<String> {
+        let is_bridged =
+            self.exchange_filters.iter().any(|filter| names::matches(filter, mqtt_topic));
+        (is_bridged && mqtt_topic.len() <= u8::MAX.into()).then(|| swap_separators(mqtt_topic))
     }
 
     /// Converts a routing key at AMQP's exchange `amq.topic` to its MQTT topic name. `None` if that is no valid name, or if
     /// `mqtt.amq.topic.filters` does not match it.
     #[must_use]
+    #[deprecated = "RN:pub:6799793:name_of_key:mqtt_topic_of_routing_key"]
     pub fn name_of_key(&self, key: &str) -> Option<String> {
         if self.exchange_filters.is_empty() {
             return None;
         }
 
-        let is_shared =
-            |name: &str| self.exchange_filters.iter().any(|it| names::matches(it, name));
-        Some(swap_separators(key)).filter(|it| names::is_name(it) && is_shared(it))
+        let is_bridged =
+            |name: &str| self.exchange_filters.iter().any(|filter| names::matches(filter, name));
+        Some(swap_separators(key)).filter(|name| names::is_name(name) && is_bridged(name))
     }
 }
 
 /// Swaps slashes and dots. RabbitMQ converts between MQTT topic names and routing keys in the same way.
 fn swap_separators(text: &str) -> String {
-    let swap = |it| match it {
+    let swap = |character| match character {
         '/' => '.',
         '.' => '/',
         other => other,
@@ -165,34 +173,34 @@ fn swap_separators(text: &str) -> String {
     text.chars().map(swap).collect()
 }
 
-fn is_topic(name: &str) -> bool {
+fn is_valid_log_topic(name: &str) -> bool {
     metadata::check_topic_name(name).is_ok() && !name.starts_with("__")
 }
 
 /// Whether `text`, which follows an equals sign, is a topic name and then a space, a semicolon or the like. That suggests two mappings
 /// with another separator than a comma.
-fn ends_a_rule(text: &str) -> bool {
-    let is_separator = |it: char| it.is_whitespace() || ";|，；、".contains(it);
-    text.trim_start().split_once(is_separator).is_some_and(|(topic, _)| is_topic(topic))
+fn has_wrong_separator(text: &str) -> bool {
+    let is_separator =
+        |character: char| character.is_whitespace() || ";|，；、".contains(character);
+    text.trim_start().split_once(is_separator).is_some_and(|(topic, _)| is_valid_log_topic(topic))
 }
 
-/// Parses one `PREFIX=TOPIC` of `mqtt.rules`. `orders`, `orders/` and `orders/#` are the same prefix. The prefix and the topic must
-/// differ from those of the `earlier` mappings and of the default. The error says what was expected.
-fn parse(item: &str, earlier: &[Rule], default_rule: &Rule) -> Result<Rule, &'static str> {
+/// Parses one `PREFIX=TOPIC` of `mqtt.rules`, which maps a prefix of MQTT topics to a Kafka topic. `orders`, `orders/` and `orders/#` are the same prefix. The prefix and the topic must differ from those of the `earlier` mappings and of the default. The error says what was expected.
+fn parse_rule(item: &str, earlier: &[Rule], default_rule: &Rule) -> Result<Rule, &'static str> {
     const FORM: &str = "PREFIX/=TOPIC, with no wildcard in the prefix and no '__' before the topic";
     let (prefix, topic) = item.rsplit_once('=').ok_or(FORM)?;
     let topic = topic.trim();
-    let stem = metadata::mqtt_stem(prefix);
-    if !names::is_name(stem) || !is_topic(topic) {
+    let bare_prefix = metadata::mqtt_stem(prefix);
+    if !names::is_name(bare_prefix) || !is_valid_log_topic(topic) {
         return Err(FORM);
     }
-    if stem.split('=').skip(1).any(ends_a_rule) {
+    if bare_prefix.split('=').skip(1).any(has_wrong_separator) {
         return Err("a comma between two mappings");
     }
 
-    let rule = Rule { prefix: format!("{stem}/").into(), topic: topic.into() };
+    let rule = Rule { prefix: format!("{bare_prefix}/").into(), topic: topic.into() };
     let mut others = earlier.iter().chain([default_rule]);
-    if others.any(|it| it.prefix == rule.prefix || it.topic == rule.topic) {
+    if others.any(|other| other.prefix == rule.prefix || other.topic == rule.topic) {
         return Err(
             "a prefix and a topic that no other mapping has, and not the topic of mqtt.topic",
         );

@@ -5,7 +5,7 @@ pub(crate) mod keys;
 use std::time::Duration;
 
 use crate::list;
-use crate::reader::Reader;
+use crate::reader::SettingsReader;
 
 /// The broker's `nats.*` and `service.*` settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,22 +38,24 @@ pub struct NatsConfig {
 
 impl NatsConfig {
     /// Reads the `nats.*` and `service.*` settings.
-    pub(crate) fn read(read: Reader<'_>) -> NatsConfig {
+    pub(crate) fn read(reader: SettingsReader<'_>) -> NatsConfig {
         let list =
-            |name| list::items(&read.text(name).unwrap_or_default()).map(str::to_owned).collect();
+            |name| list::items(&reader.text(name).unwrap_or_default()).map(str::to_owned).collect();
         NatsConfig {
             listeners: list("nats.listeners"),
             websocket_listeners: list("nats.websocket.listeners"),
-            advertised: read.text("nats.advertised.address").filter(|it| !it.is_empty()),
-            lame_duck: Duration::from_millis(read.parsed("nats.lame.duck.ms")),
-            connections_max: read.parsed("nats.max.connections"),
-            payload_bytes_max: read.parsed("nats.max.payload.bytes"),
-            pending_bytes_max: read.parsed("nats.max.pending.bytes"),
-            subscriptions_max: read.parsed("nats.max.subscriptions"),
-            ping_interval: Duration::from_millis(read.parsed("nats.ping.interval.ms")),
-            actors_max: read.parsed("service.max.actors"),
-            state_bytes_max: read.parsed("service.max.state.bytes"),
-            actor_partitions: read.parsed("service.state.topic.num.partitions"),
+            advertised: reader
+                .text("nats.advertised.address")
+                .filter(|address| !address.is_empty()),
+            lame_duck: Duration::from_millis(reader.parsed("nats.lame.duck.ms")),
+            connections_max: reader.parsed("nats.max.connections"),
+            payload_bytes_max: reader.parsed("nats.max.payload.bytes"),
+            pending_bytes_max: reader.parsed("nats.max.pending.bytes"),
+            subscriptions_max: reader.parsed("nats.max.subscriptions"),
+            ping_interval: Duration::from_millis(reader.parsed("nats.ping.interval.ms")),
+            actors_max: reader.parsed("service.max.actors"),
+            state_bytes_max: reader.parsed("service.max.state.bytes"),
+            actor_partitions: reader.parsed("service.state.topic.num.partitions"),
         }
     }
 }

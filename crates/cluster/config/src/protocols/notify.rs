@@ -3,7 +3,7 @@
 pub(crate) mod keys;
 
 use crate::list;
-use crate::reader::Reader;
+use crate::reader::SettingsReader;
 
 /// The broker's `notify.*` settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,15 +23,16 @@ pub struct NotifyConfig {
 }
 
 impl NotifyConfig {
-    pub(crate) fn read(read: Reader<'_>) -> NotifyConfig {
-        let categories = read.text("notify.long.term.categories").unwrap_or_default();
+    /// Reads the `notify.*` settings, which configure notifications to end users.
+    pub(crate) fn read(reader: SettingsReader<'_>) -> NotifyConfig {
+        let categories = reader.text("notify.long.term.categories").unwrap_or_default();
         NotifyConfig {
-            channels_file: read.text("notify.channels.file").filter(|it| !it.is_empty()),
+            channels_file: reader.text("notify.channels.file").filter(|path| !path.is_empty()),
             long_term_categories: list::items(&categories).map(str::to_owned).collect(),
-            state_bytes_max: read.parsed("notify.max.state.bytes"),
-            streams_max: read.parsed("notify.max.streams"),
-            retention_ms: read.parsed("notify.retention.ms"),
-            partitions: read.parsed("notify.state.topic.num.partitions"),
+            state_bytes_max: reader.parsed("notify.max.state.bytes"),
+            streams_max: reader.parsed("notify.max.streams"),
+            retention_ms: reader.parsed("notify.retention.ms"),
+            partitions: reader.parsed("notify.state.topic.num.partitions"),
         }
     }
 }

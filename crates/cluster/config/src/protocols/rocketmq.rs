@@ -3,7 +3,7 @@
 pub(crate) mod keys;
 
 use crate::list;
-use crate::reader::Reader;
+use crate::reader::SettingsReader;
 
 /// `rocketmq.consume.order`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,18 +43,18 @@ pub struct RocketMqConfig {
 
 impl RocketMqConfig {
     /// Reads the `rocketmq.*` settings.
-    pub(crate) fn read(read: Reader<'_>) -> RocketMqConfig {
+    pub(crate) fn read(reader: SettingsReader<'_>) -> RocketMqConfig {
         let list =
-            |name| list::items(&read.text(name).unwrap_or_default()).map(str::to_owned).collect();
+            |name| list::items(&reader.text(name).unwrap_or_default()).map(str::to_owned).collect();
         RocketMqConfig {
             listeners: list("rocketmq.listeners"),
             remoting_listeners: list("rocketmq.remoting.listeners"),
-            remoting_address: read
+            remoting_address: reader
                 .text("rocketmq.remoting.advertised.address")
-                .map(|it| it.trim().to_owned())
-                .filter(|it| !it.is_empty()),
-            traces: read.boolean("rocketmq.trace.enable"),
-            check_interval_ms: read.parsed("rocketmq.transaction.check.interval.ms"),
+                .map(|address| address.trim().to_owned())
+                .filter(|address| !address.is_empty()),
+            traces: reader.boolean("rocketmq.trace.enable"),
+            check_interval_ms: reader.parsed("rocketmq.transaction.check.interval.ms"),
         }
     }
 }
