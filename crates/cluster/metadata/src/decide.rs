@@ -13,23 +13,23 @@ mod configs;
 pub(crate) mod defaults;
 mod demotions;
 mod directories;
-mod draft;
 mod elections;
 mod mirror_steps;
 mod mirrors;
 mod moves;
 mod mutant;
 mod partitions;
+mod pending_changes;
+mod placement_commands;
 mod policy;
+mod reconcile;
 pub(crate) mod recovery;
+mod replica_problems;
 mod restore;
-mod steer;
-mod tend;
 mod tier_settings;
 mod tiers;
 mod topics;
 pub(crate) mod topology;
-mod trouble;
 
 use std::collections::BTreeMap;
 
@@ -37,25 +37,28 @@ use env::Random;
 use records::Offset;
 use uuid::Uuid;
 
-use self::changes::View;
+use self::changes::DecisionContext;
 pub use self::defaults::Defaults;
-use self::draft::Draft;
-use self::mutant::{Mutant, is_planted};
+use self::elections::ElectionType;
+use self::mutant::{Mutant, is_injected};
+use self::pending_changes::PendingChanges;
+pub use self::placement_commands::may_leave;
 pub use self::restore::{restoring, was_secured};
-pub use self::steer::may_leave;
+use self::topics::TopicPurpose;
+use crate::controller_error::Refusal;
 use crate::ids::NodeId;
 use crate::image::Image;
 use crate::image::settings::ConfigResource;
 use crate::level::Level;
 use crate::limits::PRODUCER_ID_BLOCK_MAX;
 use crate::operation::{ConfigAlteration, Operation, Outcome, ProducerIdBlock};
+use crate::placement_control::PartitionAtEpoch;
 use crate::record::MetadataRecord;
-use crate::refusal::Refusal;
 use crate::safety::Identity;
-use crate::steering::PartitionAtEpoch;
 
-/// Decides `operation` against `image`. `random` supplies topic ids and the broker at which replica
-/// placement starts. A validation returns its outcome and no records.
+/// Decides a controller `operation` against `image`. Returns the metadata records to commit and the outcome for the caller; a dry run returns no records.
+///
+/// `random` supplies topic ids and the broker at which replica placement starts.
 #[must_use]
 pub fn decide(
     image: &Image,
@@ -63,9 +66,13 @@ pub fn decide(
     defaults: &Defaults,
     random: &dyn Random,
 ) -> (Vec<MetadataRecord>, Outcome) {
-    let view = View { image, defaults };
-    let mut draft =
-        Draft { image: image.clone(), defaults: *defaults, records: Vec::new(), replayed: 0 };
+    let view = DecisionContext { image, defaults };
+    let mut draft = PendingChanges {
+        image: image.clone(),
+        defaults: *defaults,
+        records: Vec::new(),
+        replayed_count: 0,
+    };
     let outcome = match operation {
         Operation::As(login, operation) if login.check(&image.policy).is_ok() => {
             return decide(image, operation, defaults, random);
@@ -77,40 +84,48 @@ pub fn decide(
         Operation::Lease { name, holder, now_ms, until_ms } => {
             let is_taken = |(other, end_ms): &(u64, i64)| other != holder && now_ms < end_ms;
             if image.leases.get(name).is_some_and(is_taken) {
-                Outcome::Noted(Err(checks::invalid(format!("Another run has the lease {name}."))))
+                Outcome::Noted(Err(checks::invalid_request(format!(
+                    "Another run has the lease {name}."
+                ))))
             } else {
-                let held = until_ms.map(|end_ms| (*holder, end_ms));
-                draft.write(vec![MetadataRecord::Lease { name: name.clone(), held }]);
+                let holder_and_end = until_ms.map(|end_ms| (*holder, end_ms));
+                draft.append(vec![MetadataRecord::Lease {
+                    name: name.clone(),
+                    held: holder_and_end,
+                }]);
                 Outcome::Noted(Ok(()))
             }
         }
-        Operation::ReserveStop { node, now_ms, beside } => {
-            let reserved = steer::reserve_stop(image, *node, *now_ms, beside);
-            Outcome::Noted(reserved.map(|record| draft.write(vec![record])))
+        Operation::ReserveStop { node, now_ms, beside: stopping_nodes } => {
+            let reservation =
+                placement_commands::reserve_stop(image, *node, *now_ms, stopping_nodes);
+            Outcome::Noted(reservation.map(|record| draft.append(vec![record])))
         }
         Operation::Bootstrap { cluster_id, features } => {
-            draft.write(bootstrap(image, cluster_id, features, random));
+            draft.append(bootstrap_records(image, cluster_id, features, random));
             Outcome::Bootstrapped
         }
         Operation::CreateTopics { topics, .. } => {
-            let is_for_queue = false;
-            Outcome::TopicsCreated(topics::create(&mut draft, topics, is_for_queue, random))
+            let results = topics::create_topics(&mut draft, topics, TopicPurpose::Ordinary, random);
+            Outcome::TopicsCreated(results)
         }
-        Operation::AdoptTopics { node, topics, next_producer_id } => {
-            Outcome::TopicsAdopted(adopt::adopt(&mut draft, *node, topics, *next_producer_id))
-        }
-        Operation::DeleteTopics { ids } => {
-            Outcome::TopicsDeleted(draft.each(ids, |image, id| topics::delete(image, *id)))
-        }
+        Operation::AdoptTopics { node, topics, next_producer_id } => Outcome::TopicsAdopted(
+            adopt::adopt_topics(&mut draft, *node, topics, *next_producer_id),
+        ),
+        Operation::DeleteTopics { ids } => Outcome::TopicsDeleted(
+            draft.decide_each(ids, |image, id| topics::delete_topic(image, *id)),
+        ),
         Operation::CreatePartitions { topics, now_ms, .. } => {
-            let grower = topics::Grower::User { now_ms: *now_ms };
-            Outcome::PartitionsCreated(topics::grow(&mut draft, topics, grower, random))
+            let grower = topics::PartitionRequester::User { now_ms: *now_ms };
+            Outcome::PartitionsCreated(topics::create_partitions(
+                &mut draft, topics, grower, random,
+            ))
         }
         Operation::AlterConfigs { alterations, .. } => {
-            let results = draft.each(alterations, configs::alter);
-            if alterations.iter().any(may_lower_min_in_sync) {
-                let records = draft.view().review_eligible();
-                draft.write(records);
+            let results = draft.decide_each(alterations, configs::alter_config);
+            if alterations.iter().any(may_lower_min_isr) {
+                let records = draft.context().recompute_eligible_replicas();
+                draft.append(records);
             }
             Outcome::ConfigsAltered(results)
         }
@@ -126,150 +141,171 @@ pub fn decide(
         } => {
             let registration = brokers::Registration {
                 node: *node,
-                previous: *previous,
+                previous_epoch: *previous,
                 incarnation: *incarnation,
                 endpoints,
                 rack: rack.as_deref(),
                 directories,
-                replaced,
+                replaced_directories: replaced,
                 fenced: *fenced,
             };
-            Outcome::BrokerRegistered(draft.one(brokers::register(view, &registration)))
+            Outcome::BrokerRegistered(draft.append_decision(brokers::register(view, &registration)))
         }
         Operation::FenceBroker { node, epoch } => {
-            Outcome::BrokerFenced(draft.one(brokers::fence(view, *node, *epoch)))
+            Outcome::BrokerFenced(draft.append_decision(brokers::fence(view, *node, *epoch)))
         }
-        Operation::HandOver { node, epoch } => {
-            Outcome::BrokerFenced(draft.one(brokers::hand_over(view, *node, *epoch)))
-        }
+        Operation::HandOver { node, epoch } => Outcome::BrokerFenced(
+            draft.append_decision(brokers::fence_for_shutdown(view, *node, *epoch)),
+        ),
         Operation::UnfenceBroker { node, epoch } => {
-            Outcome::BrokerFenced(draft.one(brokers::unfence(view, *node, *epoch)))
+            Outcome::BrokerFenced(draft.append_decision(brokers::unfence(view, *node, *epoch)))
         }
         Operation::UnregisterBroker { node } => {
-            Outcome::BrokerUnregistered(draft.one(brokers::unregister(view, *node)))
+            Outcome::BrokerUnregistered(draft.append_decision(brokers::unregister(view, *node)))
         }
         Operation::AllocateProducerIds { node, count } => {
-            Outcome::ProducerIds(draft.one(producer_ids(image, *node, *count)))
+            Outcome::ProducerIds(draft.append_decision(allocate_producer_ids(image, *node, *count)))
         }
         Operation::UpdateFeatures { levels, .. } => {
             let mut results = BTreeMap::new();
             for (name, level) in levels {
-                let decision = feature(draft.image(), name, *level);
-                results.insert(name.clone(), draft.one(decision));
+                let decision = update_feature(draft.image(), name, *level);
+                results.insert(name.clone(), draft.append_decision(decision));
             }
             Outcome::FeaturesUpdated(results)
         }
         Operation::AlterPartitions { node, broker_epoch, changes } => {
             let results = changes.iter().map(|change| {
-                let decision = partitions::alter(draft.view(), *node, *broker_epoch, change);
+                let decision = partitions::alter_isr(draft.context(), *node, *broker_epoch, change);
                 if let Err(Refusal::IneligibleReplica { node }) = decision {
-                    let voiding = partitions::void(draft.image(), change, node);
-                    draft.write(voiding.into_iter().collect());
+                    let epoch_bump = partitions::invalidate_isr_change(draft.image(), change, node);
+                    draft.append(epoch_bump.into_iter().collect());
                 }
-                draft.one(decision)
+                draft.append_decision(decision)
             });
             Outcome::PartitionsAltered(results.collect())
         }
-        Operation::ElectLeaders { partitions, unclean } => Outcome::LeadersElected(
-            elections::on_request(&mut draft, partitions.as_deref(), *unclean),
-        ),
+        Operation::ElectLeaders { partitions, unclean } => {
+            let election_type =
+                if *unclean { ElectionType::Unclean } else { ElectionType::Preferred };
+            Outcome::LeadersElected(elections::elect_leaders(
+                &mut draft,
+                partitions.as_deref(),
+                election_type,
+            ))
+        }
         Operation::Reassign { partitions, may_change_factor } => {
-            Outcome::Reassigned(draft.each_in_view(partitions, |view, request| {
+            Outcome::Reassigned(draft.decide_each_in_context(partitions, |view, request| {
                 Ok((moves::reassign(view, request, *may_change_factor)?, ()))
             }))
         }
         Operation::ChangeDirectory(change) => Outcome::DirectoryChanged(
-            moves::change_directory(image, change).map(|records| draft.write(records)),
+            moves::change_directory(image, change).map(|records| draft.append(records)),
         ),
         Operation::ChangePolicy(changes) => {
-            Outcome::PolicyChanged(policy::change_each(&mut draft, changes, random))
+            Outcome::PolicyChanged(policy::change_policy(&mut draft, changes, random))
         }
         Operation::ChangePolicyAs { login, administrators, changes } => {
             let (login, administrators) = (login.as_ref(), administrators.as_ref());
-            let results = policy::change_as(&mut draft, login, administrators, changes, random);
+            let results =
+                policy::change_policy_as(&mut draft, login, administrators, changes, random);
             Outcome::PolicyChanged(results)
         }
         Operation::Tend => {
-            draft.write(tend::tend(view));
+            draft.append(reconcile::reconcile_partitions(view));
             Outcome::Tended
         }
         Operation::Upgrade(level) => {
             if *level > image.level() {
-                draft.write(vec![MetadataRecord::Level(*level)]);
+                draft.append(vec![MetadataRecord::Level(*level)]);
             }
             Outcome::Noted(Ok(()))
         }
         Operation::Announce(node, values) => {
-            draft.write(crate::shared_settings::announce(image, *node, values));
-            if draft.records.iter().any(|it| matches!(it, MetadataRecord::AgreedSettings(_))) {
+            draft.append(crate::shared_settings::announce_settings(image, *node, values));
+            if draft
+                .records
+                .iter()
+                .any(|record| matches!(record, MetadataRecord::AgreedSettings(_)))
+            {
                 // `min.insync.replicas` may be lower now.
-                let records = draft.view().review_eligible();
-                draft.write(records);
+                let records = draft.context().recompute_eligible_replicas();
+                draft.append(records);
             }
             Outcome::Noted(Ok(()))
         }
-        Operation::ReportLoss { node, previous, loss } => {
-            Outcome::Noted(draft.one(brokers::report_loss(view, *node, *previous, loss)))
-        }
+        Operation::ReportLoss { node, previous, loss } => Outcome::Noted(
+            draft.append_decision(brokers::report_loss(view, *node, *previous, loss)),
+        ),
         Operation::Dispute { node, broker_epoch, partitions } => {
-            Outcome::Noted(checks::check_epoch(image, *node, *broker_epoch).map(|_| {
+            Outcome::Noted(checks::check_broker_epoch(image, *node, *broker_epoch).map(|_| {
                 // A partition in a later epoch has another leader, which the follower judges again.
-                draft.each_in_view(partitions, |view, led| {
-                    elections::dispute(view, *node, *led).map(|records| (records, ()))
+                draft.decide_each_in_context(partitions, |view, partition| {
+                    elections::depose_leader(view, *node, *partition).map(|records| (records, ()))
                 });
             }))
         }
-        Operation::RenewLeader(led) => {
-            Outcome::Noted(elections::renew(view, *led).map(|records| draft.write(records)))
-        }
+        Operation::RenewLeader(partition) => Outcome::Noted(
+            elections::bump_leader_epoch(view, *partition).map(|records| draft.append(records)),
+        ),
         Operation::ForceLeaders(choices) => {
-            Outcome::LeadersElected(elections::force(&mut draft, choices))
+            Outcome::LeadersElected(elections::force_leaders(&mut draft, choices))
         }
         Operation::Settle(offsets) => {
-            draft.each_in_view(offsets, settle);
+            draft.decide_each_in_context(offsets, record_replicated_offset);
             Outcome::Noted(Ok(()))
         }
-        Operation::Steer(steer) => Outcome::Noted(steer::steer(&mut draft, steer)),
-        Operation::Tier(tier) => {
-            Outcome::Noted(tiers::decide(view, tier).map(|it| draft.write(it)))
+        Operation::Steer(command) => {
+            Outcome::Noted(placement_commands::decide_placement_command(&mut draft, command))
         }
-        Operation::Restore(part) => {
-            Outcome::Noted(restore::decide(image, part).map(|it| draft.write(it)))
+        Operation::Tier(tier) => Outcome::Noted(
+            tiers::decide_tier_operation(view, tier).map(|records| draft.append(records)),
+        ),
+        Operation::Restore(part) => Outcome::Noted(
+            restore::accept_backup_chunk(image, part).map(|records| draft.append(records)),
+        ),
+        Operation::Mirror(request) => {
+            Outcome::Noted(mirrors::decide_mirror_operation(&mut draft, request, random))
         }
-        Operation::Mirror(it) => Outcome::Noted(mirrors::decide(&mut draft, it, random)),
         Operation::Declare(pattern, mode) => {
-            let checked = mode.iter().try_for_each(|it| image.services().check(pattern, it));
-            if checked.is_ok() && image.services().get(pattern) != mode.as_ref() {
-                draft.write(vec![MetadataRecord::Declaration {
+            let validation = mode.iter().try_for_each(|mode| image.services().check(pattern, mode));
+            if validation.is_ok() && image.services().get(pattern) != mode.as_ref() {
+                draft.append(vec![MetadataRecord::Declaration {
                     pattern: pattern.clone(),
                     mode: mode.clone(),
                 }]);
             }
-            Outcome::Noted(checked.map_err(checks::invalid))
+            Outcome::Noted(validation.map_err(checks::invalid_request))
         }
         Operation::ChangeCatalog(request) => {
-            let changes = image.catalog().decide(request).map_err(checks::invalid);
-            Outcome::Noted(changes.map(|all| {
-                draft.write(all.into_iter().map(Box::new).map(MetadataRecord::Catalog).collect());
+            let changes = image.catalog().decide(request).map_err(checks::invalid_request);
+            Outcome::Noted(changes.map(|changes| {
+                draft.append(
+                    changes.into_iter().map(Box::new).map(MetadataRecord::Catalog).collect(),
+                );
             }))
         }
         Operation::ChangeTopology { request, author, .. } => {
             let create = |topic: &crate::new_topic::NewTopic| {
-                let is_for_queue = true;
-                let mut created =
-                    topics::create(&mut draft, std::slice::from_ref(topic), is_for_queue, random);
-                created.remove(0).map(|it| it.id)
+                let mut results = topics::create_topics(
+                    &mut draft,
+                    std::slice::from_ref(topic),
+                    TopicPurpose::Queue,
+                    random,
+                );
+                results.remove(0).map(|topic| topic.id)
             };
-            let decision = crate::decide::topology::decide(image, request, create);
+            let decision = crate::decide::topology::decide_topology_request(image, request, create);
             Outcome::TopologyChanged(decision.map(|change| {
-                let mut records = topology::keep_letters(image, request);
-                let retention = crate::decide::topology::retain_streams(image, change.as_ref());
-                let handover = topology::hand_over_topic(image, request, change.as_ref());
+                let mut records = topology::dead_letter_retention_records(image, request);
+                let retention =
+                    crate::decide::topology::stream_retention_records(image, change.as_ref());
+                let handover = topology::topic_handover_records(image, request, change.as_ref());
                 records.extend(change);
                 records.extend(handover);
                 records.extend(retention);
-                records.extend(topology::attribute(image, request, author.as_ref()));
-                draft.write(records);
+                records.extend(topology::route_author_record(image, request, author.as_ref()));
+                draft.append(records);
             }))
         }
     };
@@ -280,45 +316,46 @@ pub fn decide(
         Operation::CreateTopics { directories, .. }
         | Operation::CreatePartitions { directories, .. }
         | Operation::ChangeTopology { directories, .. } => {
-            directories::place(image, &mut records, directories.as_ref());
+            directories::assign_directories(image, &mut records, directories.as_ref());
         }
         // The balancer chooses the directories for its own moves, by their free space.
         Operation::Tend | Operation::Reassign { .. } | Operation::Mirror(_) => {
-            directories::place(image, &mut records, None);
+            directories::assign_directories(image, &mut records, None);
         }
         _ => {}
     }
     (records, outcome)
 }
 
-/// Whether a change may touch `min.insync.replicas`.
-fn may_lower_min_in_sync(alteration: &ConfigAlteration) -> bool {
-    let is_named = match &alteration.change {
+/// Whether a config change may touch `min.insync.replicas`. A full replacement always may; a group has no such setting.
+fn may_lower_min_isr(alteration: &ConfigAlteration) -> bool {
+    let touches_setting = match &alteration.change {
         crate::operation::ConfigChange::Incremental(edits) => {
             edits.iter().any(|(key, _)| key == defaults::MIN_IN_SYNC)
         }
         crate::operation::ConfigChange::Replace(_)
         | crate::operation::ConfigChange::ReplaceExcept { .. } => true,
     };
-    is_named && !matches!(alteration.resource, ConfigResource::Group(_))
+    touches_setting && !matches!(alteration.resource, ConfigResource::Group(_))
 }
 
-/// Records `offset` as settled, which means that every replica has it. Does nothing unless all replicas are in sync: the offset
-/// was committed, so only then have they all passed it.
-fn settle(
-    view: View<'_>,
-    (led, offset): &(PartitionAtEpoch, i64),
+/// Records that every replica of a partition has the committed `offset`, so that compaction may remove tombstones below it.
+///
+/// Does nothing unless all replicas are in sync, because only then have they all passed it. `Mutant` is a bug that tests inject.
+fn record_replicated_offset(
+    view: DecisionContext<'_>,
+    (partition_at_epoch, offset): &(PartitionAtEpoch, i64),
 ) -> Result<(Vec<MetadataRecord>, ()), Refusal> {
-    let (topic, partition) = elections::in_epoch(view, *led)?;
+    let (topic, partition) = elections::find_partition_at_epoch(view, *partition_at_epoch)?;
     let mut next = partition.clone();
-    if partition.is_whole() || is_planted(Mutant::SettlesWithoutAll) {
+    if partition.is_whole() || is_injected(Mutant::SettlesWithoutAll) {
         next.safety = next.safety.settled_at(Offset(*offset));
     }
-    Ok((view.change(topic, led.partition, next, None), ()))
+    Ok((view.change_partition(topic, partition_at_epoch.partition, next, None), ()))
 }
 
-/// The first records of a new cluster: its id, its level and its features. None if the cluster has an id already.
-fn bootstrap(
+/// The first records of a new cluster: its id, a random identity, its metadata version level and its features. Empty if the cluster has an id already.
+fn bootstrap_records(
     image: &Image,
     cluster_id: &str,
     features: &BTreeMap<String, i16>,
@@ -335,7 +372,7 @@ fn bootstrap(
 }
 
 /// Allocates the next `count` producer ids to `node`.
-fn producer_ids(
+fn allocate_producer_ids(
     image: &Image,
     node: NodeId,
     count: i32,
@@ -355,7 +392,12 @@ fn producer_ids(
     Ok((vec![MetadataRecord::ProducerIds { next }], ProducerIdBlock { first, count }))
 }
 
-fn feature(image: &Image, name: &str, level: i16) -> Result<(Vec<MetadataRecord>, ()), Refusal> {
+/// Finalizes a feature at `level`. Writes no record if it has that level already.
+fn update_feature(
+    image: &Image,
+    name: &str,
+    level: i16,
+) -> Result<(Vec<MetadataRecord>, ()), Refusal> {
     if level < 0 {
         return Err(Refusal::FeatureUpdateFailed {
             reason: format!("Feature {name} cannot have level {level}."),

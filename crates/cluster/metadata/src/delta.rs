@@ -78,11 +78,11 @@ impl Delta {
             touched.configs.extend(image.configs.iter().map(|(resource, _)| resource.clone()));
             touched.brokers.extend(image.brokers.keys());
         }
-        Delta::of(before, after, &touched)
+        Delta::between_touched(before, after, &touched)
     }
 
     /// Compares two images, looking only at the items in `touched`.
-    pub(crate) fn of(before: &Image, after: &Image, touched: &TouchedItems) -> Delta {
+    pub(crate) fn between_touched(before: &Image, after: &Image, touched: &TouchedItems) -> Delta {
         let mut delta = Delta {
             features_changed: before.features != after.features,
             controller_changed: before.controller != after.controller,
@@ -91,7 +91,7 @@ impl Delta {
 
         for id in &touched.topics {
             match (before.topics.get(id), after.topics.get(id)) {
-                (Some(old), Some(new)) => delta.compare(old, new),
+                (Some(old), Some(new)) => delta.add_partition_changes(old, new),
                 (Some(old), None) => delta.topics_removed.push(old.clone()),
                 (None, Some(new)) => delta.topics_created.push(new.clone()),
                 (None, None) => {}
@@ -99,14 +99,14 @@ impl Delta {
         }
 
         for resource in &touched.configs {
-            let stays = match resource {
+            let is_same_resource = match resource {
                 ConfigResource::Topic(name) => {
-                    let id = after.names.get(name.as_str());
-                    id.is_some() && id == before.names.get(name.as_str())
+                    let id = after.topic_ids.get(name.as_str());
+                    id.is_some() && id == before.topic_ids.get(name.as_str())
                 }
                 _ => true,
             };
-            if stays && before.config(resource) != after.config(resource) {
+            if is_same_resource && before.config(resource) != after.config(resource) {
                 delta.configs_changed.push(resource.clone());
             }
         }
@@ -119,6 +119,7 @@ impl Delta {
             }
         }
 
+        // Whether a slow broker is excluded from ISRs also depends on the state of the others.
         for node in after.demotions.keys() {
             if before.is_kept_out_of_sync(*node) != after.is_kept_out_of_sync(*node)
                 && !delta.brokers_changed.contains(node)
@@ -127,7 +128,9 @@ impl Delta {
             }
         }
 
-        let may_differ = !touched.brokers.is_empty() || !Arc::ptr_eq(&before.agreed, &after.agreed);
+        // The value of a cluster-wide setting also depends on which brokers exist.
+        let may_differ = !touched.brokers.is_empty()
+            || !Arc::ptr_eq(&before.agreed_settings, &after.agreed_settings);
         let differs =
             |(key, _): &(&str, _)| before.shared_setting(key) != after.shared_setting(key);
         if may_differ && SHARED_SETTINGS.iter().any(differs) {
@@ -137,17 +140,17 @@ impl Delta {
     }
 
     /// Adds the partitions of a topic that are new or changed between its `old` and `new` state.
-    fn compare(&mut self, old: &Arc<TopicImage>, new: &Arc<TopicImage>) {
+    fn add_partition_changes(&mut self, old: &Arc<TopicImage>, new: &Arc<TopicImage>) {
         if Arc::ptr_eq(old, new) {
             return;
         }
-        for (number, partition) in (0..).zip(&new.partitions) {
-            let list = match old.partition(number) {
+        for (partition_index, partition) in (0..).zip(&new.partitions) {
+            let list = match old.partition(partition_index) {
                 None => &mut self.partitions_added,
                 Some(before) if before != partition => &mut self.partitions_changed,
                 Some(_) => continue,
             };
-            list.push(PartitionRef { topic: new.clone(), partition: number });
+            list.push(PartitionRef { topic: new.clone(), partition: partition_index });
         }
     }
 }

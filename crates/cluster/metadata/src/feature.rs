@@ -56,16 +56,16 @@ impl Feature {
         image.features().get(self.name()).map_or(highest, |level| (*level).clamp(lowest, highest))
     }
 
-    /// Returns whether an update changes the level, or why it is refused. Unknown features are at level 0.
+    /// Validates an `UpdateFeatures` request. Returns whether it changes the level, or why it is rejected. Unknown features are at level 0.
     pub fn check_update(
         image: &Image,
         name: &str,
         level: i16,
         may_lower: bool,
     ) -> Result<bool, String> {
-        let known = Feature::ALL.into_iter().find(|feature| feature.name() == name);
-        let current = known.map_or(0, |feature| feature.level(image));
-        match known.map(Feature::levels) {
+        let supported = Feature::ALL.into_iter().find(|feature| feature.name() == name);
+        let current = supported.map_or(0, |feature| feature.level(image));
+        match supported.map(Feature::levels) {
             None if level != 0 => Err("Walser does not have this feature.".to_owned()),
             Some(levels) if !levels.contains(&level) => {
                 Err(format!("Walser supports the levels {} to {}.", levels.start(), levels.end()))

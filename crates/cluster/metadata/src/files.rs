@@ -8,7 +8,6 @@
 //! may be there in part and is truncated. Anything else that fails its checks is damage: the quorum
 //! refuses to start and leaves the directory unchanged.
 
-pub(crate) mod ahead;
 pub(crate) mod bytes;
 pub(crate) mod committed;
 pub(crate) mod durable_end;
@@ -17,6 +16,7 @@ pub(crate) mod error;
 mod in_place;
 pub(crate) mod incarnation;
 pub(crate) mod log;
+pub(crate) mod preallocation;
 pub(crate) mod recovery;
 pub(crate) mod segment;
 pub(crate) mod snapshot;

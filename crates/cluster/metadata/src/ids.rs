@@ -46,11 +46,11 @@ pub(crate) fn base64url(id: Uuid) -> String {
     let mut text = String::with_capacity(22);
     let bits = id.as_u128();
     for position in 0..22_u32 {
-        let group = match 122_u32.checked_sub(6 * position) {
+        let sextet = match 122_u32.checked_sub(6 * position) {
             Some(shift) => bits >> shift,
             None => bits << 4,
         };
-        let index = usize::try_from(group & 63).unwrap_or(0);
+        let index = usize::try_from(sextet & 63).unwrap_or(0);
         text.push(ALPHABET.get(index).copied().map_or('A', char::from));
     }
     text
@@ -65,22 +65,24 @@ impl fmt::Display for TopicId {
 impl FromStr for TopicId {
     type Err = IdError;
 
+    /// Parses the 22 characters of URL-safe base64 in which Kafka shows a topic id.
     fn from_str(text: &str) -> Result<TopicId, IdError> {
-        let refuse = || IdError(text.chars().take(40).collect());
+        let invalid = || IdError(text.chars().take(40).collect());
         if text.len() != 22 {
-            return Err(refuse());
+            return Err(invalid());
         }
 
         let mut bits: u128 = 0;
         for (position, byte) in text.bytes().enumerate() {
-            let group =
-                ALPHABET.iter().position(|symbol| *symbol == byte).ok_or_else(refuse)? as u128;
+            let sextet =
+                ALPHABET.iter().position(|symbol| *symbol == byte).ok_or_else(invalid)? as u128;
             if position < 21 {
-                bits = (bits << 6) | group;
-            } else if group & 15 == 0 {
-                bits = (bits << 2) | (group >> 4);
+                bits = (bits << 6) | sextet;
+            // The last character holds two bits, and its four bits of padding must be zero.
+            } else if sextet & 15 == 0 {
+                bits = (bits << 2) | (sextet >> 4);
             } else {
-                return Err(refuse());
+                return Err(invalid());
             }
         }
         Ok(TopicId(Uuid::from_u128(bits)))

@@ -13,8 +13,8 @@
 
 pub(crate) mod broker;
 mod mirrors;
+pub(crate) mod placement_control;
 pub(crate) mod settings;
-pub(crate) mod steering;
 pub(crate) mod topic;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -31,10 +31,10 @@ use self::topic::TopicImage;
 use crate::ids::{NodeId, TopicId};
 use crate::level::Level;
 use crate::mirrors::Mirror;
+use crate::placement_control::{Balancing, Placing, Service};
 use crate::record::MetadataRecord;
 use crate::safety::{Identity, Safety};
 use crate::shared_map::SharedMap;
-use crate::steering::{Balancing, Placing, Service};
 use crate::tiers::{self, Generation};
 use crate::topology::state::Topology;
 
@@ -47,24 +47,24 @@ pub struct Image {
     pub(crate) level: Option<Level>,
     /// The shared settings with which each node last started, and those that the cluster has agreed on.
     pub(crate) start_settings: Arc<BTreeMap<NodeId, SharedValues>>,
-    pub(crate) agreed: Arc<SharedValues>,
+    pub(crate) agreed_settings: Arc<SharedValues>,
     /// The topics that were deleted last, the oldest first.
-    pub(crate) deleted: Arc<VecDeque<TopicId>>,
+    pub(crate) deleted_ids: Arc<VecDeque<TopicId>>,
     /// The names of the topics that were deleted last, each once, the oldest first.
     pub(crate) deleted_names: Arc<VecDeque<Arc<str>>>,
     /// By the name of a topic that exists or is in `deleted_names`.
     pub(crate) offsets_reused_ms: SharedMap<Arc<str>, i64>,
     pub(crate) topics: SharedMap<TopicId, Arc<TopicImage>>,
-    pub(crate) names: SharedMap<Arc<str>, TopicId>,
+    pub(crate) topic_ids: SharedMap<Arc<str>, TopicId>,
     pub(crate) brokers: Arc<BTreeMap<NodeId, BrokerImage>>,
     pub(crate) directories: Arc<BTreeMap<NodeId, Vec<Directory>>>,
     pub(crate) configs: SharedMap<ConfigResource, Arc<BTreeMap<String, String>>>,
     /// The nodes that are drained or leaving.
-    pub(crate) services: Arc<BTreeMap<NodeId, Service>>,
+    pub(crate) service_states: Arc<BTreeMap<NodeId, Service>>,
     /// The nodes with a log directory that is full or has failed.
-    pub(crate) ailing: Arc<BTreeMap<NodeId, Vec<Uuid>>>,
+    pub(crate) unwritable_directories: Arc<BTreeMap<NodeId, Vec<Uuid>>>,
     /// The damaged replicas of each node, as a sorted list of topic and partition.
-    pub(crate) damaged: Arc<BTreeMap<NodeId, Vec<(TopicId, i32)>>>,
+    pub(crate) damaged_replicas: Arc<BTreeMap<NodeId, Vec<(TopicId, i32)>>>,
     pub(crate) demotions: Arc<BTreeMap<NodeId, crate::latencies::Symptom>>,
     /// A removed node keeps its entry, so that its id never gets an earlier epoch again.
     pub(crate) node_epochs: Arc<BTreeMap<NodeId, link::NodeEpoch>>,
@@ -72,15 +72,15 @@ pub struct Image {
     pub(crate) leases: Arc<BTreeMap<String, (u64, i64)>>,
     /// See [`MetadataRecord::StopReserved`].
     pub(crate) reserved_stops: Arc<BTreeMap<NodeId, (link::NodeEpoch, i64)>>,
-    pub(crate) balancing: Balancing,
+    pub(crate) balancer_state: Balancing,
     pub(crate) features: Arc<BTreeMap<String, i16>>,
     pub(crate) policy: Arc<Policy>,
     pub(crate) topology: Arc<Topology>,
-    pub(crate) declared: Arc<Services>,
+    pub(crate) declared_services: Arc<Services>,
     pub(crate) catalog: Arc<Catalog>,
-    pub(crate) bucket_folder: Option<Uuid>,
+    pub(crate) bucket_prefix: Option<Uuid>,
     pub(crate) backed_up_ms: Option<i64>,
-    pub(crate) discarded: Arc<BTreeSet<Generation>>,
+    pub(crate) discarded_generations: Arc<BTreeSet<Generation>>,
     pub(crate) mirrors: Arc<BTreeMap<String, Arc<Mirror>>>,
     pub(crate) next_producer_id: i64,
     pub(crate) version: u64,
@@ -106,30 +106,31 @@ impl Image {
         self.node_epochs.get(&node).copied().unwrap_or_default()
     }
 
-    /// The nodes other than `node` that were told that they may stop, and are not back yet.
+    /// The nodes other than `node` that have reserved a shutdown, and are not back yet.
     #[must_use]
+    #[deprecated = "RN:pub:8816107:stopping_beside:other_stopping_nodes"]
     pub fn stopping_beside(&self, node: NodeId, now_ms: i64) -> Vec<NodeId> {
-        let current = self.reserved_stops.iter().filter(|(other, (epoch, until_ms))| {
+        let reservations = self.reserved_stops.iter().filter(|(other, (epoch, until_ms))| {
             **other != node && *epoch == self.node_epoch(**other) && now_ms < *until_ms
         });
-        current.map(|(other, _)| *other).collect()
+        reservations.map(|(other, _)| *other).collect()
     }
 
     /// Whether an earlier topic had this name. The image knows the last [`crate::limits::DELETED_TOPICS_MAX`] names.
     #[must_use]
     pub fn had_topic(&self, name: &str) -> bool {
-        self.deleted_names.iter().any(|it| **it == *name)
+        self.deleted_names.iter().any(|deleted_name| **deleted_name == *name)
     }
 
     /// The topics that were deleted last, up to [`crate::limits::DELETED_TOPICS_MAX`].
     pub fn deleted_topics(&self) -> impl Iterator<Item = TopicId> {
-        self.deleted.iter().copied().filter(|id| self.topics.get(id).is_none())
+        self.deleted_ids.iter().copied().filter(|id| self.topics.get(id).is_none())
     }
 
     /// A topic by name.
     #[must_use]
     pub fn topic(&self, name: &str) -> Option<&Arc<TopicImage>> {
-        self.topics.get(self.names.get(name)?)
+        self.topics.get(self.topic_ids.get(name)?)
     }
 
     /// A topic by id.
@@ -140,7 +141,7 @@ impl Image {
 
     /// All topics, sorted by name.
     pub fn topics(&self) -> impl Iterator<Item = &Arc<TopicImage>> {
-        self.names.iter().filter_map(|(_, id)| self.topics.get(id))
+        self.topic_ids.iter().filter_map(|(_, id)| self.topics.get(id))
     }
 
     /// All topics, sorted by id. Changes in this order are replayed fastest.
@@ -150,7 +151,7 @@ impl Image {
 
     /// All topic names, sorted.
     pub fn topic_names(&self) -> impl Iterator<Item = &str> {
-        self.names.iter().map(|(name, _)| &**name)
+        self.topic_ids.iter().map(|(name, _)| &**name)
     }
 
     /// The number of topics.
@@ -220,7 +221,7 @@ impl Image {
     /// The declared services.
     #[must_use]
     pub fn services(&self) -> &Arc<Services> {
-        &self.declared
+        &self.declared_services
     }
 
     /// The applications and templates of notices.
@@ -231,8 +232,9 @@ impl Image {
 
     /// The id of the key prefix under which the bucket has this cluster's objects, once a node has claimed one.
     #[must_use]
+    #[deprecated = "RN:pub:8407253:bucket_folder:bucket_prefix"]
     pub fn bucket_folder(&self) -> Option<Uuid> {
-        self.bucket_folder
+        self.bucket_prefix
     }
 
     /// The point in time whose state the last complete backup holds.
@@ -245,13 +247,16 @@ impl Image {
     #[must_use]
     pub fn is_tiered(&self, topic: &TopicImage) -> bool {
         let overrides = self.config(&ConfigResource::Topic(topic.name.to_string()));
-        overrides.and_then(|it| it.get(tiers::ENABLE)).is_some_and(|value| value == "true")
+        overrides
+            .and_then(|overrides| overrides.get(tiers::TIERING_ENABLE_KEY))
+            .is_some_and(|value| value == "true")
     }
 
     /// The generations whose objects are still to be deleted.
     #[must_use]
+    #[deprecated = "RN:pub:6888719:discarded:discarded_generations"]
     pub fn discarded(&self) -> &BTreeSet<Generation> {
-        &self.discarded
+        &self.discarded_generations
     }
 
     /// The lowest producer id that has not been handed out.
@@ -285,7 +290,7 @@ impl Image {
     }
 
     /// Sets the version and controller, and keeps the content.
-    pub(crate) fn at(mut self, version: u64, controller: Option<NodeId>) -> Image {
+    pub(crate) fn with_version(mut self, version: u64, controller: Option<NodeId>) -> Image {
         self.version = version;
         self.controller = controller;
         self
@@ -302,7 +307,8 @@ impl Image {
 
         if let Some(identity) = &self.identity {
             records.push(MetadataRecord::Identity(identity.clone()));
-            records.extend(self.deleted.iter().map(|id| MetadataRecord::DeletedTopic { id: *id }));
+            records
+                .extend(self.deleted_ids.iter().map(|id| MetadataRecord::DeletedTopic { id: *id }));
             records.extend(
                 self.deleted_names.iter().map(|name| MetadataRecord::DeletedName(name.to_string())),
             );
@@ -317,8 +323,8 @@ impl Image {
             records.push(MetadataRecord::StartSettings { node, values: values.clone() });
         }
 
-        if !self.agreed.is_empty() {
-            records.push(MetadataRecord::AgreedSettings((*self.agreed).clone()));
+        if !self.agreed_settings.is_empty() {
+            records.push(MetadataRecord::AgreedSettings((*self.agreed_settings).clone()));
         }
 
         for (name, level) in self.features.iter() {
@@ -342,13 +348,15 @@ impl Image {
         }
 
         records.extend(
-            self.services.iter().map(|(&node, &service)| MetadataRecord::Service { node, service }),
+            self.service_states
+                .iter()
+                .map(|(&node, &service)| MetadataRecord::Service { node, service }),
         );
-        for (&node, directories) in self.ailing.iter() {
+        for (&node, directories) in self.unwritable_directories.iter() {
             records.push(MetadataRecord::Ailing { node, directories: directories.clone() });
         }
 
-        for (&node, replicas) in self.damaged.iter() {
+        for (&node, replicas) in self.damaged_replicas.iter() {
             records.push(MetadataRecord::Damaged { node, replicas: replicas.clone() });
         }
 
@@ -359,23 +367,23 @@ impl Image {
         for (&node, &epoch) in self.node_epochs.iter() {
             records.push(MetadataRecord::NodeEpoch { node, epoch });
         }
-        for (name, held) in self.leases.iter() {
-            records.push(MetadataRecord::Lease { name: name.clone(), held: Some(*held) });
+        for (name, holder_and_end) in self.leases.iter() {
+            records.push(MetadataRecord::Lease { name: name.clone(), held: Some(*holder_and_end) });
         }
         for (&node, &(epoch, until_ms)) in self.reserved_stops.iter() {
             records.push(MetadataRecord::StopReserved { node, epoch, until_ms });
         }
-        if self.balancing != Balancing::default() {
-            records.push(MetadataRecord::Balancing(self.balancing));
+        if self.balancer_state != Balancing::default() {
+            records.push(MetadataRecord::Balancing(self.balancer_state));
         }
         if self.next_producer_id > 0 {
             records.push(MetadataRecord::ProducerIds { next: self.next_producer_id });
         }
 
-        records.extend(self.bucket_folder.map(MetadataRecord::BucketFolder));
+        records.extend(self.bucket_prefix.map(MetadataRecord::BucketFolder));
         records.extend(self.backed_up_ms.map(MetadataRecord::BackedUp));
         records.extend(
-            self.discarded
+            self.discarded_generations
                 .iter()
                 .map(|&generation| MetadataRecord::Discarded { generation, is_left: true }),
         );
@@ -389,7 +397,7 @@ impl Image {
             if topic.fixed_factor {
                 records.push(MetadataRecord::FixedFactor { topic: topic.id });
             }
-            records.extend(topic.growth_records());
+            records.extend(topic.partition_increase_records());
             if topic.placing != Placing::Free {
                 records.push(MetadataRecord::Placing { topic: topic.id, placing: topic.placing });
             }
@@ -401,20 +409,28 @@ impl Image {
                 }));
             }
 
-            for (number, partition) in (0..).zip(&topic.partitions) {
-                records.push(MetadataRecord::partition(topic.id, number, partition));
-                records.extend(partition.safety.records(&Safety::default(), topic.id, number));
-                records.extend(partition.remote.as_deref().map(|it| MetadataRecord::Remote {
+            for (partition_index, partition) in (0..).zip(&topic.partitions) {
+                records.push(MetadataRecord::partition(topic.id, partition_index, partition));
+                records.extend(partition.safety.change_records(
+                    &Safety::default(),
+                    topic.id,
+                    partition_index,
+                ));
+                records.extend(partition.remote.as_deref().map(|range| MetadataRecord::Remote {
                     topic: topic.id,
-                    partition: number,
-                    remote: Box::new(it.clone()),
+                    partition: partition_index,
+                    remote: Box::new(range.clone()),
                 }));
             }
 
             records.extend(topic.mirror_records());
-            for (&partition, moving) in &topic.reassignments {
-                let moving = Some(moving.clone());
-                records.push(MetadataRecord::Reassignment { topic: topic.id, partition, moving });
+            for (&partition, reassignment) in &topic.reassignments {
+                let reassignment = Some(reassignment.clone());
+                records.push(MetadataRecord::Reassignment {
+                    topic: topic.id,
+                    partition,
+                    moving: reassignment,
+                });
             }
 
             for (&(partition, node), &directory) in &topic.directories {
@@ -438,16 +454,15 @@ impl Image {
             }
         }
 
-        records.extend(self.mirrors().map(|(name, it)| MetadataRecord::Mirror {
+        records.extend(self.mirrors().map(|(name, mirror)| MetadataRecord::Mirror {
             name: name.to_owned(),
-            mirror: Some(Box::new(it.clone())),
+            mirror: Some(Box::new(mirror.clone())),
         }));
         records.extend(self.policy.to_changes().map(Box::new).map(MetadataRecord::Policy));
         records.extend(self.topology.to_changes().map(Box::new).map(MetadataRecord::Topology));
         records.extend(self.catalog.to_changes().map(Box::new).map(MetadataRecord::Catalog));
-        records.extend(self.declared.iter().map(|(pattern, mode)| MetadataRecord::Declaration {
-            pattern: pattern.to_string(),
-            mode: Some(mode.clone()),
+        records.extend(self.declared_services.iter().map(|(pattern, mode)| {
+            MetadataRecord::Declaration { pattern: pattern.to_string(), mode: Some(mode.clone()) }
         }));
         records
     }

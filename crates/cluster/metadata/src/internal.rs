@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use subjects::service::Mode;
 
+use crate::controller_error::Refusal;
 use crate::image::Image;
 use crate::image::topic::TopicImage;
-use crate::refusal::Refusal;
 
 /// Groups and their offsets.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
@@ -35,19 +35,19 @@ pub struct InternalTopic {
     /// Its name.
     pub name: &'static str,
     /// What it holds, for messages.
-    holds: &'static str,
-    /// Settings that nobody can change, beside [`SYNCED`].
-    fixed: &'static [Setting],
+    description: &'static str,
+    /// Settings that nobody can change, beside [`FSYNC_DURABILITY`].
+    fixed_settings: &'static [Setting],
     /// Settings that it gets unless its creator has chosen others.
-    usual: &'static [Setting],
+    default_settings: &'static [Setting],
 }
 
-const SYNCED: Setting = ("durability", "fsync");
+const FSYNC_DURABILITY: Setting = ("durability", "fsync");
 const COMPACTED: Setting = ("cleanup.policy", "compact");
 /// Unclean elections are off. No internal topic may switch them on for itself. The two topics that do not list this setting
 /// follow the broker's default, as in Kafka.
-const CLEAN: Setting = ("unclean.leader.election.enable", "false");
-const AS_WRITTEN: Setting = ("compression.type", "producer");
+const NO_UNCLEAN_ELECTION: Setting = ("unclean.leader.election.enable", "false");
+const PRODUCER_COMPRESSION: Setting = ("compression.type", "producer");
 /// A record can hold messages of the largest size, or the state of a long queue.
 const LARGE_RECORDS: Setting = ("max.message.bytes", "50331648");
 const SMALL_SEGMENTS: Setting = ("segment.bytes", "67108864");
@@ -56,65 +56,72 @@ const SMALL_SEGMENTS: Setting = ("segment.bytes", "67108864");
 pub static INTERNAL_TOPICS: [InternalTopic; 7] = [
     InternalTopic {
         name: OFFSETS_TOPIC,
-        holds: "the offsets of all groups",
-        fixed: &[COMPACTED],
-        usual: &[AS_WRITTEN],
+        description: "the offsets of all groups",
+        fixed_settings: &[COMPACTED],
+        default_settings: &[PRODUCER_COMPRESSION],
     },
     InternalTopic {
         name: TRANSACTION_STATE_TOPIC,
-        holds: "the state of all transactions",
-        fixed: &[COMPACTED, CLEAN],
-        usual: &[("compression.type", "uncompressed")],
+        description: "the state of all transactions",
+        fixed_settings: &[COMPACTED, NO_UNCLEAN_ELECTION],
+        default_settings: &[("compression.type", "uncompressed")],
     },
     InternalTopic {
         name: SHARE_STATE_TOPIC,
-        holds: "the progress of all queues and share groups",
+        description: "the progress of all queues and share groups",
         // Its shards delete what their snapshots have replaced.
-        fixed: &[
+        fixed_settings: &[
             ("cleanup.policy", "delete"),
             ("retention.bytes", "-1"),
             ("retention.ms", "-1"),
             LARGE_RECORDS,
         ],
-        usual: &[AS_WRITTEN],
+        default_settings: &[PRODUCER_COMPRESSION],
     },
     InternalTopic {
         name: SESSIONS_TOPIC,
-        holds: "the sessions and the retained messages of MQTT",
-        fixed: &[COMPACTED, CLEAN, LARGE_RECORDS],
-        usual: &[AS_WRITTEN, SMALL_SEGMENTS],
+        description: "the sessions and the retained messages of MQTT",
+        fixed_settings: &[COMPACTED, NO_UNCLEAN_ELECTION, LARGE_RECORDS],
+        default_settings: &[PRODUCER_COMPRESSION, SMALL_SEGMENTS],
     },
     InternalTopic {
         name: ACTORS_TOPIC,
-        holds: "the states of actors",
-        fixed: &[COMPACTED, CLEAN, LARGE_RECORDS],
-        usual: &[AS_WRITTEN, SMALL_SEGMENTS],
+        description: "the states of actors",
+        fixed_settings: &[COMPACTED, NO_UNCLEAN_ELECTION, LARGE_RECORDS],
+        default_settings: &[PRODUCER_COMPRESSION, SMALL_SEGMENTS],
     },
     // An erased user has to leave the journal and the segments.
     InternalTopic {
         name: NOTIFY_TOPIC,
-        holds: "consents and notices",
-        fixed: &[COMPACTED, CLEAN, LARGE_RECORDS, SMALL_SEGMENTS, ("journal.enable", "false")],
-        usual: &[("max.compaction.lag.ms", "86400000")],
+        description: "consents and notices",
+        fixed_settings: &[
+            COMPACTED,
+            NO_UNCLEAN_ELECTION,
+            LARGE_RECORDS,
+            SMALL_SEGMENTS,
+            ("journal.enable", "false"),
+        ],
+        default_settings: &[("max.compaction.lag.ms", "86400000")],
     },
     InternalTopic {
         name: SCHEMAS_TOPIC,
-        holds: "the schema registry",
-        fixed: &[
+        description: "the schema registry",
+        fixed_settings: &[
             COMPACTED,
-            CLEAN,
+            NO_UNCLEAN_ELECTION,
             ("max.message.bytes", "67108864"),
             ("segment.bytes", "134217728"),
         ],
-        usual: &[],
+        default_settings: &[],
     },
 ];
 
 impl InternalTopic {
     /// The row for a name.
     #[must_use]
+    #[deprecated = "RN:pub:5077943:named:from_name"]
     pub fn named(name: &str) -> Option<&'static InternalTopic> {
-        INTERNAL_TOPICS.iter().find(|row| row.name == name)
+        INTERNAL_TOPICS.iter().find(|topic| topic.name == name)
     }
 
     /// The definition of an internal topic. A topic that a user created under an earlier release has none, whatever its name.
@@ -122,55 +129,59 @@ impl InternalTopic {
         if topic.internal { InternalTopic::named(&topic.name) } else { None }
     }
 
-    fn fixed(&self) -> impl Iterator<Item = Setting> {
-        self.fixed.iter().copied().chain([SYNCED])
+    fn all_fixed_settings(&self) -> impl Iterator<Item = Setting> {
+        self.fixed_settings.iter().copied().chain([FSYNC_DURABILITY])
     }
 
     /// Completes the `settings` of a new topic: adds the usual values where none is set, and enforces the fixed ones.
+    #[deprecated = "RN:pub:5711595:complete:apply_defaults"]
     pub fn complete(&self, settings: &mut Overrides) {
-        for (key, value) in self.usual {
+        for (key, value) in self.default_settings {
             settings.entry((*key).to_owned()).or_insert_with(|| (*value).to_owned());
         }
-        self.enforce(settings);
+        self.enforce_fixed_settings(settings);
     }
 
     /// Overwrites `settings` with the fixed values of this topic, and switches unclean elections off if they are set at all.
-    pub(crate) fn enforce(&self, settings: &mut Overrides) {
-        let clean = settings.contains_key(CLEAN.0).then_some(CLEAN);
-        let fixed = self.fixed().chain(clean);
+    pub(crate) fn enforce_fixed_settings(&self, settings: &mut Overrides) {
+        let election_setting =
+            settings.contains_key(NO_UNCLEAN_ELECTION.0).then_some(NO_UNCLEAN_ELECTION);
+        let fixed = self.all_fixed_settings().chain(election_setting);
         settings.extend(fixed.map(|(key, value)| (key.to_owned(), value.to_owned())));
     }
 
-    /// Refuses a change that weakens the topic. With `may_omit`, a setting that `after` lacks counts as unchanged.
-    pub(crate) fn check(
+    /// Rejects a config change that alters or removes a fixed setting of this internal topic. With `may_omit`, a setting that `after` lacks counts as unchanged.
+    pub(crate) fn check_config_change(
         &self,
         before: &Overrides,
         after: &Overrides,
         may_omit: bool,
     ) -> Result<(), Refusal> {
         let is_weakened = |(key, value): &Setting| match after.get(*key) {
-            Some(new) => new != value && before.get(*key) != Some(new),
+            Some(new_value) => new_value != value && before.get(*key) != Some(new_value),
             None => !may_omit && before.contains_key(*key),
         };
-        let clean = after.contains_key(CLEAN.0).then_some(CLEAN);
-        match self.fixed().chain(clean).find(is_weakened) {
+        let election_setting =
+            after.contains_key(NO_UNCLEAN_ELECTION.0).then_some(NO_UNCLEAN_ELECTION);
+        match self.all_fixed_settings().chain(election_setting).find(is_weakened) {
             None => Ok(()),
             Some((key, value)) => Err(Refusal::InvalidConfig {
                 reason: format!(
                     "The {key} of this topic cannot be changed: it holds {}, and needs {key}={value}.",
-                    self.holds
+                    self.description
                 ),
             }),
         }
     }
 }
 
-/// Refuses to delete a topic that holds state. The metadata knows only of actors and notices whether any are left.
+/// Rejects the deletion of an internal topic that holds state. The topics of actors and of notices may go once the metadata has no service or application that uses them.
 pub(crate) fn check_deletion(image: &Image, topic: &TopicImage) -> Result<(), Refusal> {
     let reason = match &*topic.name {
         ACTORS_TOPIC => {
-            let with_actors = image.services().iter().find(|it| matches!(it.1, Mode::Keyed(_)));
-            with_actors.map(|(pattern, _)| format!(
+            let actor_service =
+                image.services().iter().find(|(_, mode)| matches!(mode, Mode::Keyed(_)));
+            actor_service.map(|(pattern, _)| format!(
                 "The topic holds the actors of the service {pattern}. Delete all services with actors first."
             ))
         }
@@ -180,8 +191,9 @@ pub(crate) fn check_deletion(image: &Image, topic: &TopicImage) -> Result<(), Re
                 app.name
             )
         }),
-        _ => InternalTopic::of(topic)
-            .map(|row| format!("The topic holds {}, and cannot be deleted.", row.holds)),
+        _ => InternalTopic::of(topic).map(|internal_topic| {
+            format!("The topic holds {}, and cannot be deleted.", internal_topic.description)
+        }),
     };
     reason.map_or(Ok(()), |reason| Err(Refusal::PolicyViolation { reason }))
 }

@@ -33,6 +33,7 @@ pub enum Symptom {
 impl Latencies {
     /// The figure that shows a symptom.
     #[must_use]
+    #[deprecated = "RN:pub:6502253:of:for_symptom"]
     pub fn of(&self, symptom: Symptom) -> Duration {
         match symptom {
             Symptom::HungDisk => self.stall,
@@ -46,7 +47,9 @@ impl Latencies {
     pub fn symptoms(self, limits: Latencies) -> impl Iterator<Item = Symptom> {
         [Symptom::HungDisk, Symptom::StarvedProcess, Symptom::SlowDisk, Symptom::SlowNetwork]
             .into_iter()
-            .filter(move |it| !limits.of(*it).is_zero() && self.of(*it) >= limits.of(*it))
+            .filter(move |symptom| {
+                !limits.of(*symptom).is_zero() && self.of(*symptom) >= limits.of(*symptom)
+            })
     }
 
     /// Whether a disk hangs.

@@ -14,27 +14,27 @@ use crate::record::MetadataRecord;
 use crate::safety::Identity;
 
 /// Release 4ae1dc5.
-const FIRST: Level = Level(1);
+const FIRST_LEVEL: Level = Level(1);
 /// The cluster has an identity. The record of that identity stands for this level.
-const IDENTITY: Level = Level(2);
+const IDENTITY_LEVEL: Level = Level(2);
 /// The level has a record, and internal topics have fixed settings.
-const RECORDED: Level = Level(3);
+const RECORDED_LEVEL: Level = Level(3);
 /// The metadata remembers the names of deleted topics, and whether the cluster is secured.
-const PROVENANCE: Level = Level(7);
+const DELETED_NAMES_LEVEL: Level = Level(7);
 
 /// The level of a cluster that has no record of it.
 pub(crate) fn unrecorded_level(image: &Image) -> Level {
-    if image.identity().is_some() { IDENTITY } else { FIRST }
+    if image.identity().is_some() { IDENTITY_LEVEL } else { FIRST_LEVEL }
 }
 
-/// The records that raise a cluster to [`Level::OLDEST`]. None if it has that level.
-pub(crate) fn upgrade(image: &Image, random: &dyn Random) -> Vec<MetadataRecord> {
+/// The records that upgrade the metadata of an old release to [`Level::OLDEST`], the lowest metadata version that this release serves. Empty if the cluster has it.
+pub(crate) fn upgrade_records(image: &Image, random: &dyn Random) -> Vec<MetadataRecord> {
     let mut records = Vec::new();
-    if image.level() < IDENTITY {
+    if image.level() < IDENTITY_LEVEL {
         let id = Uuid::from_bytes(random.id());
         records.push(MetadataRecord::Identity(Identity { id, recovery: None }));
     }
-    if image.level() < RECORDED {
+    if image.level() < RECORDED_LEVEL {
         records.extend(internal_topic_settings(image));
     }
     if image.level() < Level::OLDEST {
@@ -46,14 +46,15 @@ pub(crate) fn upgrade(image: &Image, random: &dyn Random) -> Vec<MetadataRecord>
 /// The records that give their fixed settings to the internal topics.
 fn internal_topic_settings(image: &Image) -> Vec<MetadataRecord> {
     let mut records = Vec::new();
-    let topics = INTERNAL_TOPICS.iter().filter_map(|row| image.topic(row.name));
-    for row in topics.filter_map(|topic| InternalTopic::of(topic)) {
-        let resource = ConfigResource::Topic(row.name.to_owned());
+    let topics = INTERNAL_TOPICS.iter().filter_map(|definition| image.topic(definition.name));
+    for definition in topics.filter_map(|topic| InternalTopic::of(topic)) {
+        let resource = ConfigResource::Topic(definition.name.to_owned());
         let before = image.config(&resource).cloned().unwrap_or_default();
         let mut after = (*before).clone();
-        row.enforce(&mut after);
-        let changed = after.into_iter().filter(|(key, value)| before.get(key) != Some(value));
-        records.extend(changed.map(|(key, value)| MetadataRecord::SetConfig {
+        definition.enforce_fixed_settings(&mut after);
+        let changed_settings =
+            after.into_iter().filter(|(key, value)| before.get(key) != Some(value));
+        records.extend(changed_settings.map(|(key, value)| MetadataRecord::SetConfig {
             resource: resource.clone(),
             key,
             value,
@@ -65,15 +66,15 @@ fn internal_topic_settings(image: &Image) -> Vec<MetadataRecord> {
 /// Whether replaying the deletion of a topic remembers its id. An old log has to replay to the
 /// same image as the old snapshots of other nodes.
 pub(crate) fn remembers_deleted_ids(image: &Image) -> bool {
-    image.level() >= IDENTITY
+    image.level() >= IDENTITY_LEVEL
 }
 
 /// Like [`remembers_deleted_ids`], for the topic's name.
 pub(crate) fn remembers_deleted_names(image: &Image) -> bool {
-    image.level() >= PROVENANCE
+    image.level() >= DELETED_NAMES_LEVEL
 }
 
 /// Whether a backup is too old to say that its cluster required authentication, and has users.
-pub(crate) fn is_secured_without_mark(saved: &Image) -> bool {
-    saved.level() < PROVENANCE && !saved.policy().users().is_empty()
+pub(crate) fn is_secured_without_mark(backup: &Image) -> bool {
+    backup.level() < DELETED_NAMES_LEVEL && !backup.policy().users().is_empty()
 }

@@ -25,12 +25,13 @@ impl std::fmt::Display for Level {
 
 /// The levels at which a node can work, both included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Levels {
+pub(crate) struct LevelRange {
     pub(crate) oldest: Level,
     pub(crate) newest: Level,
 }
 
-impl Levels {
+impl LevelRange {
     /// The levels that this release supports.
-    pub(crate) const OWN: Levels = Levels { oldest: Level::OLDEST, newest: Level::NEWEST };
+    pub(crate) const SUPPORTED: LevelRange =
+        LevelRange { oldest: Level::OLDEST, newest: Level::NEWEST };
 }

@@ -6,7 +6,7 @@ use crate::record::MetadataRecord;
 
 impl MetadataRecord {
     /// The lowest level at which this record may be written. A new kind gets its own arm.
-    fn level(&self) -> Option<Level> {
+    fn required_level(&self) -> Option<Level> {
         match self {
             // These found a cluster or raise its level, so no level comes before them.
             MetadataRecord::ClusterId { .. } | MetadataRecord::Level(_) => None,
@@ -22,13 +22,17 @@ impl Image {
         self.level.unwrap_or_else(|| crate::legacy::unrecorded_level(self))
     }
 
-    /// The level that `records` need, if the cluster is below it and they do not raise it.
+    /// The metadata version level that `records` need, if the cluster is below it and they do not raise it. `None` means that all nodes can read them.
     pub(crate) fn missing_level(&self, records: &[MetadataRecord]) -> Option<Level> {
-        let raised = records.iter().filter_map(|record| match record {
+        let new_levels = records.iter().filter_map(|record| match record {
             MetadataRecord::Level(level) => Some(*level),
             _ => None,
         });
-        let reached = raised.fold(self.level(), Level::max);
-        records.iter().filter_map(MetadataRecord::level).max().filter(|needed| *needed > reached)
+        let effective_level = new_levels.fold(self.level(), Level::max);
+        records
+            .iter()
+            .filter_map(MetadataRecord::required_level)
+            .max()
+            .filter(|required| *required > effective_level)
     }
 }

@@ -17,6 +17,7 @@
 //! groups and offsets (they are stored in internal topics), and client protocols.
 
 pub mod balance;
+mod controller_error;
 pub mod decide;
 mod delta;
 mod feature;
@@ -35,9 +36,9 @@ mod new_topic;
 mod node_list;
 mod operation;
 mod placement;
+mod placement_control;
 pub mod quorum;
 mod record;
-mod refusal;
 mod replay;
 mod reused_offsets;
 #[cfg(feature = "test-support")]
@@ -46,11 +47,11 @@ mod safety;
 mod shared_list;
 mod shared_map;
 mod shared_settings;
-mod steering;
 mod tiers;
 mod topic_name;
 pub mod topology;
 
+pub use controller_error::Refusal;
 pub use decide::{Defaults, decide};
 pub use delta::{Delta, PartitionRef};
 pub use feature::Feature;
@@ -69,20 +70,19 @@ pub use operation::{
     DirectoryLoads, ForcedLeader, IsrChange, Loss, NewPartitions, NewReplicas, Operation, Outcome,
     ProducerIdBlock,
 };
+pub use placement_control::{
+    Balancing, Move, PartitionAtEpoch, Placing, Reason, Round, Service, Steer, Trouble,
+};
 pub use quorum::{
     Admission, BoxFuture, Change, ClusterClock, MemberStatus, Observer, PeerStatus, Quorum,
     QuorumConfig, QuorumError, QuorumStatus, Reach, SeekOutcome, Seeker, Survivors, Trust, Watch,
     refuse_old_node,
 };
 pub use record::{MetadataRecord, RecordError};
-pub use refusal::Refusal;
 pub use replay::ReplayError;
 pub use safety::{Identity, Losses, Recovery, Safety};
 pub use shared_list::SharedList;
 pub use shared_settings::{LEFT_OUT, SHARED_SETTINGS, SafestValue, mqtt_stem, unmapped_topics};
-pub use steering::{
-    Balancing, Move, PartitionAtEpoch, Placing, Reason, Round, Service, Steer, Trouble,
-};
 pub use subjects::service::Mode;
 pub use templates::CatalogRequest;
 pub use tiers::{CrossingTransaction, Generation, LOCATION_SETTING, Remote, Tier};

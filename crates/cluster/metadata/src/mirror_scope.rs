@@ -23,7 +23,7 @@ pub struct MirrorScope<'a> {
 }
 
 impl<'a> MirrorScope<'a> {
-    /// The scope of the ACLs of the cluster with the id `source`.
+    /// Sorts this cluster's topics by whether ACLs copied from the cluster with the id `source` may cover them: only topics mirrored from there.
     #[must_use]
     pub fn new(image: &'a Image, source: &str) -> MirrorScope<'a> {
         let is_of_source = |topic: &TopicImage| {
@@ -45,57 +45,66 @@ impl<'a> MirrorScope<'a> {
         scope
     }
 
-    /// Replaces each ACL that covers a topic of this cluster's own, or that `is_too_wide`, with its
-    /// part that is about the source's topics.
+    /// Narrows ACLs that a mirror copies from another cluster. Each ACL that covers a local topic, or that `is_too_wide`, is replaced with one literal ACL for each topic of the source that it covers.
     #[must_use]
+    #[deprecated = "RN:pub:9460656:confine:narrow_acls"]
     pub fn confine(
         &self,
         acls: &BTreeSet<Acl>,
         is_too_wide: impl Fn(&Acl) -> bool,
     ) -> BTreeSet<Acl> {
         let denials = acls.iter().filter(|acl| !acl.allows);
-        let denied = BTreeSet::from_iter(denials.map(|acl| &*acl.principal));
-        let is_everybody_denied = denied.contains(&*principal_of(WILDCARD));
+        let denied_principals = BTreeSet::from_iter(denials.map(|acl| &*acl.principal));
+        let is_everybody_denied = denied_principals.contains(&*principal_of(WILDCARD));
 
-        let mut confined = BTreeSet::new();
+        let mut narrowed = BTreeSet::new();
         for acl in acls {
-            if acl.kind != ResourceKind::Topic || !(self.reaches_local(acl) || is_too_wide(acl)) {
-                confined.insert(acl.clone());
+            if acl.kind != ResourceKind::Topic
+                || !(self.covers_local_topic(acl) || is_too_wide(acl))
+            {
+                narrowed.insert(acl.clone());
                 continue;
             }
 
-            let mut literals = self.literals_of(acl);
-            // `*` does not open retries and traces to a user with denials, but their names would.
+            let mut literals = self.literal_acls_of(acl);
+            // For a user with deny ACLs, `*` does not allow topics that hold copies of other topics' records, such as retries and traces. A literal ACL would.
             let may_be_denied = is_everybody_denied
-                || denied.contains(&*acl.principal)
-                || (acl.principal == principal_of(WILDCARD) && !denied.is_empty());
+                || denied_principals.contains(&*acl.principal)
+                || (acl.principal == principal_of(WILDCARD) && !denied_principals.is_empty());
             if acl.allows && is_wildcard(acl) && may_be_denied {
-                literals.retain(|part| !Resource::topic(&part.name).reveals_copies(Action::Read));
+                literals.retain(|literal_acl| {
+                    !Resource::topic(&literal_acl.name).reveals_copies(Action::Read)
+                });
             }
-            confined.extend(literals);
+            narrowed.extend(literals);
 
             if !acl.allows && is_wildcard(acl) {
-                confined.extend(denials_beside_topics(acl));
+                narrowed.extend(non_topic_denials(acl));
             }
         }
-        confined
+        narrowed
     }
 
-    fn reaches_local(&self, acl: &Acl) -> bool {
-        // `*` opens no internal topic.
+    /// Whether an ACL covers a topic that is not mirrored from its source cluster.
+    fn covers_local_topic(&self, acl: &Acl) -> bool {
+        // `*` allows no internal topic.
         if is_wildcard(acl) {
             return !self.local.is_empty();
         }
+        // The names are sorted, so only the first one from the ACL's name on can match.
         let first = self.local.range(acl.name.as_str()..).next();
         first.into_iter().chain(&self.internal).any(|topic| acl.covers(topic))
     }
 
-    fn literals_of(&self, acl: &Acl) -> Vec<Acl> {
+    /// Expands a prefixed or wildcard ACL into one literal ACL for each mirrored topic that it covers. A deny ACL also covers the source's topics whose dead letters are mirrored.
+    fn literal_acls_of(&self, acl: &Acl) -> Vec<Acl> {
         let start = if is_wildcard(acl) { "" } else { acl.name.as_str() };
         let covered = |topics: &BTreeSet<&'a str>| {
             let names = topics.iter().skip_while(|topic| **topic < start);
             Vec::from_iter(
-                names.take_while(|topic| acl.covers(topic)).map(|topic| literal(acl, topic)),
+                names
+                    .take_while(|topic| acl.covers(topic))
+                    .map(|topic| literal_acl_for(acl, topic)),
             )
         };
 
@@ -108,7 +117,7 @@ impl<'a> MirrorScope<'a> {
 }
 
 /// The part of an ACL that is about one topic.
-pub(crate) fn literal(acl: &Acl, topic: &str) -> Acl {
+pub(crate) fn literal_acl_for(acl: &Acl, topic: &str) -> Acl {
     Acl { name: topic.to_owned(), is_prefix: false, ..acl.clone() }
 }
 
@@ -118,8 +127,8 @@ fn is_wildcard(acl: &Acl) -> bool {
 
 /// A denial of `*` also covers exchanges, schemas, applications and NATS subjects. Other ACLs of the
 /// source may allow those, so that part has to stay.
-fn denials_beside_topics(denial: &Acl) -> impl Iterator<Item = Acl> {
-    let others = Acl { is_prefix: true, ..literal(denial, "@") };
-    let subjects = literal(denial, &format!("{SUBJECTS}>"));
+fn non_topic_denials(denial: &Acl) -> impl Iterator<Item = Acl> {
+    let others = Acl { is_prefix: true, ..literal_acl_for(denial, "@") };
+    let subjects = literal_acl_for(denial, &format!("{SUBJECTS}>"));
     [others, subjects].into_iter().filter(|acl| acl.defect(&[]).is_none())
 }

@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use crate::ids::TopicId;
 use crate::new_topic::NewTopic;
-use crate::steering::PartitionAtEpoch;
+use crate::placement_control::PartitionAtEpoch;
 
 /// Copies topics of another cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,17 +61,20 @@ pub struct Choice {
 pub fn matches_glob(pattern: &str, name: &str) -> bool {
     let Some((head, rest)) = pattern.split_once('*') else { return pattern == name };
     let (middle, tail) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let inner = name.strip_prefix(head).and_then(|it| it.strip_suffix(tail));
+    let inner = name.strip_prefix(head).and_then(|suffix| suffix.strip_suffix(tail));
 
     let mut parts = middle.split('*');
     inner
-        .and_then(|inner| parts.try_fold(inner, |left, part| Some(left.split_once(part)?.1)))
+        .and_then(|inner| {
+            parts.try_fold(inner, |remaining, part| Some(remaining.split_once(part)?.1))
+        })
         .is_some()
 }
 
 /// The states of a mirror.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[deprecated = "RN:pub:5743718:Stage:MirrorStage"]
 pub enum Stage {
     /// It follows its source.
     Copying,
@@ -95,6 +98,7 @@ pub struct MirroredTopic {
     /// Its settings at the source, when they were last read. Only changes are copied, so an operator can set other values here.
     pub settings: BTreeMap<String, String>,
     /// The keys of `settings` that are not applied here until an operator acts.
+    #[deprecated = "RN:pub:6720597:waiting:pending_keys"]
     pub waiting: BTreeSet<String>,
 }
 
@@ -102,6 +106,7 @@ impl MirroredTopic {
     /// Whether the source's topic with this name and the id `id` is the one that was copied, and not a later one of the same
     /// name.
     #[must_use]
+    #[deprecated = "RN:pub:3654876:is_of:is_copy_of"]
     pub fn is_of(&self, id: Uuid) -> bool {
         self.source_id.is_nil() || self.source_id == id
     }
@@ -125,6 +130,7 @@ pub struct MirroredPartition {
 
 /// The states of a mirrored partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:3644314:Phase:MirrorPhase"]
 pub enum Phase {
     /// It follows its source.
     Copying,
@@ -161,8 +167,10 @@ impl MirroredPartition {
 
 /// An operation on mirrors. The order of the variants is part of the messages between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:1287429:Mirroring:MirrorOperation"]
 pub enum Mirroring {
     /// A change of the mirror with this name.
+    #[deprecated = "RN:pub:1332384:Of:Change"]
     Of(String, MirrorChange),
     /// Steps of partitions. One whose epoch or phase has passed is left out.
     Steps(Vec<(PartitionAtEpoch, Step)>),
@@ -175,6 +183,7 @@ pub enum MirrorChange {
     /// on.
     Create(Box<Mirror>, Vec<Reversal>),
     /// Changes what the mirror copies.
+    #[deprecated = "RN:pub:6038591:Choose:SetSelection"]
     Choose(Choice),
     /// It copies again from the cluster with this id, also in stopped partitions.
     Resume {
@@ -184,17 +193,22 @@ pub enum MirrorChange {
         accepts_gaps: bool,
     },
     /// It enters this stage.
+    #[deprecated = "RN:pub:7067615:Enter:EnterStage"]
     Enter(Stage),
     /// Ends the wait of a promotion, so that the partitions open for writes. Refused unless all are still sealed in these leader
     /// epochs.
+    #[deprecated = "RN:pub:1691968:Release:OpenForWrites"]
     Release(Vec<PartitionAtEpoch>),
     /// Deletes the mirror. Its topics stay.
     Delete,
     /// It creates a topic, or adds partitions to it.
+    #[deprecated = "RN:pub:8193200:Adopt:AdoptTopic"]
     Adopt(Box<Adoption>),
     /// Records a topic's settings at the source, and the keys among them that wait for an operator. The others have been applied.
+    #[deprecated = "RN:pub:3673133:Settings:SetTopicSettings"]
     Settings(TopicId, BTreeMap<String, String>, BTreeSet<String>),
     /// Makes the copied ACLs equal to these, which the source has.
+    #[deprecated = "RN:pub:555645:Rules:SetAcls"]
     Rules(BTreeSet<Acl>),
 }
 
@@ -224,14 +238,17 @@ pub struct Reversal {
 
 /// What the leader of a mirrored partition asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:2596730:Step:MirrorStep"]
 pub enum Step {
     /// It needs a leader epoch above this epoch of the source.
+    #[deprecated = "RN:pub:4244334:Pass:ExceedEpoch"]
     Pass(i32),
     /// Its log is empty, and the source begins at this offset.
     Start(i64),
     /// It has all that the source had at this time.
     Synced(i64),
     /// It has quarantined its last records, and its log now ends at this offset.
+    #[deprecated = "RN:pub:131119:Cut:Truncated"]
     Cut(i64),
     /// See [`Phase::Stopped`].
     Stop(String),

@@ -19,6 +19,7 @@ pub struct NewTopic {
     pub internal: bool,
     /// Whether the creator chose the number of replicas. If not, the cluster chooses it, and
     /// [`Operation::Tend`](crate::Operation::Tend) adds replicas when brokers join.
+    #[deprecated = "RN:pub:8398534:fixed_factor:has_fixed_replication_factor"]
     pub fixed_factor: bool,
 }
 

@@ -1,7 +1,7 @@
 //! An ordered list of nodes, such as the replicas or the in-sync replicas of a partition.
 //!
 //! The image and every partition record hold two such lists per partition, and most are short. Up
-//! to [`IN_PLACE`] nodes are stored inline, which takes no more space than a `Vec` and avoids an
+//! to [`INLINE_CAPACITY`] nodes are stored inline, which takes no more space than a `Vec` and avoids an
 //! allocation. It serializes like a `Vec<NodeId>`.
 
 use std::fmt;
@@ -13,11 +13,11 @@ use smallvec::SmallVec;
 use crate::ids::NodeId;
 
 /// The number of node ids that fit into the space of a heap pointer and a length.
-const IN_PLACE: usize = 4;
+const INLINE_CAPACITY: usize = 4;
 
 /// An ordered list of nodes that stores short lists inline.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct NodeList(SmallVec<[NodeId; IN_PLACE]>);
+pub struct NodeList(SmallVec<[NodeId; INLINE_CAPACITY]>);
 
 const _: () = assert!(size_of::<NodeList>() == size_of::<Vec<NodeId>>());
 

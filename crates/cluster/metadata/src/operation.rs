@@ -9,14 +9,14 @@ use records::LeaderEpoch;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::controller_error::Refusal;
 use crate::ids::{NodeId, TopicId};
 use crate::image::broker::{Directory, Endpoint};
 use crate::image::settings::{ConfigResource, SharedValues};
 use crate::image::topic::PartitionImage;
 use crate::level::Level;
 use crate::new_topic::NewTopic;
-use crate::refusal::Refusal;
-use crate::steering::PartitionAtEpoch;
+use crate::placement_control::PartitionAtEpoch;
 
 /// A request to the controller. The items of a list are decided in order, and each one succeeds or
 /// is refused on its own.
@@ -72,6 +72,7 @@ pub enum Operation {
         node: NodeId,
         /// The epoch of the node's registration that this one follows; `None` if it has none. A
         /// delayed request of an earlier process names an older one and is refused.
+        #[deprecated = "RN:pub:3675607:previous:previous_epoch"]
         previous: Option<i64>,
         /// Identifies the broker process; drawn at random when the process starts.
         incarnation: Uuid,
@@ -83,6 +84,7 @@ pub enum Operation {
         /// directory first. An empty list leaves the recorded one as it is.
         directories: Vec<Directory>,
         /// Log directories that kept their id but lost their content.
+        #[deprecated = "RN:pub:8596245:replaced:replaced_directories"]
         replaced: Vec<Uuid>,
         /// Whether the broker stays fenced until [`Operation::UnfenceBroker`]. A broker that registers fenced loses its
         /// leaderships and leaves the in-sync sets. A cluster of one registers unfenced and keeps them.
@@ -96,6 +98,7 @@ pub enum Operation {
         epoch: i64,
     },
     /// Fence a broker that stops. It keeps its epoch, so its last writes are still accepted.
+    #[deprecated = "RN:pub:781232:HandOver:ControlledShutdown"]
     HandOver {
         /// The broker.
         node: NodeId,
@@ -146,6 +149,7 @@ pub enum Operation {
     /// Do what is due by itself: end moves, add replicas to topics without a fixed replication factor,
     /// and give leadership back to preferred leaders. Writes nothing if nothing is due. The decision
     /// depends on the image only, so there is no need to ask again before the image changes.
+    #[deprecated = "RN:pub:247826:Tend:Reconcile"]
     Tend,
     /// Move partitions to other brokers, or cancel moves.
     Reassign {
@@ -165,11 +169,13 @@ pub enum Operation {
         /// The node.
         node: NodeId,
         /// The epoch of its last registration, so that a delayed request is refused.
+        #[deprecated = "RN:pub:7112328:previous:previous_epoch"]
         previous: Option<i64>,
         /// What it has lost.
         loss: Loss,
     },
     /// Depose leaders that lack committed records, as a follower has found.
+    #[deprecated = "RN:pub:9739944:Dispute:DeposeLeaders"]
     Dispute {
         /// The follower that has the records.
         node: NodeId,
@@ -179,14 +185,17 @@ pub enum Operation {
         partitions: Vec<PartitionAtEpoch>,
     },
     /// Begin a new leader epoch with the same leader, which voids the requests that name this one.
+    #[deprecated = "RN:pub:5878180:RenewLeader:BumpLeaderEpoch"]
     RenewLeader(PartitionAtEpoch),
     /// Elect replicas that may lack committed records, for partitions without a leader.
     ForceLeaders(Vec<ForcedLeader>),
-    /// Record that all replicas have passed an offset ([`crate::Safety::settled`]). Does nothing for a partition with a
+    /// Record that all replicas have passed an offset ([`crate::Safety::replicated_offset`]). Does nothing for a partition with a
     /// replica that is not in sync.
+    #[deprecated = "RN:pub:7228865:Settle:RecordReplicatedOffsets"]
     Settle(Vec<(PartitionAtEpoch, i64)>),
     /// Change where replicas and leaders are, or should be.
-    Steer(crate::steering::Steer),
+    #[deprecated = "RN:pub:56277:Steer:ManagePlacement"]
+    Steer(crate::placement_control::Steer),
     /// Change exchanges, queues or bindings.
     ChangeTopology {
         /// What is wanted.
@@ -197,14 +206,16 @@ pub enum Operation {
         author: Option<crate::topology::model::Author>,
     },
     /// Declare the service with this pattern, or delete its declaration.
+    #[deprecated = "RN:pub:3120050:Declare:DeclareService"]
     Declare(String, Option<subjects::service::Mode>),
     /// Change an application or a template of notices.
     ChangeCatalog(Box<templates::CatalogRequest>),
     /// Record the shared settings with which a node has started.
+    #[deprecated = "RN:pub:892475:Announce:AnnounceSettings"]
     Announce(NodeId, SharedValues),
     /// Change what is in the bucket.
     Tier(crate::tiers::Tier),
-    /// Give a new cluster of one a part of a backup's metadata, from [`crate::decide::restoring`]. No other node reads this.
+    /// Give a new cluster of one a part of a backup's metadata, from [`crate::decide_topology_request::restoring`]. No other node reads this.
     Restore(Vec<crate::record::MetadataRecord>),
     /// Change a mirror.
     Mirror(crate::mirrors::Mirroring),
@@ -236,9 +247,11 @@ pub enum Operation {
         /// The time of the check.
         now_ms: i64,
         /// The other nodes that were stopping then.
+        #[deprecated = "RN:pub:1065666:beside:known_stopping"]
         beside: Vec<NodeId>,
     },
     /// An operation, unless its author's login has ended.
+    #[deprecated = "RN:pub:2620342:As:AsUser"]
     As(access::Login, Box<Operation>),
     /// The outcome that an operation would have. Nothing is written.
     DryRun(Box<Operation>),
@@ -246,6 +259,7 @@ pub enum Operation {
 
 /// What a node's data directory may have lost since the node last ran.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:3918710:Loss:DataLossReport"]
 pub enum Loss {
     /// The process did not shut down cleanly, so relaxed topics may lack their last records.
     Crash {
@@ -253,6 +267,7 @@ pub enum Loss {
         is_relaxed: bool,
     },
     /// Any replica may lack its last records, because the data directory was copied while it was in use.
+    #[deprecated = "RN:pub:4260404:Unsure:CopiedInUse"]
     Unsure,
     /// The replicas in these log directories lack records, because the directories are old copies.
     Directories(Vec<Uuid>),
@@ -264,6 +279,7 @@ pub enum Loss {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForcedLeader {
     /// The partition as it was when the replicas were asked.
+    #[deprecated = "RN:pub:5685073:of:partition"]
     pub of: PartitionAtEpoch,
     /// The replica. `None` begins the partition again on another node, if all its nodes were removed.
     pub leader: Option<NodeId>,
@@ -273,6 +289,7 @@ pub struct ForcedLeader {
     pub last_epoch: i32,
     /// A complete replica whose whole log the leader has. The election is then a clean one.
     /// `None` also if that replica has crashed, and the second one, which could rule out a rollback, cannot open its log.
+    #[deprecated = "RN:pub:7570256:extends:contains_log_of"]
     pub extends: Option<NodeId>,
 }
 
@@ -362,8 +379,10 @@ pub enum ConfigChange {
     /// Replaces the overrides, but keeps some.
     ReplaceExcept {
         /// The new overrides.
+        #[deprecated = "RN:pub:3439852:named:overrides"]
         named: BTreeMap<String, String>,
         /// The keys whose overrides stay, unless `named` has them.
+        #[deprecated = "RN:pub:8900535:kept:retained_keys"]
         kept: Vec<String>,
     },
 }
@@ -450,7 +469,7 @@ pub enum Outcome {
     /// The result of `Upgrade`, `ReportLoss`, `Dispute`, `Settle`, `Steer`, `Declare`, `Announce`, `Tier`, `Restore` and `Mirror`.
     Noted(Result<(), Refusal>),
     /// The result of `ChangeTopology`.
-    TopologyChanged(Result<(), crate::topology::objection::TopologyRefusal>),
+    TopologyChanged(Result<(), crate::topology::error::TopologyRefusal>),
     /// The result of an `As` whose login has ended.
     LoginEnded,
 }
@@ -478,10 +497,9 @@ pub struct ProducerIdBlock {
 }
 
 impl Operation {
-    /// What the operation does, which decides whether it outlasts its node's epoch, and whether it
-    /// is tried again after the leader was lost.
+    /// Classifies the operation as a read or a kind of write. That decides whether it stays valid after its node was fenced, and whether it is retried after the quorum's leader was lost.
     pub(crate) fn effect(&self) -> link::Effect {
-        use crate::steering::Steer;
+        use crate::placement_control::Steer;
         use link::Effect;
 
         match self {
@@ -512,8 +530,7 @@ impl Operation {
             _ => Effect::Write,
         }
     }
-    /// The operation that makes the bucket read-only. It keeps a copy of a cluster from deleting or replacing the objects of the
-    /// original.
+    /// The operation that makes the bucket of tiered storage read-only. It keeps a copy of a cluster from deleting or replacing the objects of the original.
     #[must_use]
     pub fn protect_bucket() -> Operation {
         let edit = ("remote.storage.read.only".to_owned(), ConfigEdit::Set("true".to_owned()));
@@ -524,23 +541,28 @@ impl Operation {
         Operation::AlterConfigs { alterations: vec![alteration] }
     }
 
-    /// The operation that records where a node runs. If its directory `has_moved`, the cluster deletes no objects from then on.
+    /// The operation that records where a node runs. If its data directory `has_moved`, it may be a copy, so the cluster deletes no objects in tiered storage from then on.
     #[must_use]
     pub fn record_location(node: NodeId, location: String, has_moved: bool) -> Operation {
-        let set = |resource, key: &str, value| ConfigAlteration {
+        let set_config = |resource, key: &str, value| ConfigAlteration {
             resource,
             change: ConfigChange::Incremental(vec![(key.to_owned(), ConfigEdit::Set(value))]),
         };
-        let pause =
-            set(ConfigResource::ClusterDefault, "remote.storage.delete.paused", "true".to_owned());
-        let mut alterations =
-            vec![set(ConfigResource::Broker(node), crate::tiers::LOCATION_SETTING, location)];
+        let pause = set_config(
+            ConfigResource::ClusterDefault,
+            "remote.storage.delete.paused",
+            "true".to_owned(),
+        );
+        let mut alterations = vec![set_config(
+            ConfigResource::Broker(node),
+            crate::tiers::LOCATION_SETTING,
+            location,
+        )];
         alterations.extend(has_moved.then_some(pause));
         Operation::AlterConfigs { alterations }
     }
 
-    /// The operation that keeps the cluster from deleting objects, because its bucket has unknown uploads. Those up to the wall time
-    /// `found_ms` cause no further pause.
+    /// The operation that keeps the cluster from deleting objects in tiered storage, because the bucket has uploads that the metadata does not know. Those up to the wall time `found_ms` cause no further pause.
     #[must_use]
     pub fn pause_deletions(found_ms: i64) -> Operation {
         let edits = vec![
@@ -555,7 +577,7 @@ impl Operation {
     }
 
     /// The operation without the condition on its author's login.
-    pub(crate) fn unconditional(&self) -> &Operation {
+    pub(crate) fn without_user(&self) -> &Operation {
         match self {
             Operation::As(_, operation) => operation,
             operation => operation,
@@ -564,6 +586,7 @@ impl Operation {
 
     /// Whether the operation is a dry run that writes nothing.
     #[must_use]
+    #[deprecated = "RN:pub:7536709:is_validation:is_dry_run"]
     pub fn is_validation(&self) -> bool {
         matches!(self, Operation::DryRun(_))
     }

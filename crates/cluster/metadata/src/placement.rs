@@ -12,22 +12,24 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use env::Random;
 
+use crate::controller_error::Refusal;
 use crate::ids::NodeId;
 use crate::image::Image;
 use crate::node_list::NodeList;
-use crate::refusal::Refusal;
 
-/// Returns the replica lists of `count` partitions, each with the leader first.
-pub(crate) fn spread(
+/// Assigns the replicas of `count` new partitions round-robin and rack-aware, and adds them to `loads`. Each returned list has the leader first.
+///
+/// Brokers that are fenced or leaving get a replica only if there are too few live ones.
+pub(crate) fn assign_replicas(
     image: &Image,
     count: usize,
     replication_factor: i16,
-    loads: &mut Loads,
+    loads: &mut BrokerLoads,
     random: &dyn Random,
 ) -> Result<Vec<NodeList>, Refusal> {
-    let ring = ring(image);
-    let wanted = usize::try_from(replication_factor).unwrap_or(0);
-    if wanted == 0 {
+    let ring = rack_alternated_brokers(image);
+    let replica_count = usize::try_from(replication_factor).unwrap_or(0);
+    if replica_count == 0 {
         return Err(Refusal::InvalidReplicationFactor {
             reason: "Replication factor must be larger than 0, or -1 to use the default value."
                 .to_owned(),
@@ -37,7 +39,7 @@ pub(crate) fn spread(
     if ring.is_empty() && image.brokers().next().is_some() {
         return Err(Refusal::InvalidReplicationFactor {
             reason: format!(
-                "Unable to replicate the partition {wanted} time(s): All brokers are currently \
+                "Unable to replicate the partition {replica_count} time(s): All brokers are currently \
                  fenced."
             ),
         });
@@ -46,62 +48,67 @@ pub(crate) fn spread(
     let fenced: Vec<NodeId> = image
         .brokers()
         .map(|broker| broker.id)
-        .filter(|node| !image.takes_replicas(*node))
+        .filter(|node| !image.accepts_replicas(*node))
         .collect();
-    let registered = ring.len() + fenced.len();
+    let registered_count = ring.len() + fenced.len();
 
-    if wanted > registered {
+    if replica_count > registered_count {
         return Err(Refusal::InvalidReplicationFactor {
             reason: format!(
-                "Unable to replicate the partition {wanted} time(s): The target replication \
-                 factor of {wanted} cannot be reached because only {registered} broker(s) are \
+                "Unable to replicate the partition {replica_count} time(s): The target replication \
+                 factor of {replica_count} cannot be reached because only {registered_count} broker(s) are \
                  registered."
             ),
         });
     }
 
     let racks: BTreeSet<&str> = ring.iter().map(|candidate| candidate.rack).collect();
-    let random_start = below(random, ring.len());
+    let random_start = random_below(random, ring.len());
+    // Start with the broker that leads the fewest partitions; the random start breaks ties.
     let start = (random_start..random_start + ring.len())
         .min_by_key(|position| {
-            ring.get(position % ring.len()).map(|candidate| loads.leads(candidate.node))
+            ring.get(position % ring.len()).map(|candidate| loads.leader_count(candidate.node))
         })
         .unwrap_or(random_start);
-    let first_shift = below(random, ring.len());
+    let first_shift = random_below(random, ring.len());
     let candidate = |position: usize| ring.get(position % ring.len());
-    let lists = (0..count).map(|partition| {
+    let assignments = (0..count).map(|partition| {
         let leader = start + partition;
         let shift = first_shift + partition / ring.len();
         let followers = ring.len() - 1;
         // The leader first, then every other broker once, starting at the shifted position.
         let order = std::iter::once(leader)
             .chain((0..followers).map(|step| leader + 1 + (shift + step) % followers.max(1)));
-        let live = choose(order.filter_map(candidate), wanted, racks.len());
-        let missing = wanted - live.len();
-        let down = fenced.iter().cycle().skip(partition % fenced.len().max(1)).take(missing);
-        live.iter().chain(down).copied().collect()
+        let live = pick_rack_aware(order.filter_map(candidate), replica_count, racks.len());
+        let missing = replica_count - live.len();
+        let fenced_replicas =
+            fenced.iter().cycle().skip(partition % fenced.len().max(1)).take(missing);
+        live.iter().chain(fenced_replicas).copied().collect()
     });
-    let lists: Vec<NodeList> = lists.collect();
-    lists.iter().for_each(|replicas| loads.add(replicas));
-    Ok(lists)
+    let assignments: Vec<NodeList> = assignments.collect();
+    assignments.iter().for_each(|replicas| loads.add(replicas));
+    Ok(assignments)
 }
 
-/// Picks `wanted` nodes in order, but does not reuse a rack while another rack has none.
-fn choose<'a>(
+/// Picks `replica_count` brokers in order, but does not reuse a rack while another rack has none.
+fn pick_rack_aware<'a>(
     order: impl Iterator<Item = &'a Candidate<'a>>,
-    wanted: usize,
-    racks: usize,
+    replica_count: usize,
+    rack_count: usize,
 ) -> NodeList {
-    let mut left: Vec<&Candidate<'_>> = order.collect();
-    let mut chosen = Vec::with_capacity(wanted);
-    let mut used = BTreeSet::new();
-    while chosen.len() < wanted && !left.is_empty() {
-        if used.len() == racks {
-            used.clear();
+    let mut remaining: Vec<&Candidate<'_>> = order.collect();
+    let mut chosen = Vec::with_capacity(replica_count);
+    let mut used_racks = BTreeSet::new();
+    while chosen.len() < replica_count && !remaining.is_empty() {
+        if used_racks.len() == rack_count {
+            used_racks.clear();
         }
-        let next = left.iter().position(|candidate| !used.contains(candidate.rack)).unwrap_or(0);
-        let candidate = left.remove(next);
-        used.insert(candidate.rack);
+        let next = remaining
+            .iter()
+            .position(|candidate| !used_racks.contains(candidate.rack))
+            .unwrap_or(0);
+        let candidate = remaining.remove(next);
+        used_racks.insert(candidate.rack);
         chosen.push(candidate.node);
     }
     chosen.into_iter().collect()
@@ -109,14 +116,19 @@ fn choose<'a>(
 
 /// Returns the live broker that is best for another replica of a partition: in the rack with the
 /// fewest of them, and with the fewest replicas of all partitions.
-pub(crate) fn another(image: &Image, replicas: &[NodeId], loads: &Loads) -> Option<NodeId> {
+pub(crate) fn best_broker_for_replica(
+    image: &Image,
+    replicas: &[NodeId],
+    loads: &BrokerLoads,
+) -> Option<NodeId> {
     let rack = |node: NodeId| image.broker(node).and_then(|broker| broker.rack.as_deref());
-    let free =
-        image.brokers().filter(|new| image.takes_replicas(new.id) && !replicas.contains(&new.id));
-    let best = free.min_by_key(|new| {
+    let candidates = image
+        .brokers()
+        .filter(|broker| image.accepts_replicas(broker.id) && !replicas.contains(&broker.id));
+    let best = candidates.min_by_key(|broker| {
         let in_same_rack =
-            replicas.iter().filter(|node| rack(**node) == new.rack.as_deref()).count();
-        (in_same_rack, loads.replicas(new.id))
+            replicas.iter().filter(|node| rack(**node) == broker.rack.as_deref()).count();
+        (in_same_rack, loads.replicas(broker.id))
     });
     best.map(|broker| broker.id)
 }
@@ -124,18 +136,18 @@ pub(crate) fn another(image: &Image, replicas: &[NodeId], loads: &Loads) -> Opti
 /// How many partitions each broker has, and how many it is the preferred leader of. A list sorted by node, because
 /// there are few brokers and every partition is counted.
 #[derive(Debug, Default)]
-pub(crate) struct Loads(Vec<Load>);
+pub(crate) struct BrokerLoads(Vec<BrokerLoad>);
 
 #[derive(Debug)]
-struct Load {
+struct BrokerLoad {
     node: NodeId,
     replicas: usize,
-    leads: usize,
+    leader_count: usize,
 }
 
-impl Loads {
-    pub(crate) fn of(image: &Image) -> Loads {
-        let mut loads = Loads::default();
+impl BrokerLoads {
+    pub(crate) fn of(image: &Image) -> BrokerLoads {
+        let mut loads = BrokerLoads::default();
         for topic in image.topics_by_id() {
             topic.partitions.iter().for_each(|partition| loads.add(&partition.replicas));
         }
@@ -144,8 +156,12 @@ impl Loads {
 
     /// The loads that decide where new partitions go. A single broker gets all of them, so nothing is
     /// counted.
-    pub(crate) fn to_place(image: &Image) -> Loads {
-        if image.brokers().nth(1).is_some() { Loads::of(image) } else { Loads::default() }
+    pub(crate) fn for_placement(image: &Image) -> BrokerLoads {
+        if image.brokers().nth(1).is_some() {
+            BrokerLoads::of(image)
+        } else {
+            BrokerLoads::default()
+        }
     }
 
     fn find(&self, node: NodeId) -> Result<usize, usize> {
@@ -159,34 +175,36 @@ impl Loads {
     /// Counts the replicas of one partition, and the first of them as its preferred leader.
     pub(crate) fn add(&mut self, replicas: &[NodeId]) {
         for (position, node) in replicas.iter().enumerate() {
-            let leads = usize::from(position == 0);
+            let leader_count = usize::from(position == 0);
             match self.find(*node) {
-                Ok(at) => {
-                    self.0[at].replicas += 1;
-                    self.0[at].leads += leads;
+                Ok(index) => {
+                    self.0[index].replicas += 1;
+                    self.0[index].leader_count += leader_count;
                 }
-                Err(at) => self.0.insert(at, Load { node: *node, replicas: 1, leads }),
+                Err(index) => {
+                    self.0.insert(index, BrokerLoad { node: *node, replicas: 1, leader_count });
+                }
             }
         }
     }
 
-    /// Takes back what [`Loads::add`] counted.
+    /// Takes back what [`BrokerLoads::add`] counted.
     pub(crate) fn remove(&mut self, replicas: &[NodeId]) {
         for (position, node) in replicas.iter().enumerate() {
-            if let Ok(at) = self.find(*node) {
-                self.0[at].replicas -= 1;
-                self.0[at].leads -= usize::from(position == 0);
+            if let Ok(index) = self.find(*node) {
+                self.0[index].replicas -= 1;
+                self.0[index].leader_count -= usize::from(position == 0);
             }
         }
     }
 
     pub(crate) fn replicas(&self, node: NodeId) -> usize {
-        self.find(node).map_or(0, |at| self.0[at].replicas)
+        self.find(node).map_or(0, |index| self.0[index].replicas)
     }
 
     /// The number of partitions that have `node` as their preferred leader.
-    pub(crate) fn leads(&self, node: NodeId) -> usize {
-        self.find(node).map_or(0, |at| self.0[at].leads)
+    pub(crate) fn leader_count(&self, node: NodeId) -> usize {
+        self.find(node).map_or(0, |index| self.0[index].leader_count)
     }
 }
 
@@ -196,9 +214,9 @@ struct Candidate<'a> {
 }
 
 /// The live brokers, alternating between racks.
-fn ring(image: &Image) -> Vec<Candidate<'_>> {
+fn rack_alternated_brokers(image: &Image) -> Vec<Candidate<'_>> {
     let mut racks: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
-    for broker in image.brokers().filter(|broker| image.takes_replicas(broker.id)) {
+    for broker in image.brokers().filter(|broker| image.accepts_replicas(broker.id)) {
         racks.entry(broker.rack.as_deref().unwrap_or_default()).or_default().push(broker.id);
     }
 
@@ -213,7 +231,7 @@ fn ring(image: &Image) -> Vec<Candidate<'_>> {
 }
 
 /// A random number below `bound`.
-fn below(random: &dyn Random, bound: usize) -> usize {
+fn random_below(random: &dyn Random, bound: usize) -> usize {
     let bound = u64::try_from(bound.max(1)).unwrap_or(1);
     usize::try_from(random.next_u64() % bound).unwrap_or(0)
 }

@@ -9,12 +9,12 @@
 //! | `controller`, `forward` | carry out operations here, or have the leader do it |
 //! | `tasks`, `lead`, `follow` | what a node does by itself |
 //! | `sessions`, `contact`, `members` | who is there, and who votes |
-//! | `monitor`, `readings`, `outliers`, `demote`, `slow_nodes` | which nodes are slow, and what the leader does about them |
+//! | `monitor`, `latency_stats`, `outliers`, `demote`, `slow_nodes` | which nodes are slow, and what the leader does about them |
 //! | `announce`, `announcements`, `removals` | how a node takes over from one that is not fenced |
 //! | `clocks` | the time that the majority has |
-//! | `seek`, `join`, `begin` | how a node finds or founds its cluster, becomes a member, and gets ready |
-//! | `folder`, `recover` | whether a data directory is old or foreign, and what an operator can do without a majority |
-//! | `messages`, `peers`, `addresses`, `network`, `answer`, `snapshots_in` | what nodes say to each other |
+//! | `discovery`, `join`, `startup`, `readiness` | how a node finds or founds its cluster, becomes a member, and gets ready |
+//! | `data_directory`, `recover` | whether a data directory is old or foreign, and what an operator can do without a majority |
+//! | `messages`, `peers`, `addresses`, `network`, `handlers`, `incoming_snapshots` | what nodes say to each other |
 //! | `old_nodes` | how nodes of releases without the link are kept out |
 //! | `state_machine`, `published`, `types`, `opened` | replay, images, files |
 //!
@@ -34,18 +34,20 @@
 mod addresses;
 mod announce;
 mod announcements;
-mod answer;
-mod begin;
 mod clocks;
 mod config;
 mod contact;
 mod controller;
+mod data_directory;
 mod demote;
+mod discovery;
 mod error;
-mod folder;
 mod follow;
 mod forward;
+mod handlers;
+mod incoming_snapshots;
 mod join;
+mod latency_stats;
 mod lead;
 mod members;
 mod messages;
@@ -58,14 +60,13 @@ mod outliers;
 mod peers;
 mod pings;
 mod published;
-mod readings;
+mod readiness;
 mod recover;
 mod removals;
-mod seek;
 mod sessions;
 mod slow_nodes;
-mod snapshots_in;
 mod stall;
+mod startup;
 mod state_machine;
 mod status;
 mod tasks;
@@ -75,22 +76,22 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use env::Env;
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use uuid::Uuid;
 
 pub use clocks::ClusterClock;
 pub use config::QuorumConfig;
+pub use discovery::{Admission, SeekOutcome, Seeker};
 pub use error::QuorumError;
 pub use old_nodes::refuse_old_node;
 pub use published::{Change, Observer, Watch};
 pub use recover::Survivors;
-pub use seek::{Admission, SeekOutcome, Seeker};
 pub use status::{MemberStatus, PeerStatus, QuorumStatus, Reach};
 
 pub use crate::files::incarnation::Trust;
@@ -98,17 +99,13 @@ pub use crate::files::incarnation::Trust;
 use crate::files::writer::{Job, Writer};
 use crate::ids::NodeId;
 use crate::image::Image;
-use crate::limits::OPERATIONS_WAITING_MAX;
 use crate::operation::{Loss, Operation, Outcome};
-use addresses::{Addresses, Sender};
-use contact::{Contact, ISOLATED_AFTER};
-use controller::Controller;
-use folder::{Content, DataDirectory};
+use contact::ISOLATED_AFTER;
+use data_directory::{Confirmation, DirectoryUse};
 use messages::Message;
 use node::Node;
-use opened::{OpenedFiles, StoredFiles};
-use peers::Peers;
-use types::{Raft, StoredMembership};
+use startup::StartMode;
+use types::Raft;
 
 /// A boxed future, compiled once in this crate. The body of an `async fn` is compiled again in
 /// every crate that awaits it. For starting and stopping a node that would mean all of openraft, in
@@ -116,11 +113,7 @@ use types::{Raft, StoredMembership};
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// How long a stopping leader waits for the others to hear of it.
-const LEAVE_WITHIN: Duration = Duration::from_millis(200);
-
-/// How long a node that has founded a cluster stops if another cluster takes it for a member. Running members call within two
-/// seconds, and the rest is for machines that boot after it. Later, a forgotten node must not be able to stop it.
-const PROBATION: Duration = Duration::from_secs(600);
+const LEAVE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A handle to a running quorum. Clones are cheap and share the quorum.
 #[derive(Clone)]
@@ -144,74 +137,6 @@ struct Running {
     writer: env::thread::Thread,
 }
 
-/// What a node has to do after opening its files, before it can serve.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum StartMode {
-    /// Lead a quorum that needs nobody else.
-    Lead {
-        /// Whether the files are new.
-        is_new: bool,
-        /// Whether it still leads, according to its last vote.
-        led_before: bool,
-    },
-    /// The directory is a copy of a lone node. Listen for nodes that joined after the copy was made, and lead if none calls.
-    Listen,
-    /// Become a member and replay the log.
-    Join,
-    /// Find the leader, or be elected.
-    Return,
-}
-
-impl StartMode {
-    /// Chooses how a node starts. `None` if its files belong to another node.
-    fn of(
-        node: NodeId,
-        opened: &OpenedFiles,
-        config: &QuorumConfig,
-        trust: Trust,
-    ) -> Option<StartMode> {
-        let is_member = opened.members.nodes().any(|(member, _)| *member == node);
-        let has_address = config.address.is_some();
-        match trust {
-            _ if opened.members.nodes().next().is_none() && trust == Trust::Lost => {
-                Some(StartMode::Join)
-            }
-            Trust::Copied if is_alone(node, &opened.members) && has_address => {
-                Some(StartMode::Listen)
-            }
-            Trust::Whole | Trust::Copied if is_alone(node, &opened.members) => {
-                Some(StartMode::Lead {
-                    is_new: opened.log_store_is_empty,
-                    led_before: opened.led_by == Some(node),
-                })
-            }
-            // A node that is no member either stopped before it had the entry that makes it one, or was removed.
-            _ => (is_member || has_address).then_some(StartMode::Return),
-        }
-    }
-
-    /// The monotonic time at which the [`PROBATION`] ends. `None` unless the cluster is new, or another cluster has stopped
-    /// the last process.
-    fn probation_end(self, env: &Env, folder: &DataDirectory) -> Option<Duration> {
-        let left = match self {
-            StartMode::Lead { is_new: true, .. } => PROBATION,
-            StartMode::Join | StartMode::Return => return None,
-            _ if folder.is_new_copy() => return None,
-            StartMode::Lead { .. } => PROBATION.checked_sub(folder.age(env.clock.wall_ms())?)?,
-            // A directory that is no copy listens only after `DataDirectory::doubt`.
-            StartMode::Listen => PROBATION,
-        };
-        Some(env.clock.monotonic() + left)
-    }
-}
-
-/// Whether `node` is the only member there ever was: the first entry has not been followed by another one
-/// about members.
-fn is_alone(node: NodeId, members: &StoredMembership) -> bool {
-    members.log_id().is_none_or(|id| id.index == 0)
-        && members.nodes().all(|(member, _)| *member == node)
-}
-
 impl std::fmt::Debug for Quorum {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Quorum")
@@ -230,8 +155,8 @@ impl Quorum {
         config: QuorumConfig,
     ) -> BoxFuture<'static, Result<Quorum, QuorumError>> {
         Box::pin(async move {
-            let quorum = Quorum::open_now(env, dir, node, config).await?;
-            quorum.get_ready().await?;
+            let quorum = Quorum::open_unboxed(env, dir, node, config).await?;
+            quorum.become_ready().await?;
             Ok(quorum)
         })
     }
@@ -253,196 +178,97 @@ impl Quorum {
         node: NodeId,
         config: QuorumConfig,
     ) -> BoxFuture<'static, Result<Quorum, QuorumError>> {
-        Box::pin(Quorum::open_now(env, dir, node, config))
+        Box::pin(Quorum::open_unboxed(env, dir, node, config))
     }
 
     /// Waits until the image is up to date and the cluster has an id. A node of a larger cluster waits for a
     /// leader however long that takes. After an error, the quorum has stopped.
     pub fn ready(&self) -> BoxFuture<'_, Result<(), QuorumError>> {
-        Box::pin(self.get_ready())
+        Box::pin(self.become_ready())
     }
 
-    /// Opens the metadata files in `dir`, decides whether this node leads alone or needs others, and starts Raft and the quorum's tasks.
-    async fn open_now(
-        env: Env,
-        dir: PathBuf,
-        id: NodeId,
-        config: QuorumConfig,
-    ) -> Result<Quorum, QuorumError> {
-        let stored = StoredFiles::read(&env, &dir)?;
-        old_nodes::require_stopped(&env, id, &stored, &config).await?;
-
-        let mut opened = OpenedFiles::open(&env, &dir, stored, &config)?;
-        let content = if !opened.log_store_is_empty {
-            Content::Entries { has_company: !is_alone(id, &opened.members) }
-        } else if config.join.is_empty() || config.address.is_none() {
-            Content::Founding
-        } else {
-            Content::Joining(config.identity.clone())
-        };
-        let begun = DataDirectory::open(&env, &dir, id, content).and_then(|folder| {
-            let found = opened.members.nodes().map(|(member, _)| *member).collect();
-            let start_mode = StartMode::of(id, &opened, &config, folder.trust());
-            Ok((
-                Arc::new(folder),
-                start_mode.ok_or(QuorumError::OtherNode { dir, node: id, found })?,
-            ))
-        });
-        let (folder, start_mode) = match begun {
-            Ok(begun) => begun,
-            Err(error) => {
-                let _ = opened.writer.run(|done| Job::Stop { done }).await;
-                return Err(error);
-            }
-        };
-        let leads_alone = matches!(start_mode, StartMode::Lead { .. });
-        opened.alone.store(leads_alone || start_mode == StartMode::Listen, Ordering::Release);
-        if !leads_alone {
-            opened.log.forget_leadership(id);
-        }
-        folder.adopt(opened.published.observe(folder.clone()).identity());
-        let removals = removals::Removals::observe(&env, &opened.published);
-        let sender = Sender {
-            node: Some(id),
-            address: config.address.clone().unwrap_or_default(),
-            cluster_id: config.cluster_id.clone().unwrap_or_default(),
-        };
-        let published = opened.published;
-        let addresses = Addresses::new(sender, published.clone(), config.node_listener.clone());
-        let peers = Arc::new(Peers::new(env.clone(), addresses, Some(folder.clone())));
-        peers.joined(&opened.members);
-        let raft = Raft::new(
-            id,
-            Arc::new(config::raft_config(&config)?),
-            network::Network(peers.clone()),
-            opened.log,
-            opened.state_machine,
-        )
-        .await?;
-
-        let (queue, submissions) = mpsc::channel(OPERATIONS_WAITING_MAX);
-        let clock =
-            config.clock.clone().unwrap_or_else(|| Arc::new(ClusterClock::new(env.clock.clone())));
-        let node = Arc::new(Node {
-            clock,
-            contact: Contact::new(env.clock.clone(), leads_alone),
-            probation_end: start_mode.probation_end(&env, &folder),
-            env,
-            id,
-            raft: raft.clone(),
-            published,
-            peers,
-            sessions: sessions::Sessions::default(),
-            announcements: announcements::Announcements::default(),
-            removals,
-            readings: readings::Readings::default(),
-            alone: opened.alone,
-            has_company: tokio::sync::Notify::new(),
-            folder,
-            snapshots: opened.snapshots,
-            defaults: config.defaults,
-            expects_others: config.expects_others,
-            stranger: Mutex::default(),
-            removed: Mutex::default(),
-            join: config.join.clone(),
-            promised: Mutex::default(),
-            incoming: node::IncomingSnapshot::default(),
-            candidacy: node::Candidacy::default(),
-            members_from_leader: Mutex::default(),
-            queue: Mutex::new(Some(queue)),
-            is_stopping: AtomicBool::new(false),
-            has_left: AtomicBool::new(false),
-            grown: opened.grown,
-            snapshot_bytes: config.snapshot_log_bytes,
-        });
-        node.peers.link.serve(&node, answer::answer);
-        let controller = Controller { node: node.clone(), writer: opened.writer.clone() };
-        let running = Running {
-            controller: node.env.supervisor.spawn(controller.run(submissions)),
-            tasks: node.env.supervisor.spawn(tasks::run(node.clone())),
-            writer: opened.thread,
-        };
-        Ok(Quorum {
-            inner: Arc::new(Inner {
-                raft,
-                node,
-                start_mode,
-                config,
-                writer: opened.writer,
-                running: Mutex::new(Some(running)),
-            }),
-        })
-    }
-
-    /// What the data directory has lost since the node last ran, as far as the quorum can tell. The node has to report that
-    /// before it registers. `is_relaxed` says whether the node's topics are relaxed by default.
+    /// What the data directory may have lost since the node last ran; `None` after a clean shutdown. The node has to report that before it registers. `has_relaxed_durability` says whether its topics by default acknowledge records before they sync them.
+    ///
+    /// From this call on, the node halts if its directory turns out to be an old copy.
     #[must_use]
+    #[deprecated = "RN:pub:39523:loss:data_loss_report"]
     pub fn loss(&self, is_relaxed: bool) -> Option<Loss> {
-        let stored = self.inner.node.folder.serve();
-        match stored.trust {
+        let state = self.inner.node.data_dir.start_serving();
+        match state.trust {
             Trust::Lost | Trust::Forked => Some(Loss::Everything),
-            Trust::Whole | Trust::Copied if stored.is_unsure => Some(Loss::Unsure),
-            Trust::Whole | Trust::Copied => stored.is_in_use.then_some(Loss::Crash { is_relaxed }),
+            Trust::Whole | Trust::Copied if state.was_copied_in_use => Some(Loss::Unsure),
+            Trust::Whole | Trust::Copied => state.is_in_use.then_some(Loss::Crash { is_relaxed }),
         }
     }
 
-    /// Begins a new incarnation of the data directory, once the node has reported its loss and has registered. The node votes
-    /// from now on, and earlier copies of the directory count as old.
+    /// Raises the data directory's incarnation, the counter that exposes old copies of it. Call it once the node has reported any data loss and has registered. The node votes from now on.
+    #[deprecated = "RN:pub:3956109:confirm_folder:confirm_data_directory"]
     pub async fn confirm_folder(&self) -> Result<(), QuorumError> {
-        let folder = &self.inner.node.folder;
-        folder.note_registration();
+        let data_dir = &self.inner.node.data_dir;
+        data_dir.record_registration();
         if self.is_alone() {
-            folder.confirm_alone().await;
+            data_dir.confirm_alone().await;
             return Ok(());
         }
 
-        match folder.confirm(true).await {
+        match data_dir.confirm(Confirmation::Registration).await {
             // The file does not exist yet. The node has to start on a full disk too.
             Err(error)
-                if crate::files::error::is_full(&error) && folder.trust() == Trust::Whole =>
+                if crate::files::error::is_disk_full(&error)
+                    && data_dir.trust() == Trust::Whole =>
             {
-                folder.confirm_unwritten();
+                data_dir.confirm_in_memory();
                 Ok(())
             }
-            confirmed => {
-                confirmed.map_err(|error| QuorumError::Storage { reason: error.to_string() })
-            }
+            result => result.map_err(|error| QuorumError::Storage { reason: error.to_string() }),
         }
     }
 
     /// The broker epoch in which each log directory beside that of the metadata was last used.
     #[must_use]
+    #[deprecated = "RN:pub:5082888:directory_runs:directory_epochs"]
     pub fn directory_runs(&self) -> BTreeMap<Uuid, i64> {
-        self.inner.node.folder.stored().directories
+        self.inner.node.data_dir.incarnation_state().directories
     }
 
     /// Replaces what [`Quorum::directory_runs`] returns, durably.
-    pub async fn save_directory_runs(&self, runs: BTreeMap<Uuid, i64>) -> Result<(), QuorumError> {
-        if runs == self.directory_runs() {
+    #[deprecated = "RN:pub:8817095:save_directory_runs:save_directory_epochs"]
+    pub async fn save_directory_runs(
+        &self,
+        epochs: BTreeMap<Uuid, i64>,
+    ) -> Result<(), QuorumError> {
+        if epochs == self.directory_runs() {
             return Ok(());
         }
-        let saved = self.inner.node.folder.save(move |stored| stored.directories.clone_from(&runs));
+        let saved =
+            self.inner.node.data_dir.save(move |state| state.directories.clone_from(&epochs));
         saved.await.map_err(|error| QuorumError::Storage { reason: error.to_string() })
     }
 
     /// Notes that the node has stored records, so that earlier copies of its data directory soon count as old.
+    #[deprecated = "RN:pub:946541:note_progress:record_progress"]
     pub fn note_progress(&self) {
-        self.inner.node.folder.note_progress();
+        self.inner.node.data_dir.record_progress();
     }
 
     /// Returns when going on could lose or falsify records. The node answers no other node from then on, and has to stop.
     pub async fn halted(&self) -> QuorumError {
-        let folder = &self.inner.node.folder;
-        let reason =
-            folder.halt.subscribe().wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
+        let data_dir = &self.inner.node.data_dir;
+        let reason = data_dir
+            .halt_reason
+            .subscribe()
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|reason| reason.clone());
         // If this fails, the other nodes tell the next process again.
-        let _ = folder.save(|_| {}).await;
+        let _ = data_dir.save(|_| {}).await;
         QuorumError::Halted { reason: reason.unwrap_or_default() }
     }
 
     /// Asks which nodes are left of a cluster without a majority.
     pub fn survivors(&self) -> BoxFuture<'_, Result<Survivors, QuorumError>> {
-        Box::pin(recover::survivors(&self.inner.node))
+        Box::pin(recover::find_survivors(&self.inner.node))
     }
 
     /// Makes a cluster of `survivors`, of which this node must have the newest metadata.
@@ -477,12 +303,13 @@ impl Quorum {
     /// Whether this node is the only one that was ever in the cluster.
     #[must_use]
     pub fn is_alone(&self) -> bool {
-        self.inner.node.alone.load(Ordering::Acquire)
+        self.inner.node.is_alone.load(Ordering::Acquire)
     }
 
     /// Whether this node has lost contact to a leader that a majority follows. Others may have taken over
     /// its partitions then, so it must accept no writes. Costs a look at the clock.
     #[must_use]
+    #[deprecated = "RN:pub:4478589:is_cut_off:has_lost_contact"]
     pub fn is_cut_off(&self) -> bool {
         self.inner.node.contact.is_lost() || self.has_halted()
     }
@@ -490,25 +317,28 @@ impl Quorum {
     /// Whether the node has to stop. [`Quorum::halted`] says why.
     #[must_use]
     pub fn has_halted(&self) -> bool {
-        self.inner.node.folder.has_halted.load(Ordering::Relaxed)
+        self.inner.node.data_dir.has_halted.load(Ordering::Relaxed)
     }
 
     /// Whether this node has yet to compare its clock with that of another node that could tell it.
     #[must_use]
+    #[deprecated = "RN:pub:7204650:doubts_time:is_clock_unverified"]
     pub fn doubts_time(&self) -> bool {
         !self.inner.node.clock.is_compared()
     }
 
     /// Whether the clocks differ, and no majority has said which is right.
     #[must_use]
+    #[deprecated = "RN:pub:4878093:disputes_time:is_time_disputed"]
     pub fn disputes_time(&self) -> bool {
         self.time_doubt_ms() > 0
     }
 
     /// While the clocks are in dispute, how much later the cluster's time may turn out to be. 0 otherwise.
     #[must_use]
+    #[deprecated = "RN:pub:7796476:time_doubt_ms:time_uncertainty_ms"]
     pub fn time_doubt_ms(&self) -> i64 {
-        self.inner.node.clock.doubt_ms()
+        self.inner.node.clock.uncertainty_ms()
     }
 
     /// The state of the quorum as this node knows it.
@@ -542,8 +372,7 @@ impl Quorum {
         Box::pin(self.shut_down())
     }
 
-    /// Stops the controller, Raft and the writer thread, in this order. A member of a cluster records the orderly stop. A second call does
-    /// nothing.
+    /// Stops the controller, Raft and the writer thread, in this order. A member of a larger cluster records the clean shutdown in its data directory, and tells the other nodes. A second call does nothing.
     async fn shut_down(&self) {
         let Some(running) = self.inner.running.lock().take() else {
             return;
@@ -552,7 +381,7 @@ impl Quorum {
         let node = &self.inner.node;
         node.queue.lock().take();
         node.is_stopping.store(true, Ordering::Release);
-        self.inner.writer.end_waiting();
+        self.inner.writer.stop_waiting_for_space();
         if let Err(error) = running.controller.await {
             tracing::warn!(%error, "the controller task failed before shutdown");
         }
@@ -564,19 +393,18 @@ impl Quorum {
         }
 
         if !self.is_alone() {
-            let folder = &node.folder;
-            let saved = if folder.is_confirmed() {
-                let is_in_use = false;
-                folder.advance(is_in_use).await
+            let data_dir = &node.data_dir;
+            let saved = if data_dir.is_confirmed() {
+                data_dir.bump_incarnation(DirectoryUse::Closed).await
             } else {
-                folder.save(|_| {}).await
+                data_dir.save(|_| {}).await
             };
             if let Err(error) = saved {
                 tracing::warn!(%error, "cannot record that the node stops in order");
             }
         }
 
-        self.leave().await;
+        self.announce_shutdown().await;
         self.link().close();
         let _ = self.inner.writer.run(|done| Job::Stop { done }).await;
         // The thread has replied to `Stop` and is about to exit.
@@ -587,17 +415,17 @@ impl Quorum {
         node.published.close();
     }
 
-    /// Tells the other nodes that this one stops, so that they need not find out.
-    async fn leave(&self) {
-        let mut notices = env::JoinSet::new();
-        for other in self.inner.node.others() {
+    /// Tells the other nodes that this one stops, so that they need not wait for a timeout. Failures are ignored.
+    async fn announce_shutdown(&self) {
+        let mut requests = env::JoinSet::new();
+        for other in self.inner.node.other_nodes() {
             let peers = self.inner.node.peers.clone();
-            notices.spawn(async move {
-                let _ = peers.ask(other, Message::Leaving, LEAVE_WITHIN).await;
+            requests.spawn(async move {
+                let _ = peers.call(other, Message::Leaving, LEAVE_TIMEOUT).await;
             });
         }
-        let all = async { while notices.join_next().await.is_some() {} };
-        let _ = env::clock::timeout(LEAVE_WITHIN, all).await;
+        let all_done = async { while requests.join_next().await.is_some() {} };
+        let _ = env::clock::timeout(LEAVE_TIMEOUT, all_done).await;
     }
 }
 
@@ -623,8 +451,9 @@ impl Quorum {
 
     /// Registers the channel with the metadata version that this node's partitions have applied. A node that was cut off counts
     /// as cut off until that version includes what it has missed.
+    #[deprecated = "RN:pub:543785:wait_for_roles:track_applied_version"]
     pub fn wait_for_roles(&self, applied: watch::Receiver<u64>) {
-        let _ = self.inner.node.contact.applied.set(applied);
+        let _ = self.inner.node.contact.applied_version.set(applied);
     }
 }
 

@@ -17,8 +17,8 @@ use crate::image::topic::{PartitionImage, Reassignment};
 use crate::level::Level;
 use crate::mirrors::{Mirror, MirroredPartition, MirroredTopic};
 use crate::node_list::NodeList;
+use crate::placement_control::{Balancing, Placing, Service};
 use crate::safety::{Identity, Losses, Safety};
-use crate::steering::{Balancing, Placing, Service};
 use crate::tiers::{Generation, Remote};
 
 /// The format version of new records.
@@ -170,6 +170,7 @@ pub enum MetadataRecord {
         /// The partition.
         partition: i32,
         /// The move; `None` if it ended.
+        #[deprecated = "RN:pub:9877492:moving:reassignment"]
         moving: Option<Reassignment>,
     },
     /// A user, an ACL, a quota or a delegation token changed.
@@ -269,6 +270,7 @@ pub enum MetadataRecord {
         /// The generation.
         generation: Generation,
         /// Whether some may be left.
+        #[deprecated = "RN:pub:6700997:is_left:has_objects"]
         is_left: bool,
     },
     /// A mirror was created, changed or deleted.
@@ -324,6 +326,7 @@ pub enum MetadataRecord {
         /// What it is for.
         name: String,
         /// A random number of its holder, and its end in milliseconds since 1970. `None` ends it.
+        #[deprecated = "RN:pub:9600076:held:holder_and_end"]
         held: Option<(u64, i64)>,
     },
     /// A node was told that it may stop. Until it is back, or the time is over, no other node counts on it.
@@ -362,7 +365,7 @@ pub enum RecordError {
 impl MetadataRecord {
     /// Whether a node that leads alone writes this record again at every start, so that losing it
     /// does no harm.
-    pub(crate) fn is_renewed(&self) -> bool {
+    pub(crate) fn is_rewritten_on_start(&self) -> bool {
         match self {
             MetadataRecord::PartitionChange { .. }
             | MetadataRecord::RegisterBroker { .. }
@@ -459,15 +462,19 @@ impl MetadataRecord {
                 }
             }
             Some((0, _)) => Err(malformed("format version 0".to_owned())),
-            Some((&found, _)) => Err(RecordError::NewerVersion { found }),
+            Some((&version, _)) => Err(RecordError::NewerVersion { found: version }),
         }
     }
 
     /// The record that adds a partition in this state.
-    pub(crate) fn partition(topic: TopicId, number: i32, image: &PartitionImage) -> MetadataRecord {
+    pub(crate) fn partition(
+        topic: TopicId,
+        partition_index: i32,
+        image: &PartitionImage,
+    ) -> MetadataRecord {
         MetadataRecord::Partition {
             topic,
-            partition: number,
+            partition: partition_index,
             leader: image.leader,
             leader_epoch: image.leader_epoch,
             partition_epoch: image.partition_epoch,
@@ -479,12 +486,12 @@ impl MetadataRecord {
     /// The record that changes a partition to this state.
     pub(crate) fn partition_change(
         topic: TopicId,
-        number: i32,
+        partition_index: i32,
         image: PartitionImage,
     ) -> MetadataRecord {
         MetadataRecord::PartitionChange {
             topic,
-            partition: number,
+            partition: partition_index,
             leader: image.leader,
             leader_epoch: image.leader_epoch,
             partition_epoch: image.partition_epoch,
@@ -528,19 +535,20 @@ pub(crate) mod epoch_numbers {
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Vec<LeaderEpoch>, D::Error> {
-        Vec::<i32>::deserialize(deserializer).map(|all| all.into_iter().map(LeaderEpoch).collect())
+        Vec::<i32>::deserialize(deserializer)
+            .map(|epochs| epochs.into_iter().map(LeaderEpoch).collect())
     }
 }
 
 impl Safety {
-    /// The records that turn `before` into this state: one for the losses and one for all other fields, each only if it differs.
-    pub(crate) fn records(
+    /// The metadata records that turn a partition's election state `before` into this one: one for the epochs with possible data loss and one for all other fields, each only if it differs.
+    pub(crate) fn change_records(
         &self,
         before: &Safety,
         topic: TopicId,
         partition: i32,
     ) -> impl Iterator<Item = MetadataRecord> + use<> {
-        let without_losses = |it: &Safety| Safety { losses: Losses::default(), ..it.clone() };
+        let without_losses = |state: &Safety| Safety { losses: Losses::default(), ..state.clone() };
         let safety = without_losses(self);
         let losses = self.losses;
         let safety = (safety != without_losses(before)).then_some(MetadataRecord::Safety {
@@ -560,8 +568,8 @@ impl Safety {
 mod tests;
 
 impl crate::image::topic::TopicImage {
-    /// The records that restore its growths.
-    pub(crate) fn growth_records(&self) -> impl Iterator<Item = MetadataRecord> {
+    /// The records that restore the topic's history of added partitions.
+    pub(crate) fn partition_increase_records(&self) -> impl Iterator<Item = MetadataRecord> {
         self.growths.iter().map(|growth| MetadataRecord::Growth(self.id, *growth))
     }
 }

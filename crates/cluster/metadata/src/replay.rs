@@ -13,10 +13,10 @@ use crate::image::broker::BrokerImage;
 use crate::image::topic::{PartitionImage, TopicImage};
 use crate::level::Level;
 use crate::limits::DELETED_TOPICS_MAX;
+use crate::placement_control::{Placing, Service};
 use crate::record::MetadataRecord;
 use crate::safety::Safety;
 use crate::shared_list::SharedList;
-use crate::steering::{Placing, Service};
 use crate::tiers::Generation;
 
 /// A record that does not fit the image.
@@ -59,7 +59,7 @@ impl Image {
                 .map_err(|reason| ReplayError { version: self.version, reason })?;
         }
         next.version += 1;
-        let delta = Delta::of(self, &next, &touched);
+        let delta = Delta::between_touched(self, &next, &touched);
         Ok((next, delta))
     }
 
@@ -68,7 +68,7 @@ impl Image {
     ///
     /// # Panics
     /// If a record does not fit the image.
-    pub(crate) fn extend(&mut self, records: &[MetadataRecord]) {
+    pub(crate) fn apply_in_place(&mut self, records: &[MetadataRecord]) {
         let mut touched = TouchedItems::default();
         for record in records {
             if let Err(reason) = self.replay(record, &mut touched) {
@@ -159,15 +159,15 @@ impl Image {
             }
             MetadataRecord::Safety { topic, partition, safety } => {
                 touched.topics.insert(*topic);
-                let known = &mut self.partition_mut(*topic, *partition)?.safety;
-                *known = Safety { losses: known.losses, ..safety.clone() };
+                let current = &mut self.partition_mut(*topic, *partition)?.safety;
+                *current = Safety { losses: current.losses, ..safety.clone() };
             }
             MetadataRecord::Losses { topic, partition, losses } => {
                 touched.topics.insert(*topic);
                 self.partition_mut(*topic, *partition)?.safety.losses = *losses;
             }
             MetadataRecord::BackedUp(time_ms) => self.backed_up_ms = Some(*time_ms),
-            MetadataRecord::BucketFolder(id) => self.bucket_folder = Some(*id),
+            MetadataRecord::BucketFolder(id) => self.bucket_prefix = Some(*id),
             MetadataRecord::Remote { topic, partition, remote } => {
                 touched.topics.insert(*topic);
                 self.partition_mut(*topic, *partition)?.remote = Some(Arc::new((**remote).clone()));
@@ -176,25 +176,25 @@ impl Image {
                 touched.topics.insert(*topic);
                 let image = self.topic_mut(*topic)?;
                 image.generation = *number;
-                for at in 0..image.partitions.len() {
-                    if let Some(partition) = image.partitions.get_mut(at) {
+                for index in 0..image.partitions.len() {
+                    if let Some(partition) = image.partitions.get_mut(index) {
                         partition.remote = None;
                     }
                 }
             }
-            MetadataRecord::Discarded { generation, is_left } => {
-                let all = Arc::make_mut(&mut self.discarded);
-                if *is_left {
-                    all.insert(*generation)
+            MetadataRecord::Discarded { generation, is_left: has_objects } => {
+                let entries = Arc::make_mut(&mut self.discarded_generations);
+                if *has_objects {
+                    entries.insert(*generation)
                 } else {
-                    all.remove(generation)
+                    entries.remove(generation)
                 };
             }
             MetadataRecord::Mirror { name, mirror } => {
-                let all = Arc::make_mut(&mut self.mirrors);
+                let entries = Arc::make_mut(&mut self.mirrors);
                 match mirror {
-                    Some(mirror) => all.insert(name.clone(), mirror.clone().into()),
-                    None => all.remove(name),
+                    Some(mirror) => entries.insert(name.clone(), mirror.clone().into()),
+                    None => entries.remove(name),
                 };
             }
             MetadataRecord::MirroredTopic { topic, mirror } => {
@@ -216,7 +216,9 @@ impl Image {
             MetadataRecord::StartSettings { node, values } => {
                 Arc::make_mut(&mut self.start_settings).insert(*node, values.clone());
             }
-            MetadataRecord::AgreedSettings(values) => self.agreed = Arc::new(values.clone()),
+            MetadataRecord::AgreedSettings(values) => {
+                self.agreed_settings = Arc::new(values.clone());
+            }
             MetadataRecord::DeletedName(name) => {
                 Arc::make_mut(&mut self.deleted_names).push_back(name.as_str().into());
             }
@@ -224,28 +226,32 @@ impl Image {
                 let newest_ms = self.offsets_reused_ms(topic).unwrap_or(*time_ms).max(*time_ms);
                 self.offsets_reused_ms.insert(topic.as_str().into(), newest_ms);
             }
-            MetadataRecord::DeletedTopic { id } => self.remember_deleted(*id),
-            MetadataRecord::Service { node, service } => self.set_service(*node, *service),
-            MetadataRecord::Ailing { node, directories } => self.set_ailing(*node, directories),
-            MetadataRecord::Damaged { node, replicas } => self.set_damaged(*node, replicas.clone()),
-            MetadataRecord::Balancing(balancing) => self.balancing = *balancing,
+            MetadataRecord::DeletedTopic { id } => self.remember_deleted_id(*id),
+            MetadataRecord::Service { node, service } => self.set_service_state(*node, *service),
+            MetadataRecord::Ailing { node, directories } => {
+                self.set_unwritable_directories(*node, directories);
+            }
+            MetadataRecord::Damaged { node, replicas } => {
+                self.set_damaged_replicas(*node, replicas.clone());
+            }
+            MetadataRecord::Balancing(balancing) => self.balancer_state = *balancing,
             MetadataRecord::Placing { topic, placing } => {
                 touched.topics.insert(*topic);
                 self.topic_mut(*topic)?.placing = *placing;
             }
-            MetadataRecord::Reassignment { topic, partition, moving } => {
+            MetadataRecord::Reassignment { topic, partition, moving: reassignment } => {
                 touched.topics.insert(*topic);
-                let all = &mut self.topic_mut(*topic)?.reassignments;
-                match moving {
-                    Some(moving) => all.insert(*partition, moving.clone()),
-                    None => all.remove(partition),
+                let entries = &mut self.topic_mut(*topic)?.reassignments;
+                match reassignment {
+                    Some(reassignment) => entries.insert(*partition, reassignment.clone()),
+                    None => entries.remove(partition),
                 };
             }
             MetadataRecord::Policy(change) => Arc::make_mut(&mut self.policy).apply(change),
             MetadataRecord::Topology(change) => Arc::make_mut(&mut self.topology).apply(change),
             MetadataRecord::Catalog(change) => Arc::make_mut(&mut self.catalog).apply(change),
             MetadataRecord::Declaration { pattern, mode } => {
-                Arc::make_mut(&mut self.declared).set(pattern, mode.clone());
+                Arc::make_mut(&mut self.declared_services).set(pattern, mode.clone());
             }
             MetadataRecord::Growth(topic, growth) => {
                 touched.topics.insert(*topic);
@@ -270,14 +276,14 @@ impl Image {
                 touched.topics.insert(*id);
                 let topic =
                     self.topics.remove(id).ok_or_else(|| format!("removal of unknown {id}"))?;
-                self.names.remove(&*topic.name);
+                self.topic_ids.remove(&*topic.name);
                 self.offsets_reused_ms.remove(&*topic.name);
-                self.remember_name(&topic);
+                self.remember_deleted_name(&topic);
                 if self.policy.acls().copies().has_target(&topic.name) {
                     Arc::make_mut(&mut self.policy).forget_copies_in(&topic.name);
                 }
-                if self.bucket_folder.is_some() && self.is_tiered(&topic) {
-                    Arc::make_mut(&mut self.discarded)
+                if self.bucket_prefix.is_some() && self.is_tiered(&topic) {
+                    Arc::make_mut(&mut self.discarded_generations)
                         .insert(Generation { topic: *id, number: topic.generation });
                 }
                 if self.topology.queue_of(*id).is_some()
@@ -290,7 +296,7 @@ impl Image {
                 self.configs
                     .remove(&crate::image::settings::ConfigResource::Topic(topic.name.to_string()));
                 if crate::legacy::remembers_deleted_ids(self) {
-                    self.remember_deleted(*id);
+                    self.remember_deleted_id(*id);
                 }
             }
             MetadataRecord::SetConfig { resource, key, value } => {
@@ -340,18 +346,18 @@ impl Image {
                     .remove(node)
                     .ok_or_else(|| format!("removal of unknown broker {node}"))?;
                 Arc::make_mut(&mut self.start_settings).remove(node);
-                self.set_service(*node, Service::Serving);
-                self.set_ailing(*node, &[]);
-                self.set_damaged(*node, Vec::new());
+                self.set_service_state(*node, Service::Serving);
+                self.set_unwritable_directories(*node, &[]);
+                self.set_damaged_replicas(*node, Vec::new());
                 Arc::make_mut(&mut self.demotions).remove(node);
             }
             MetadataRecord::NodeEpoch { node, epoch } => {
                 Arc::make_mut(&mut self.node_epochs).insert(*node, *epoch);
             }
-            MetadataRecord::Lease { name, held } => {
+            MetadataRecord::Lease { name, held: holder_and_end } => {
                 let leases = Arc::make_mut(&mut self.leases);
-                match held {
-                    Some(held) => leases.insert(name.clone(), *held),
+                match holder_and_end {
+                    Some(holder_and_end) => leases.insert(name.clone(), *holder_and_end),
                     None => leases.remove(name),
                 };
             }
@@ -366,7 +372,7 @@ impl Image {
             }
             MetadataRecord::FenceBroker { node } | MetadataRecord::UnfenceBroker { node } => {
                 let is_fenced = matches!(record, MetadataRecord::FenceBroker { .. });
-                self.fence(*node, is_fenced, touched)?;
+                self.set_fenced(*node, is_fenced, touched)?;
             }
             MetadataRecord::ProducerIds { next } => {
                 if *next < self.next_producer_id {
@@ -397,7 +403,7 @@ impl Image {
             generation: 0,
             mirror: None,
         };
-        if self.names.insert(name.clone(), id).is_some() {
+        if self.topic_ids.insert(name.clone(), id).is_some() {
             return Err(format!("topic {name} already exists"));
         }
         if self.topics.insert(id, Arc::new(topic)).is_some() {
@@ -406,41 +412,47 @@ impl Image {
         Ok(())
     }
 
-    fn set_service(&mut self, node: NodeId, service: Service) {
-        let all = Arc::make_mut(&mut self.services);
+    /// Stores whether a node is drained or leaving. Serving is the default, and has no entry.
+    fn set_service_state(&mut self, node: NodeId, service: Service) {
+        let states = Arc::make_mut(&mut self.service_states);
         if service == Service::Serving {
-            all.remove(&node)
+            states.remove(&node)
         } else {
-            all.insert(node, service)
+            states.insert(node, service)
         };
     }
 
-    fn set_damaged(&mut self, node: NodeId, mut replicas: Vec<(crate::ids::TopicId, i32)>) {
+    /// Replaces a node's damaged replicas, sorted for binary search. An empty list removes its entry.
+    fn set_damaged_replicas(
+        &mut self,
+        node: NodeId,
+        mut replicas: Vec<(crate::ids::TopicId, i32)>,
+    ) {
         replicas.sort_unstable();
-        let all = Arc::make_mut(&mut self.damaged);
+        let by_node = Arc::make_mut(&mut self.damaged_replicas);
         if replicas.is_empty() {
-            all.remove(&node);
+            by_node.remove(&node);
         } else {
-            all.insert(node, replicas);
+            by_node.insert(node, replicas);
         }
     }
 
-    fn set_ailing(&mut self, node: NodeId, directories: &[uuid::Uuid]) {
-        let all = Arc::make_mut(&mut self.ailing);
+    /// Replaces a node's full or failed log directories. An empty list removes its entry.
+    fn set_unwritable_directories(&mut self, node: NodeId, directories: &[uuid::Uuid]) {
+        let by_node = Arc::make_mut(&mut self.unwritable_directories);
         if directories.is_empty() {
-            all.remove(&node)
+            by_node.remove(&node)
         } else {
-            all.insert(node, directories.to_vec())
+            by_node.insert(node, directories.to_vec())
         };
     }
 
-    /// Adds a topic's name to those of the recently deleted ones. Leaves out exclusive queues, whose many random names would push
-    /// the others out.
-    fn remember_name(&mut self, topic: &TopicImage) {
+    /// Adds a topic's name to the bounded list of recently deleted ones. Leaves out the topics of exclusive AMQP queues, whose many random names would push the others out.
+    fn remember_deleted_name(&mut self, topic: &TopicImage) {
         let is_exclusive = self
             .topology
             .queue_of(topic.id)
-            .is_some_and(|it| it.owns_topic && it.declared.owner.is_some());
+            .is_some_and(|queue| queue.owns_topic && queue.declared.owner.is_some());
         if is_exclusive || !crate::legacy::remembers_deleted_names(self) {
             return;
         }
@@ -449,15 +461,15 @@ impl Image {
         names.retain(|name| *name != topic.name);
         if names.len() >= DELETED_TOPICS_MAX
             && let Some(forgotten) = names.pop_front()
-            && self.names.get(&*forgotten).is_none()
+            && self.topic_ids.get(&*forgotten).is_none()
         {
             self.offsets_reused_ms.remove(&*forgotten);
         }
         names.push_back(topic.name.clone());
     }
 
-    fn remember_deleted(&mut self, id: TopicId) {
-        let deleted = Arc::make_mut(&mut self.deleted);
+    fn remember_deleted_id(&mut self, id: TopicId) {
+        let deleted = Arc::make_mut(&mut self.deleted_ids);
         if deleted.len() >= DELETED_TOPICS_MAX {
             deleted.pop_front();
         }
@@ -470,7 +482,7 @@ impl Image {
         partition: i32,
     ) -> Result<&mut PartitionImage, String> {
         let partitions = &mut self.topic_mut(topic)?.partitions;
-        let image = usize::try_from(partition).ok().and_then(|at| partitions.get_mut(at));
+        let image = usize::try_from(partition).ok().and_then(|index| partitions.get_mut(index));
         image.ok_or_else(|| format!("unknown partition {topic}-{partition}"))
     }
 
@@ -480,7 +492,7 @@ impl Image {
     }
 
     /// Sets whether a broker is fenced. Fails if it is not registered.
-    fn fence(
+    fn set_fenced(
         &mut self,
         node: NodeId,
         fenced: bool,

@@ -3,7 +3,7 @@
 //! A record's derived id names the topic, the partition and the offset. Those can come to mean
 //! another record: after the topic is deleted, after a partition loses records, and after a mirror
 //! is promoted without the last records of its source. Leaders use the time of the last such event
-//! to keep the ids apart (`records::id::REUSE_MARK`).
+//! to keep the ids apart (`adopted_topic_records::id::REUSE_MARK`).
 
 use std::collections::BTreeSet;
 
@@ -18,13 +18,15 @@ impl Image {
     }
 }
 
-/// The records to append to a decision, one for each topic whose offsets it frees.
-pub(crate) fn records_after(
+/// The records to append to a controller decision, one for each topic whose offsets may now be used again for other records: after its deletion, a loss of records, or the promotion of its mirror.
+///
+/// Record ids derive from offsets, so leaders use the recorded time to keep them apart.
+pub(crate) fn offset_reuse_records(
     before: &Image,
     decision: &[MetadataRecord],
     now_ms: i64,
 ) -> Vec<MetadataRecord> {
-    let freed: BTreeSet<_> = decision
+    let affected_topics: BTreeSet<_> = decision
         .iter()
         .filter_map(|record| match record {
             MetadataRecord::RemoveTopic { id } => Some(*id),
@@ -32,7 +34,7 @@ pub(crate) fn records_after(
             // A cluster's recovery records its losses without the controller, which then elects.
             MetadataRecord::Safety { topic, partition, safety } => {
                 let earlier = &before.topic_by_id(*topic)?.partition(*partition)?.safety;
-                (safety.forced_epoch != earlier.forced_epoch).then_some(*topic)
+                (safety.unclean_epoch != earlier.unclean_epoch).then_some(*topic)
             }
             MetadataRecord::MirroredPartition { topic, mirror: Some(mirror), .. } => {
                 (!mirror.is_read_only()).then_some(*topic)
@@ -40,13 +42,13 @@ pub(crate) fn records_after(
             _ => None,
         })
         .collect();
-    if freed.is_empty() {
+    if affected_topics.is_empty() {
         return Vec::new();
     }
     let Ok((after, _)) = before.try_apply(decision) else { return Vec::new() };
 
     let mut records = Vec::new();
-    for id in freed {
+    for id in affected_topics {
         let Some(topic) = after.topic_by_id(id).or_else(|| before.topic_by_id(id)) else {
             continue;
         };

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use openraft::EntryPayload;
 
-use crate::files::segment::{self, HEADER_LEN, Header, Origin};
+use crate::files::segment::{self, HEADER_LEN, Header, RollReason};
 use crate::files::snapshot::Snapshot;
 use crate::files::{incarnation, vote};
 use crate::ids::NodeId;
@@ -52,7 +52,7 @@ pub fn sample_incarnation() -> Vec<u8> {
     let incarnations = [(NodeId(1), 7), (NodeId(2), 1_000_003)].into();
     incarnation::encode(
         5,
-        &incarnation::IncarnationState { incarnations, born_ns: Some(1), ..Default::default() },
+        &incarnation::IncarnationState { incarnations, created_ns: Some(1), ..Default::default() },
     )
 }
 
@@ -72,8 +72,8 @@ pub fn segment(bytes: &[u8]) -> Result<Vec<u8>, String> {
     let header = Header::decode(Path::new("segment"), bytes).map_err(|error| error.to_string())?;
     let mut written = header.ok_or("no header")?.encode();
     let mut rest = bytes.get(HEADER_LEN..).unwrap_or_default();
-    while let Some((body, len)) = segment::frame(rest) {
-        let entries = segment::entries(body)?;
+    while let Some((body, len)) = segment::read_frame(rest) {
+        let entries = segment::decode_entries(body)?;
         // An append never writes a frame without entries, and such a frame has no first index to
         // encode.
         if !entries.is_empty() {
@@ -97,7 +97,8 @@ pub fn sample_snapshot() -> Vec<u8> {
     let (image, _) = Image::default().apply(&sample_records());
     let last = Some(log_id(1, NodeId(1), 7));
     let voters = StoredMembership::default();
-    Snapshot { last, voters, image: Arc::new(image.at(3, Some(NodeId(1)))) }.encode()
+    Snapshot { last_log_id: last, voters, image: Arc::new(image.with_version(3, Some(NodeId(1)))) }
+        .encode()
 }
 
 /// A vote.
@@ -109,7 +110,7 @@ pub fn sample_vote() -> Vec<u8> {
 /// A segment with one frame of two entries.
 #[must_use]
 pub fn sample_segment() -> Vec<u8> {
-    let header = Header { sequence: 1, origin: Origin::Full, previous: None };
+    let header = Header { sequence: 1, roll_reason: RollReason::Full, previous: None };
     let entry = |index, payload| Entry { log_id: log_id(1, NodeId(1), index), payload };
     let batch = Batch::new(0, Arc::new(sample_records()));
     let entries = [entry(1, EntryPayload::Blank), entry(2, EntryPayload::Normal(batch))];

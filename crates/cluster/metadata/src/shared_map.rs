@@ -49,17 +49,18 @@ impl<K, V> SharedMap<K, V> {
         self.chunks.iter().flat_map(|chunk| chunk.iter()).map(|(key, value)| (key, value))
     }
 
-    /// The entries from the first key on that `is_before` is false for.
-    pub(crate) fn since<'a>(
+    /// Iterates from the first key for which `is_before` is false. `is_before` must be true for a prefix of the sorted keys.
+    pub(crate) fn iter_from<'a>(
         &'a self,
         is_before: &dyn Fn(&K) -> bool,
     ) -> impl Iterator<Item = (&'a K, &'a V)> + use<'a, K, V> {
-        let at =
-            self.chunks.partition_point(|chunk| chunk.last().is_some_and(|it| is_before(&it.0)));
-        let mut chunks = self.chunks[at..].iter();
+        let chunk_index = self
+            .chunks
+            .partition_point(|chunk| chunk.last().is_some_and(|(key, _)| is_before(key)));
+        let mut chunks = self.chunks[chunk_index..].iter();
         let first = chunks
             .next()
-            .map_or(&[][..], |chunk| &chunk[chunk.partition_point(|it| is_before(&it.0))..]);
+            .map_or(&[][..], |chunk| &chunk[chunk.partition_point(|(key, _)| is_before(key))..]);
         first.iter().chain(chunks.flat_map(|chunk| chunk.iter())).map(|(key, value)| (key, value))
     }
 }
@@ -84,22 +85,26 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         chunk.get(index).map(|(_, value)| value)
     }
 
+    /// Returns a value for changing it. First copies its chunk if a clone of the map shares that.
     pub(crate) fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
     where
         K: Borrow<Q>,
     {
-        let at = self.chunk_of(key);
-        let index =
-            self.chunks.get(at)?.binary_search_by(|(other, _)| other.borrow().cmp(key)).ok()?;
-        let chunk = Arc::make_mut(Arc::make_mut(&mut self.chunks).get_mut(at)?);
+        let chunk_index = self.chunk_of(key);
+        let index = self
+            .chunks
+            .get(chunk_index)?
+            .binary_search_by(|(other, _)| other.borrow().cmp(key))
+            .ok()?;
+        let chunk = Arc::make_mut(Arc::make_mut(&mut self.chunks).get_mut(chunk_index)?);
         chunk.get_mut(index).map(|(_, value)| value)
     }
 
     /// Inserts a value, and returns the one that it replaces. Of the chunks that clones share, only the changed one is copied.
     pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
-        let at = self.chunk_of(&key);
+        let chunk_index = self.chunk_of(&key);
         let chunks = Arc::make_mut(&mut self.chunks);
-        let Some(chunk) = chunks.get_mut(at) else {
+        let Some(chunk) = chunks.get_mut(chunk_index) else {
             chunks.push(Arc::new(vec![(key, value)]));
             self.len = 1;
             return None;
@@ -114,9 +119,10 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
                 if chunk.len() > CHUNK_MAX {
                     // Keep chunks full when keys are inserted in ascending order; split in half
                     // otherwise.
-                    let cut = if index + 1 == chunk.len() { CHUNK_MAX } else { CHUNK_MAX / 2 };
-                    let upper = chunk.split_off(cut);
-                    chunks.insert(at + 1, Arc::new(upper));
+                    let split_index =
+                        if index + 1 == chunk.len() { CHUNK_MAX } else { CHUNK_MAX / 2 };
+                    let upper = chunk.split_off(split_index);
+                    chunks.insert(chunk_index + 1, Arc::new(upper));
                 }
                 None
             }
@@ -128,15 +134,18 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let at = self.chunk_of(key);
-        let index =
-            self.chunks.get(at)?.binary_search_by(|(other, _)| other.borrow().cmp(key)).ok()?;
+        let chunk_index = self.chunk_of(key);
+        let index = self
+            .chunks
+            .get(chunk_index)?
+            .binary_search_by(|(other, _)| other.borrow().cmp(key))
+            .ok()?;
         let chunks = Arc::make_mut(&mut self.chunks);
-        let chunk = Arc::make_mut(chunks.get_mut(at)?);
+        let chunk = Arc::make_mut(chunks.get_mut(chunk_index)?);
         let (_, value) = chunk.remove(index);
         self.len -= 1;
         if chunk.is_empty() {
-            chunks.remove(at);
+            chunks.remove(chunk_index);
         }
         Some(value)
     }

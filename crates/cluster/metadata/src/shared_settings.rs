@@ -57,17 +57,20 @@ pub const SHARED_SETTINGS: [(&str, SafestValue); 22] = [
 ];
 
 /// Under this key, an announcement lists the settings for which the node was given no value, with commas between them.
+#[deprecated = "RN:pub:2223359:LEFT_OUT:OMITTED_SETTINGS_KEY"]
 pub const LEFT_OUT: &str = "left.out";
 
 impl SafestValue {
-    /// The one of `values` that retains the most data; `None` if there is no value.
+    /// Chooses, among the brokers' differing `values` of a config, the one that retains the most data. `None` if there is no value.
     #[must_use]
+    #[deprecated = "RN:pub:6612917:most:choose"]
     pub fn most<'a>(self, values: &[&'a str]) -> Option<&'a str> {
         let all = || values.iter().copied();
         match self {
             _ if all().all(|value| Some(value) == all().next()) => all().next(),
             // Only `min.insync.replicas` can be empty. It is then 1 or 2, by the number of replicas.
             SafestValue::Highest => all().max_by_key(|value| match value.parse::<i64>() {
+                // A negative number means no limit, so it ranks highest.
                 Ok(number) => (number < 0, number, false),
                 Err(_) => (false, 1, true),
             }),
@@ -92,42 +95,50 @@ impl Image {
     /// The value of a shared setting in this cluster. `None` until all nodes have announced theirs.
     #[must_use]
     pub fn shared_setting(&self, key: &str) -> Option<&str> {
-        self.shared_among(key, |_| true)
+        self.shared_setting_among(key, |_| true)
     }
 
-    /// The value that a shared setting would have if `node` were given `value`.
+    /// The value that a cluster-wide setting would have if `node` were given `value`: the one among all brokers' values that retains the most data. `None` for another key, or until the brokers have agreed on a value.
     #[must_use]
+    #[deprecated = "RN:pub:6186261:shared_setting_if:shared_setting_with_override"]
     pub fn shared_setting_if<'a>(
         &'a self,
         node: NodeId,
         key: &str,
         value: &'a str,
     ) -> Option<&'a str> {
-        let (_, keeps) = SHARED_SETTINGS.iter().find(|(name, _)| *name == key)?;
-        let agreed = self.agreed.get(key)?;
+        let (_, safest) = SHARED_SETTINGS.iter().find(|(name, _)| *name == key)?;
+        let agreed = self.agreed_settings.get(key)?;
         let others = self.brokers().map(|broker| broker.id).filter(|other| *other != node);
-        let values = others.map(|other| self.changed(other, key).unwrap_or(agreed));
-        keeps.most(&Vec::from_iter(values.chain([value])))
+        let values = others.map(|other| self.dynamic_override(other, key).unwrap_or(agreed));
+        safest.most(&Vec::from_iter(values.chain([value])))
     }
 
-    /// The value of a shared setting if only the brokers that pass `counts` were in the cluster.
-    fn shared_among(&self, key: &str, counts: impl Fn(&NodeId) -> bool) -> Option<&str> {
-        let (_, keeps) = SHARED_SETTINGS.iter().find(|(name, _)| *name == key)?;
-        let agreed = self.agreed.get(key)?;
-        let nodes = self.brokers().map(|it| it.id).filter(counts);
-        keeps.most(&Vec::from_iter(nodes.map(|node| self.changed(node, key).unwrap_or(agreed))))
+    /// The value of a cluster-wide setting if only the brokers that pass `is_counted` were in the cluster.
+    fn shared_setting_among(
+        &self,
+        key: &str,
+        is_counted: impl Fn(&NodeId) -> bool,
+    ) -> Option<&str> {
+        let (_, safest) = SHARED_SETTINGS.iter().find(|(name, _)| *name == key)?;
+        let agreed = self.agreed_settings.get(key)?;
+        let nodes = self.brokers().map(|broker| broker.id).filter(is_counted);
+        safest.most(&Vec::from_iter(
+            nodes.map(|node| self.dynamic_override(node, key).unwrap_or(agreed)),
+        ))
     }
 
-    /// The nodes that would use another value than the cluster does, by setting.
+    /// For each setting that has one value for the whole cluster, the nodes whose own configuration differs from it. Settings without such nodes are left out.
     #[must_use]
     pub fn differing_settings(&self) -> BTreeMap<&'static str, Vec<NodeId>> {
         let differing = SHARED_SETTINGS.iter().filter_map(|&(key, _)| {
             let shared = self.shared_setting(key)?;
             let differs = |node: &NodeId| {
-                let own = self.changed(*node, key).or_else(|| self.announced(*node, key));
-                own.is_some_and(|own| own != shared)
+                let node_value =
+                    self.dynamic_override(*node, key).or_else(|| self.start_setting(*node, key));
+                node_value.is_some_and(|node_value| node_value != shared)
             };
-            Some((key, Vec::from_iter(self.brokers().map(|it| it.id).filter(differs))))
+            Some((key, Vec::from_iter(self.brokers().map(|broker| broker.id).filter(differs))))
         });
         differing.filter(|(_, nodes)| !nodes.is_empty()).collect()
     }
@@ -135,64 +146,70 @@ impl Image {
     /// Whether [`crate::Operation::Announce`] would change anything.
     #[must_use]
     pub fn needs_announcement(&self, node: NodeId, values: &SharedValues) -> bool {
-        !announce(self, node, values).is_empty()
+        !announce_settings(self, node, values).is_empty()
     }
 
     /// The value that was set at run time for a node, or for all.
-    fn changed(&self, node: NodeId, key: &str) -> Option<&str> {
+    fn dynamic_override(&self, node: NodeId, key: &str) -> Option<&str> {
         let of = |resource| self.config(&resource)?.get(key).map(String::as_str);
         of(ConfigResource::Broker(node)).or_else(|| of(ConfigResource::ClusterDefault))
     }
 
-    fn announced(&self, node: NodeId, key: &str) -> Option<&str> {
+    fn start_setting(&self, node: NodeId, key: &str) -> Option<&str> {
         self.start_settings.get(&node)?.get(key).map(String::as_str)
     }
 }
 
-/// The records for a node's announcement of its start settings: those settings, and any new agreed values. A value is agreed once
-/// all nodes have announced it, unless it could lose data without an operator having meant that.
-pub(crate) fn announce(image: &Image, node: NodeId, values: &SharedValues) -> Vec<MetadataRecord> {
+/// The records for a node's announcement of the cluster-wide settings that it started with: those settings, and any newly agreed values.
+///
+/// A value is agreed once all nodes have announced it, unless it could lose data without an operator having meant that. The first agreed value is the one that retains the most data.
+pub(crate) fn announce_settings(
+    image: &Image,
+    node: NodeId,
+    values: &SharedValues,
+) -> Vec<MetadataRecord> {
     if image.broker(node).is_none() {
         return Vec::new();
     }
 
-    let mut agreed = (*image.agreed).clone();
+    let mut agreed = (*image.agreed_settings).clone();
     let announced_by = |other: NodeId, key: &str| {
         if other == node {
             values.get(key).map(String::as_str)
         } else {
-            image.announced(other, key)
+            image.start_setting(other, key)
         }
     };
 
-    for (key, keeps) in SHARED_SETTINGS {
-        let Some(all) =
-            image.brokers().map(|it| announced_by(it.id, key)).collect::<Option<Vec<_>>>()
+    for (key, safest) in SHARED_SETTINGS {
+        let Some(announced_values) =
+            image.brokers().map(|broker| announced_by(broker.id, key)).collect::<Option<Vec<_>>>()
         else {
             continue;
         };
 
-        let Some(most) = keeps.most(&all) else { continue };
+        let Some(safest_value) = safest.most(&announced_values) else { continue };
         let is_agreed = agreed.get(key).is_none_or(|old| {
             // A node that has always differed may be the last one left, after a removal or a recovery.
-            let is_edited = image.announced(node, key).is_some_and(|before| before != most);
-            let keeps_more = keeps.most(&[old, most]) == Some(most);
+            let is_edited =
+                image.start_setting(node, key).is_some_and(|before| before != safest_value);
+            let retains_more = safest.most(&[old, safest_value]) == Some(safest_value);
             let has_omitted =
                 |other| announced_by(other, LEFT_OUT).is_some_and(|list| has_item(list, key));
-            let was_left_out =
-                image.announced(node, LEFT_OUT).is_some_and(|list| has_item(list, key));
+            let was_omitted =
+                image.start_setting(node, LEFT_OUT).is_some_and(|list| has_item(list, key));
 
-            let is_meant = if image.brokers().all(|broker| has_omitted(broker.id)) {
-                keeps_more && !matches!(keeps, SafestValue::Frequent)
+            let is_intended = if image.brokers().all(|broker| has_omitted(broker.id)) {
+                retains_more && !matches!(safest, SafestValue::Frequent)
             } else {
-                keeps_more || ((is_edited || was_left_out) && !has_omitted(node))
+                retains_more || ((is_edited || was_omitted) && !has_omitted(node))
             };
-            all.iter().all(|value| *value == most)
-                && is_meant
-                && !unmaps_topic(image, key, old, most)
+            announced_values.iter().all(|value| *value == safest_value)
+                && is_intended
+                && !unmaps_topic(image, key, old, safest_value)
         });
         if is_agreed {
-            agreed.insert(key.to_owned(), most.to_owned());
+            agreed.insert(key.to_owned(), safest_value.to_owned());
         }
     }
 
@@ -200,12 +217,12 @@ pub(crate) fn announce(image: &Image, node: NodeId, values: &SharedValues) -> Ve
         .then(|| MetadataRecord::StartSettings { node, values: values.clone() });
     start_record
         .into_iter()
-        .chain((agreed != *image.agreed).then_some(MetadataRecord::AgreedSettings(agreed)))
+        .chain((agreed != *image.agreed_settings).then_some(MetadataRecord::AgreedSettings(agreed)))
         .collect()
 }
 
 fn has_item(list: &str, item: &str) -> bool {
-    list.split(',').any(|it| it == item)
+    list.split(',').any(|entry| entry == item)
 }
 
 /// Whether a new value of a setting ends or renames the mapping of an existing topic to MQTT, which drops its waiting messages.
@@ -214,7 +231,7 @@ fn unmaps_topic(image: &Image, key: &str, old: &str, new: &str) -> bool {
     topics.any(|topic| image.topic(topic).is_some())
 }
 
-/// The topics that lose their MQTT prefix when a setting changes from `old` to `new`.
+/// The topics that lose their mapping from an MQTT topic prefix when the setting `key` changes from `old` to `new`.
 #[must_use]
 pub fn unmapped_topics<'a>(key: &str, old: &'a str, new: &str) -> Vec<&'a str> {
     fn prefix_by_topic(rules: &str) -> BTreeMap<&str, &str> {
@@ -225,10 +242,10 @@ pub fn unmapped_topics<'a>(key: &str, old: &'a str, new: &str) -> Vec<&'a str> {
     match key {
         "mqtt.topic" if old != new => vec![old],
         "mqtt.rules" => {
-            let kept = prefix_by_topic(new);
-            let mut ended = prefix_by_topic(old);
-            ended.retain(|topic, prefix| kept.get(topic) != Some(prefix));
-            ended.into_keys().collect()
+            let new_prefixes = prefix_by_topic(new);
+            let mut old_prefixes = prefix_by_topic(old);
+            old_prefixes.retain(|topic, prefix| new_prefixes.get(topic) != Some(prefix));
+            old_prefixes.into_keys().collect()
         }
         _ => Vec::new(),
     }
@@ -236,23 +253,33 @@ pub fn unmapped_topics<'a>(key: &str, old: &'a str, new: &str) -> Vec<&'a str> {
 
 /// A prefix of `mqtt.rules` without its end: `orders`, `orders/` and `orders/#` are the same.
 #[must_use]
+#[deprecated = "RN:pub:1744793:mqtt_stem:trim_mqtt_prefix"]
 pub fn mqtt_stem(prefix: &str) -> &str {
     let prefix = prefix.trim();
     prefix.strip_suffix("/#").or(prefix.strip_suffix('/')).unwrap_or(prefix)
 }
 
-/// The records that keep shared settings in force when brokers leave. A value that an operator has set only for brokers that do
-/// not pass `stays` becomes the default for all.
-pub(crate) fn outlast(image: &Image, stays: impl Fn(&NodeId) -> bool) -> Vec<MetadataRecord> {
-    let ending = SHARED_SETTINGS.iter().filter_map(|&(key, _)| {
+/// The records that keep cluster-wide settings in force when brokers leave. A value that an operator has set only for brokers that do not pass `stays` becomes the default for all.
+pub(crate) fn preserve_shared_settings(
+    image: &Image,
+    stays: impl Fn(&NodeId) -> bool,
+) -> Vec<MetadataRecord> {
+    let records = SHARED_SETTINGS.iter().filter_map(|&(key, _)| {
         let value = image.shared_setting(key)?;
-        let mut nodes = image.brokers().map(|it| image.config(&ConfigResource::Broker(it.id)));
-        let is_set = nodes.any(|own| own.and_then(|it| it.get(key)).is_some_and(|it| it == value));
-        (is_set && image.shared_among(key, &stays)? != value).then(|| MetadataRecord::SetConfig {
-            resource: ConfigResource::ClusterDefault,
-            key: key.to_owned(),
-            value: value.to_owned(),
+        let mut broker_overrides =
+            image.brokers().map(|broker| image.config(&ConfigResource::Broker(broker.id)));
+        let is_set = broker_overrides.any(|config| {
+            config
+                .and_then(|overrides| overrides.get(key))
+                .is_some_and(|configured| configured == value)
+        });
+        (is_set && image.shared_setting_among(key, &stays)? != value).then(|| {
+            MetadataRecord::SetConfig {
+                resource: ConfigResource::ClusterDefault,
+                key: key.to_owned(),
+                value: value.to_owned(),
+            }
         })
     });
-    ending.collect()
+    records.collect()
 }

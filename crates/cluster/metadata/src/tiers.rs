@@ -11,16 +11,17 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::ids::TopicId;
-use crate::steering::PartitionAtEpoch;
+use crate::placement_control::PartitionAtEpoch;
 
 /// The topic setting that switches tiering on.
-pub(crate) const ENABLE: &str = "remote.storage.enable";
+pub(crate) const TIERING_ENABLE_KEY: &str = "remote.storage.enable";
 
 /// The setting of a node that has the place where it last ran.
 pub const LOCATION_SETTING: &str = "remote.storage.location";
 
 /// The part of a partition that is in the bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:4275872:Remote:RemoteLogRange"]
 pub struct Remote {
     /// Increases with each new manifest.
     pub revision: u64,
@@ -39,8 +40,10 @@ pub struct Remote {
     /// The leader epoch of the last record, if that is known.
     pub last_epoch: Option<i32>,
     /// Leader epochs that may have begun after a loss of records, each with its first offset.
+    #[deprecated = "RN:pub:1979457:cuts:loss_boundaries"]
     pub cuts: Vec<(i32, i64)>,
     /// The transactions whose markers come after `end`.
+    #[deprecated = "RN:pub:1251295:crossing:crossing_transactions"]
     pub crossing: Vec<CrossingTransaction>,
 }
 
@@ -56,19 +59,19 @@ pub struct CrossingTransaction {
 }
 
 impl Remote {
-    /// An empty range that begins and ends at the offset `at`.
+    /// An empty range that begins and ends at `offset`.
     #[must_use]
-    pub fn empty(revision: u64, at: Offset) -> Remote {
-        Remote { revision, start: at.0, end: at.0, max_timestamp: -1, ..Remote::default() }
+    pub fn empty(revision: u64, offset: Offset) -> Remote {
+        Remote { revision, start: offset.0, end: offset.0, max_timestamp: -1, ..Remote::default() }
     }
 
-    /// This part without the records below the offset `to`.
+    /// This range of tiered storage without the records below `new_start`.
     #[must_use]
-    pub fn trimmed(&self, to: Offset) -> Remote {
-        match to.0 {
+    pub fn trimmed(&self, new_start: Offset) -> Remote {
+        match new_start.0 {
             start if start <= self.start => self.clone(),
             start if start < self.end => Remote { start, oldest: None, ..self.clone() },
-            _ => Remote::empty(self.revision + 1, to),
+            _ => Remote::empty(self.revision + 1, new_start),
         }
     }
 
@@ -81,6 +84,7 @@ impl Remote {
 
 /// The objects of one topic. Switching its tiering off begins another generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[deprecated = "RN:pub:4042903:Generation:TierGeneration"]
 pub struct Generation {
     /// The topic.
     pub topic: TopicId,
@@ -90,16 +94,20 @@ pub struct Generation {
 
 /// An operation on the records in the bucket. The order of the variants is part of the messages between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:3224179:Tier:TierOperation"]
 pub enum Tier {
     /// A node has created this key prefix in the bucket. The first claim becomes the cluster's.
+    #[deprecated = "RN:pub:8552700:Claim:ClaimPrefix"]
     Claim(Uuid),
     /// A leader has uploaded records, or applied retention.
     Commit {
         /// The partition.
+        #[deprecated = "RN:pub:9653762:of:partition"]
         of: PartitionAtEpoch,
         /// The number of the topic's generation.
         generation: u32,
         /// The revision that it has built on.
+        #[deprecated = "RN:pub:6992076:previous:previous_revision"]
         previous: Option<u64>,
         /// The new state. A trim that came between stays in force.
         remote: Box<Remote>,
@@ -107,6 +115,7 @@ pub enum Tier {
     /// A leader deletes the records below an offset.
     Trim(PartitionAtEpoch, i64),
     /// The objects of a discarded generation are deleted.
+    #[deprecated = "RN:pub:3907570:Forget:ForgetGeneration"]
     Forget(Generation),
     /// A complete backup has the cluster as it was at this time.
     BackedUp(i64),

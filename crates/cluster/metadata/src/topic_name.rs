@@ -4,23 +4,23 @@
 //! explains the allowed characters, the length limit, and the rule that two names may not differ
 //! only in `.` and `_`.
 
+use crate::controller_error::Refusal;
 use crate::image::Image;
 use crate::limits::TOPIC_NAME_CHARS_MAX;
-use crate::refusal::Refusal;
 
 /// Checks whether `name` is a valid topic name, regardless of existing topics.
 pub fn check_topic_name(name: &str) -> Result<(), Refusal> {
-    let refuse = |reason: String| {
+    let reject = |reason: String| {
         Err(Refusal::InvalidTopicName { name: name.chars().take(300).collect(), reason })
     };
     match name {
-        "" => refuse("the empty string is not allowed".to_owned()),
-        "." | ".." => refuse(format!("'{name}' is not allowed")),
-        _ if name.len() > TOPIC_NAME_CHARS_MAX => refuse(format!(
+        "" => reject("the empty string is not allowed".to_owned()),
+        "." | ".." => reject(format!("'{name}' is not allowed")),
+        _ if name.len() > TOPIC_NAME_CHARS_MAX => reject(format!(
             "the length of {} is longer than the max allowed length {TOPIC_NAME_CHARS_MAX}",
             name.len()
         )),
-        _ if !name.bytes().all(is_allowed) => refuse(format!(
+        _ if !name.bytes().all(is_allowed) => reject(format!(
             "'{name}' contains one or more characters other than ASCII alphanumerics, '.', '_' and '-'"
         )),
         _ => Ok(()),
@@ -32,7 +32,7 @@ fn is_allowed(byte: u8) -> bool {
 }
 
 /// Finds an existing topic whose name differs from `name` only in `.` and `_`.
-pub(crate) fn colliding<'a>(image: &'a Image, name: &str) -> Option<&'a str> {
+pub(crate) fn find_colliding_topic<'a>(image: &'a Image, name: &str) -> Option<&'a str> {
     if !name.contains(['.', '_']) {
         return None;
     }

@@ -9,9 +9,9 @@
 //! - each queue and exchange knows the policies that apply to it.
 
 pub(crate) mod arguments;
+pub(crate) mod error;
 pub(crate) mod model;
 pub mod naming;
-pub(crate) mod objection;
 mod parameters;
 mod policy;
 pub(crate) mod request;
@@ -22,11 +22,11 @@ mod stream;
 mod tests;
 
 pub use self::arguments::{MARKS, Overflow, QueueArguments};
+pub use self::error::TopologyRefusal;
 pub use self::model::{
     Author, Binding, DEFAULT_HOST, Declaration, Exchange, Kind, Name, Owner, Policy, QueueType,
     Route, SHARED_EXCHANGE, Scope, Target, table,
 };
-pub use self::objection::TopologyRefusal;
 pub use self::parameters::{
     Description, KeyPatterns, Limit, Parameter, Parameters, TopicPermission, TopicUser,
 };

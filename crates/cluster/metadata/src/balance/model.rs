@@ -1,44 +1,43 @@
 //! The cluster as it will be once all running and planned moves have ended.
 //!
-//! Partitions and hosts are identified by their indexes in two lists, which never change. `at` is the index of a partition, and
-//! `host`, `from` and `to` are indexes of hosts. The *weight* of a replica is its size in bytes, or 0 if it is small.
+//! Partitions and brokers are identified by their indexes in two lists, which never change. The *weight* of a replica is its size in bytes, or 0 if it is small.
 
 use std::collections::{BTreeMap, HashMap};
 
+use super::input::{DiskUse, Situation};
 use super::moves::{Plan, Running};
-use super::situation::{DiskUse, Situation};
 use crate::ids::{NodeId, TopicId};
 use crate::image::Image;
 use crate::image::topic::{PartitionImage, TopicImage};
 use crate::node_list::NodeList;
-use crate::steering::{Move, Placing, Reason, Service};
+use crate::placement_control::{Move, Placing, Reason, Service};
 
 /// A replica has no weight if it is smaller than the mean size divided by this.
-const LIGHT_DIVISOR: u64 = 16;
+const SMALL_REPLICA_DIVISOR: u64 = 16;
 
 /// A replica of at most this size has no weight either. Such replicas even out the counts without disturbing the bytes.
-const LIGHT_BYTES: u64 = 64 << 10;
+const SMALL_REPLICA_BYTES: u64 = 64 << 10;
 
-/// A disk is *roomy* while its usage stays this many percentage points below `Situation::full_percent`.
-const ROOMY_POINTS: u64 = 5;
+/// A disk has headroom while its usage stays this many percentage points below `BalancerInput::full_percent`.
+const HEADROOM_PERCENT: u64 = 5;
 
-/// A disk that would reach `Situation::full_percent` accepts only replicas of at most this size.
-const TINY_BYTES: u64 = 1 << 20;
+/// A disk that would reach `BalancerInput::full_percent` accepts only replicas of at most this size.
+const TINY_REPLICA_BYTES: u64 = 1 << 20;
 
 /// Such a disk accepts a tiny replica only if this many copies of it would fit.
-const TINY_COPIES: u64 = 1_000;
+const TINY_REPLICA_COPIES: u64 = 1_000;
 
 /// A partition, with the size of its largest replica.
 #[derive(Clone, Copy)]
 pub(super) struct SizedPartition<'a> {
     pub topic: &'a TopicImage,
-    pub number: i32,
+    pub partition_index: i32,
     pub image: &'a PartitionImage,
     pub bytes: u64,
 }
 
 /// A registered node.
-pub(super) struct Host<'a> {
+pub(super) struct BrokerModel<'a> {
     pub id: NodeId,
     pub rack: &'a str,
     pub service: Service,
@@ -47,296 +46,357 @@ pub(super) struct Host<'a> {
     /// Whether it may get a replica.
     pub accepts_replicas: bool,
     /// The number of its replicas.
-    pub count: u64,
+    pub replica_count: u64,
     /// The sum of the weights of its replicas.
     pub weight: u64,
-    /// The partitions of `movable` that have weight.
-    pub heavy: Vec<usize>,
+    /// The entries of `movable_partitions` that have weight.
+    pub movable_large_partitions: Vec<usize>,
     /// The partitions whose replicas may move away from it for balance.
-    pub movable: Vec<usize>,
+    pub movable_partitions: Vec<usize>,
 }
 
-pub(super) struct Model<'a> {
+/// The cluster as it will be once all running and planned moves have ended.
+pub(super) struct ClusterModel<'a> {
     pub image: &'a Image,
-    pub situation: &'a Situation<'a>,
-    pub parts: Vec<SizedPartition<'a>>,
+    pub input: &'a Situation<'a>,
+    pub partitions: Vec<SizedPartition<'a>>,
     /// Sorted by id.
-    pub hosts: Vec<Host<'a>>,
+    pub brokers: Vec<BrokerModel<'a>>,
     pub plan: Plan,
     /// For the index of a partition, the index of its move in the plan.
-    planned: HashMap<usize, usize>,
-    /// How many replicas of a topic each host has. Counted on first use.
-    spread: HashMap<TopicId, Vec<i64>>,
-    light_bytes: u64,
+    move_by_partition: HashMap<usize, usize>,
+    /// How many replicas of a topic each broker has. Counted on first use.
+    topic_replica_counts: HashMap<TopicId, Vec<i64>>,
+    small_replica_bytes: u64,
     moves_max: usize,
 }
 
 impl SizedPartition<'_> {
     pub fn is_moving(&self) -> bool {
-        self.topic.reassignments.contains_key(&self.number)
+        self.topic.reassignments.contains_key(&self.partition_index)
     }
 }
 
 /// The replicas of a partition after the move that is under way.
-fn target_replicas(topic: &TopicImage, number: i32) -> &[NodeId] {
-    match topic.reassignments.get(&number) {
-        Some(moving) => &moving.target,
-        None => topic.partition(number).map_or(&[], |partition| &partition.replicas),
+fn target_replicas(topic: &TopicImage, partition_index: i32) -> &[NodeId] {
+    match topic.reassignments.get(&partition_index) {
+        Some(reassignment) => &reassignment.target,
+        None => topic.partition(partition_index).map_or(&[], |partition| &partition.replicas),
     }
 }
 
-/// All partitions, each with the size of its largest replica.
-fn parts<'a>(image: &'a Image, situation: &Situation<'_>) -> Vec<SizedPartition<'a>> {
-    let mut parts = Vec::new();
-    let mut ranges = BTreeMap::new();
+/// Lists all partitions, each with the size of its largest replica as the brokers have reported it.
+fn sized_partitions<'a>(image: &'a Image, input: &Situation<'_>) -> Vec<SizedPartition<'a>> {
+    let mut partitions = Vec::new();
+    let mut range_by_topic = BTreeMap::new();
     for topic in image.topics_by_id() {
-        ranges.insert(topic.id, parts.len()..parts.len() + topic.partitions.len());
-        parts.extend((0..).zip(&topic.partitions).map(|(number, image)| SizedPartition {
-            topic,
-            number,
-            image,
-            bytes: 0,
+        range_by_topic
+            .insert(topic.id, partitions.len()..partitions.len() + topic.partitions.len());
+        partitions.extend((0..).zip(&topic.partitions).map(|(partition_index, image)| {
+            SizedPartition { topic, partition_index, image, bytes: 0 }
         }));
     }
 
-    for (topic, sizes) in situation.usage.values().flat_map(|usage| &usage.sizes) {
-        let Some(of_topic) = ranges.get(topic).and_then(|range| parts.get_mut(range.clone()))
+    for (topic, sizes) in input.usage.values().flat_map(|usage| &usage.sizes) {
+        let Some(topic_partitions) =
+            range_by_topic.get(topic).and_then(|range| partitions.get_mut(range.clone()))
         else {
             continue;
         };
-        for (number, bytes) in sizes {
-            if let Some(part) = usize::try_from(*number).ok().and_then(|at| of_topic.get_mut(at)) {
-                part.bytes = part.bytes.max(*bytes);
+        for (partition_index, bytes) in sizes {
+            if let Some(partition) = usize::try_from(*partition_index)
+                .ok()
+                .and_then(|index| topic_partitions.get_mut(index))
+            {
+                partition.bytes = partition.bytes.max(*bytes);
             }
         }
     }
-    parts
+    partitions
 }
 
-impl<'a> Model<'a> {
-    /// Builds the model of the nodes and their replicas in which at most `moves_max` moves are planned.
-    pub fn new(image: &'a Image, situation: &'a Situation<'a>, moves_max: usize) -> Model<'a> {
-        let hosts = image.brokers().map(|broker| {
-            let disks = situation.usage.get(&broker.id).map(|usage| usage.disks.clone());
-            Host {
+impl<'a> ClusterModel<'a> {
+    /// Builds the balancer's model of the brokers and their replica loads, in which at most `moves_max` moves can be planned.
+    pub fn new(image: &'a Image, input: &'a Situation<'a>, moves_max: usize) -> ClusterModel<'a> {
+        let brokers = image.brokers().map(|broker| {
+            let disks = input.usage.get(&broker.id).map(|usage| usage.disks.clone());
+            BrokerModel {
                 id: broker.id,
                 rack: broker.rack.as_deref().unwrap_or_default(),
                 service: image.service(broker.id),
-                accepts_replicas: image.takes_replicas(broker.id) && disks.is_some(),
+                accepts_replicas: image.accepts_replicas(broker.id) && disks.is_some(),
                 disks: disks.unwrap_or_default(),
-                count: 0,
+                replica_count: 0,
                 weight: 0,
-                heavy: Vec::new(),
-                movable: Vec::new(),
+                movable_large_partitions: Vec::new(),
+                movable_partitions: Vec::new(),
             }
         });
 
-        let hosts: Vec<Host<'a>> = hosts.collect();
-        let parts = parts(image, situation);
-        let mean = parts.iter().map(|part| part.bytes).sum::<u64>() / parts.len().max(1) as u64;
-        let is_missing = |host: &Host<'_>| {
-            host.service == Service::Serving
-                && !host.accepts_replicas
-                && !situation.dead.contains(&host.id)
+        let brokers: Vec<BrokerModel<'a>> = brokers.collect();
+        let partitions = sized_partitions(image, input);
+        let mean_bytes = partitions.iter().map(|partition| partition.bytes).sum::<u64>()
+            / partitions.len().max(1) as u64;
+        // A serving broker that is down or has not reported its disks, but does not count as dead yet.
+        let is_unavailable = |broker: &BrokerModel<'_>| {
+            broker.service == Service::Serving
+                && !broker.accepts_replicas
+                && !input.dead.contains(&broker.id)
         };
-        let mut model = Model {
-            plan: Plan { waits_for_node: hosts.iter().any(is_missing), ..Plan::default() },
-            planned: HashMap::new(),
-            spread: HashMap::new(),
-            light_bytes: LIGHT_BYTES.max(mean / LIGHT_DIVISOR),
+        let mut model = ClusterModel {
+            plan: Plan { waits_for_node: brokers.iter().any(is_unavailable), ..Plan::default() },
+            move_by_partition: HashMap::new(),
+            topic_replica_counts: HashMap::new(),
+            small_replica_bytes: SMALL_REPLICA_BYTES.max(mean_bytes / SMALL_REPLICA_DIVISOR),
             image,
-            situation,
-            parts,
-            hosts,
+            input,
+            partitions,
+            brokers,
             moves_max,
         };
-        (0..model.parts.len()).for_each(|at| model.count(at));
+        (0..model.partitions.len()).for_each(|partition| model.add_partition_load(partition));
         model
     }
 
-    /// Adds the replicas of partition `at` to the loads of their hosts, and its running move, if any, to the plan.
-    fn count(&mut self, at: usize) {
-        let part @ SizedPartition { topic, number, image, bytes } = self.parts[at];
-        let weight = self.weight(at);
-        let is_movable = self.is_movable(at) && image.is_whole();
-        if !image.is_whole() && self.is_movable(at) {
+    /// Adds the replicas of `partition` (an index into the model) to the loads of their brokers, and its running reassignment, if any, to the plan.
+    fn add_partition_load(&mut self, partition: usize) {
+        let sized @ SizedPartition { topic, partition_index, image, bytes } =
+            self.partitions[partition];
+        let weight = self.weight(partition);
+        let is_movable = self.is_movable(partition) && image.is_whole();
+        if !image.is_whole() && self.is_movable(partition) {
+            // If all its brokers are healthy, the partition only waits for replicas to catch up.
             self.plan.waits_for_replicas |= image
                 .replicas
                 .iter()
                 .all(|node| self.image.is_alive(*node) && self.image.ailing(*node).is_empty());
         }
 
-        for node in target_replicas(topic, number) {
-            let Some(host) = self.find(*node).map(|host| &mut self.hosts[host]) else { continue };
-            host.count += 1;
-            host.weight += weight;
-            host.movable.extend(is_movable.then_some(at));
-            host.heavy.extend((is_movable && weight > 0).then_some(at));
+        for node in target_replicas(topic, partition_index) {
+            let Some(broker) = self.broker_index(*node).map(|broker| &mut self.brokers[broker])
+            else {
+                continue;
+            };
+            broker.replica_count += 1;
+            broker.weight += weight;
+            broker.movable_partitions.extend(is_movable.then_some(partition));
+            broker.movable_large_partitions.extend((is_movable && weight > 0).then_some(partition));
         }
 
-        if let Some(moving) = topic.reassignments.get(&number) {
-            let added = Vec::from_iter(
-                moving.target.iter().copied().filter(|node| !moving.origin.contains(node)),
+        if let Some(reassignment) = topic.reassignments.get(&partition_index) {
+            let adding_replicas = Vec::from_iter(
+                reassignment
+                    .target
+                    .iter()
+                    .copied()
+                    .filter(|node| !reassignment.origin.contains(node)),
             );
-            // What was copied already counts twice, which errs on the safe side.
-            added.iter().filter(|node| !image.isr.contains(node)).for_each(|node| {
-                self.occupy(part, *node, self.image.directory_of(topic, number, *node));
+            // Bytes that were already copied count twice, which errs on the safe side.
+            adding_replicas.iter().filter(|node| !image.isr.contains(node)).for_each(|node| {
+                self.reserve_disk_space(
+                    sized,
+                    *node,
+                    self.image.directory_of(topic, partition_index, *node),
+                );
             });
-            self.plan.running.push(Running { topic: topic.id, partition: number, added, bytes });
+            self.plan.running.push(Running {
+                topic: topic.id,
+                partition: partition_index,
+                added: adding_replicas,
+                bytes,
+            });
         }
     }
 
     /// Subtracts the size of a replica from the free space of the disk that will hold it.
-    fn occupy(&mut self, part: SizedPartition<'_>, node: NodeId, directory: Option<uuid::Uuid>) {
-        let disks = self.find(node).map(|host| &mut self.hosts[host].disks);
+    fn reserve_disk_space(
+        &mut self,
+        partition: SizedPartition<'_>,
+        node: NodeId,
+        directory: Option<uuid::Uuid>,
+    ) {
+        let disks = self.broker_index(node).map(|broker| &mut self.brokers[broker].disks);
         if let Some(disk) = disks.into_iter().flatten().find(|disk| Some(disk.id) == directory) {
             // An empty replica counts a little, so that new ones spread over the disks.
-            disk.free = disk.free.saturating_sub(part.bytes.max(LIGHT_BYTES));
+            disk.free = disk.free.saturating_sub(partition.bytes.max(SMALL_REPLICA_BYTES));
         }
     }
 
-    /// The index of the host with this node id.
-    pub fn find(&self, node: NodeId) -> Option<usize> {
-        self.hosts.binary_search_by_key(&node, |host| host.id).ok()
+    /// The index of the broker with this node id.
+    pub fn broker_index(&self, node: NodeId) -> Option<usize> {
+        self.brokers.binary_search_by_key(&node, |broker| broker.id).ok()
     }
 
     /// Whether the plan has as many moves as it may have.
-    pub fn is_full(&self) -> bool {
+    pub fn is_plan_full(&self) -> bool {
         self.plan.moves.len() >= self.moves_max
     }
 
-    /// The size of partition `at` in bytes, or 0 if it is too small to matter.
-    pub fn weight(&self, at: usize) -> u64 {
-        let bytes = self.parts[at].bytes;
-        if bytes > self.light_bytes { bytes } else { 0 }
+    /// The size of a partition in bytes, or 0 if it is too small to matter.
+    pub fn weight(&self, partition: usize) -> u64 {
+        let bytes = self.partitions[partition].bytes;
+        if bytes > self.small_replica_bytes { bytes } else { 0 }
     }
 
     /// Whether a move of the partition could begin. The controller itself replaces replicas on removed nodes.
-    pub fn is_steady(&self, at: usize) -> bool {
-        let part = &self.parts[at];
-        let is_registered = |node: &NodeId| self.find(*node).is_some();
-        part.image.leader.is_some()
-            && !part.is_moving()
-            && (part.image.is_whole() || part.image.replicas.iter().all(is_registered))
+    pub fn can_start_move(&self, partition: usize) -> bool {
+        let sized = &self.partitions[partition];
+        let is_registered = |node: &NodeId| self.broker_index(*node).is_some();
+        sized.image.leader.is_some()
+            && !sized.is_moving()
+            && (sized.image.is_whole() || sized.image.replicas.iter().all(is_registered))
     }
 
     /// Whether the balancer may begin a move of the partition that no operator has asked for.
-    pub fn is_movable(&self, at: usize) -> bool {
-        self.parts[at].topic.placing != Placing::Pinned && self.is_steady(at)
+    pub fn is_movable(&self, partition: usize) -> bool {
+        self.partitions[partition].topic.placing != Placing::Pinned
+            && self.can_start_move(partition)
     }
 
-    /// The replicas of a steady partition after the plan so far.
-    pub fn replicas(&self, at: usize) -> &[NodeId] {
-        self.planned
-            .get(&at)
-            .map_or(&self.parts[at].image.replicas, |proposal| &self.plan.moves[*proposal].target)
+    /// The replicas that a partition without a running reassignment will have after the moves planned so far.
+    pub fn planned_replicas(&self, partition: usize) -> &[NodeId] {
+        self.move_by_partition
+            .get(&partition)
+            .map_or(&self.partitions[partition].image.replicas, |move_index| {
+                &self.plan.moves[*move_index].target
+            })
     }
 
-    /// How many replicas of partition `at`, apart from the one on host `except`, are in the rack of `host`.
-    pub fn replicas_in_rack(&self, at: usize, host: usize, except: Option<usize>) -> usize {
+    /// Counts the planned replicas of `partition` in the rack of `broker`, apart from the one on the broker `except`. All are indexes into the model.
+    pub fn replicas_in_rack(
+        &self,
+        partition: usize,
+        broker: usize,
+        except: Option<usize>,
+    ) -> usize {
         let others = self
-            .replicas(at)
+            .planned_replicas(partition)
             .iter()
-            .filter_map(|node| self.find(*node))
+            .filter_map(|node| self.broker_index(*node))
             .filter(|other| Some(*other) != except);
-        others.filter(|other| self.hosts[*other].rack == self.hosts[host].rack).count()
+        others.filter(|other| self.brokers[*other].rack == self.brokers[broker].rack).count()
     }
 
-    /// The disk of `host` that would get a new replica of partition `at`. `None` if the host has one already, or cannot accept
-    /// one.
-    pub fn disk_for(&self, at: usize, host: usize) -> Option<&DiskUse> {
-        let part = &self.parts[at];
-        let host = &self.hosts[host];
-        if !host.accepts_replicas
-            || part.image.replicas.contains(&host.id)
-            || self.replicas(at).contains(&host.id)
+    /// The disk of `broker` that would get a new replica of `partition`; both are indexes into the model. Prefers a disk with headroom, then the one with most free space.
+    ///
+    /// `None` if the broker has a replica already, or cannot accept one.
+    pub fn disk_for_new_replica(&self, partition: usize, broker: usize) -> Option<&DiskUse> {
+        let sized = &self.partitions[partition];
+        let broker = &self.brokers[broker];
+        if !broker.accepts_replicas
+            || sized.image.replicas.contains(&broker.id)
+            || self.planned_replicas(partition).contains(&broker.id)
         {
             return None;
         }
 
-        let disks = host.disks.iter().filter(|disk| !self.image.ailing(host.id).contains(&disk.id));
-        let fitting = disks.filter(|disk| {
-            disk.percent_with(part.bytes) < self.situation.full_percent
-                || (part.bytes <= TINY_BYTES && part.bytes * TINY_COPIES < disk.free)
+        let disks =
+            broker.disks.iter().filter(|disk| !self.image.ailing(broker.id).contains(&disk.id));
+        let usable_disks = disks.filter(|disk| {
+            disk.percent_with(sized.bytes) < self.input.full_percent
+                // Even a nearly full disk takes a tiny replica if many copies of it would fit.
+                || (sized.bytes <= TINY_REPLICA_BYTES && sized.bytes * TINY_REPLICA_COPIES < disk.free)
         });
-        fitting.max_by_key(|disk| (self.is_roomy(at, disk), disk.free))
+        usable_disks.max_by_key(|disk| (self.has_headroom(partition, disk), disk.free))
     }
 
-    /// The disk on which `host` has its replica of partition `at`.
-    pub fn disk_of(&self, at: usize, host: usize) -> Option<&DiskUse> {
-        let part = &self.parts[at];
-        let host = &self.hosts[host];
-        let id = self.image.directory_of(part.topic, part.number, host.id)?;
-        host.disks.iter().find(|disk| disk.id == id)
+    /// The disk on which `broker` has its replica of `partition`.
+    pub fn current_disk(&self, partition: usize, broker: usize) -> Option<&DiskUse> {
+        let sized = &self.partitions[partition];
+        let broker = &self.brokers[broker];
+        let id = self.image.directory_of(sized.topic, sized.partition_index, broker.id)?;
+        broker.disks.iter().find(|disk| disk.id == id)
     }
 
-    /// Whether `disk` stays well below the limit of its usage with a replica of partition `at`.
-    pub fn is_roomy(&self, at: usize, disk: &DiskUse) -> bool {
-        disk.percent_with(self.parts[at].bytes) + ROOMY_POINTS < self.situation.full_percent
+    /// Whether `disk` stays well below its usage limit with a replica of `partition`.
+    pub fn has_headroom(&self, partition: usize, disk: &DiskUse) -> bool {
+        disk.percent_with(self.partitions[partition].bytes) + HEADROOM_PERCENT
+            < self.input.full_percent
     }
 
-    /// How many more replicas of the partition's topic `from` has than `to`.
-    pub fn surplus(&mut self, at: usize, from: usize, to: usize) -> i64 {
-        let spread = self.spread_of(self.parts[at].topic);
-        spread[from] - spread[to]
+    /// How many more replicas of the partition's topic the broker `source` has than `destination`.
+    pub fn topic_replica_surplus(
+        &mut self,
+        partition: usize,
+        source: usize,
+        destination: usize,
+    ) -> i64 {
+        let counts = self.replica_counts_of(self.partitions[partition].topic);
+        counts[source] - counts[destination]
     }
 
-    /// The number of replicas of `topic` on each host, by the host's index.
-    fn spread_of(&mut self, topic: &TopicImage) -> &mut Vec<i64> {
-        let hosts = &self.hosts;
-        self.spread.entry(topic.id).or_insert_with(|| {
-            let mut counts = vec![0; hosts.len()];
-            let nodes =
-                (0..).zip(&topic.partitions).flat_map(|(number, _)| target_replicas(topic, number));
+    /// The number of replicas of `topic` on each broker, by the broker's index. Counts them on first use.
+    fn replica_counts_of(&mut self, topic: &TopicImage) -> &mut Vec<i64> {
+        let brokers = &self.brokers;
+        self.topic_replica_counts.entry(topic.id).or_insert_with(|| {
+            let mut counts = vec![0; brokers.len()];
+            let nodes = (0..)
+                .zip(&topic.partitions)
+                .flat_map(|(partition_index, _)| target_replicas(topic, partition_index));
             nodes
-                .filter_map(|node| hosts.binary_search_by_key(node, |host| host.id).ok())
-                .for_each(|host| counts[host] += 1);
+                .filter_map(|node| brokers.binary_search_by_key(node, |broker| broker.id).ok())
+                .for_each(|broker| counts[broker] += 1);
             counts
         })
     }
 
-    /// Plans that partition `at` loses its replica on host `from`, gains one on host `to`, or both. The new replica takes the
-    /// position of the old one in the replica list, which is the order of preferred leaders.
-    pub fn shift(&mut self, at: usize, from: Option<usize>, to: Option<usize>, reason: Reason) {
-        let part = self.parts[at];
-        let weight = self.weight(at);
-        let [old, new] = [from, to].map(|host| host.map(|host| self.hosts[host].id));
-        let directory = to.and_then(|to| self.disk_for(at, to)).map(|disk| disk.id);
-        let kept = self
-            .replicas(at)
+    /// Plans that `partition` loses its replica on the broker `source`, gains one on `destination`, or both, and updates the loads. All are indexes into the model.
+    ///
+    /// The new replica takes the position of the old one in the replica list, which is the order of preferred leaders.
+    pub fn plan_move(
+        &mut self,
+        partition: usize,
+        source: Option<usize>,
+        destination: Option<usize>,
+        reason: Reason,
+    ) {
+        let sized = self.partitions[partition];
+        let weight = self.weight(partition);
+        let [removed_node, added_node] =
+            [source, destination].map(|broker| broker.map(|broker| self.brokers[broker].id));
+        let directory = destination
+            .and_then(|destination| self.disk_for_new_replica(partition, destination))
+            .map(|disk| disk.id);
+        let replicas = self
+            .planned_replicas(partition)
             .iter()
-            .filter_map(|node| if Some(*node) == old { new } else { Some(*node) });
-        let appended = if old.is_none() { new } else { None };
-        let target: NodeList = kept.chain(appended).collect();
+            .filter_map(|node| if Some(*node) == removed_node { added_node } else { Some(*node) });
+        let appended = if removed_node.is_none() { added_node } else { None };
+        let target: NodeList = replicas.chain(appended).collect();
 
-        if let Some(from) = from {
-            self.spread_of(part.topic)[from] -= 1;
-            let host = &mut self.hosts[from];
-            host.count -= 1;
-            host.weight -= weight;
+        if let Some(source) = source {
+            self.replica_counts_of(sized.topic)[source] -= 1;
+            let broker = &mut self.brokers[source];
+            broker.replica_count -= 1;
+            broker.weight -= weight;
         }
 
-        if let Some(to) = to {
-            self.spread_of(part.topic)[to] += 1;
-            let host = &mut self.hosts[to];
-            host.count += 1;
-            host.weight += weight;
-            self.occupy(part, self.hosts[to].id, directory);
+        if let Some(destination) = destination {
+            self.replica_counts_of(sized.topic)[destination] += 1;
+            let broker = &mut self.brokers[destination];
+            broker.replica_count += 1;
+            broker.weight += weight;
+            self.reserve_disk_space(sized, self.brokers[destination].id, directory);
         }
 
-        let proposal = self.proposal(at, part.image.replicas.clone(), reason);
-        proposal.target = target;
-        proposal.directories.extend(new.zip(directory));
+        let planned_move = self.get_or_add_move(partition, sized.image.replicas.clone(), reason);
+        planned_move.target = target;
+        planned_move.directories.extend(added_node.zip(directory));
     }
 
-    /// Returns the planned move of partition `at`. If there is none, adds one whose target is still its `origin`.
-    pub fn proposal(&mut self, at: usize, origin: NodeList, reason: Reason) -> &mut Move {
-        let SizedPartition { topic, number, bytes, .. } = self.parts[at];
+    /// Returns the planned move of `partition`, an index into the model. If there is none, adds one whose target is still its `origin`.
+    pub fn get_or_add_move(
+        &mut self,
+        partition: usize,
+        origin: NodeList,
+        reason: Reason,
+    ) -> &mut Move {
+        let SizedPartition { topic, partition_index, bytes, .. } = self.partitions[partition];
         let moves = &mut self.plan.moves;
-        let index = *self.planned.entry(at).or_insert_with(|| {
+        let index = *self.move_by_partition.entry(partition).or_insert_with(|| {
             moves.push(Move {
                 topic: topic.id,
-                partition: number,
+                partition: partition_index,
                 target: origin.clone(),
                 origin,
                 directories: Vec::new(),

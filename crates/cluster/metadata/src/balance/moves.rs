@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 
 use crate::ids::{NodeId, TopicId};
-use crate::steering::Move;
+use crate::placement_control::Move;
 
 /// A node copies this many small replicas at a time.
-const SMALL_AT_ONCE: usize = 32;
+const COPY_COST_MAX: usize = 32;
 
 /// A large replica counts as this many small ones. More copies at once would only make each of them slower.
-const LARGE_COST: usize = 8;
+const LARGE_REPLICA_COST: usize = 8;
 
 /// The size from which a replica is large.
-const LARGE_BYTES: u64 = 16 << 20;
+const LARGE_REPLICA_BYTES: u64 = 16 << 20;
 
 /// The balancer's result: the moves to make, and what holds up others.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,6 +31,7 @@ pub struct Plan {
 
 /// A move that is under way.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:9398276:Running:RunningMove"]
 pub struct Running {
     /// The topic.
     pub topic: TopicId,
@@ -46,27 +47,27 @@ impl Plan {
     /// The moves that may begin now, so that each node copies only a few replicas at a time.
     #[must_use]
     pub fn next_moves(&self) -> Vec<Move> {
-        let cost = |bytes: u64| if bytes >= LARGE_BYTES { LARGE_COST } else { 1 };
-        let mut busy = BTreeMap::<NodeId, usize>::new();
-        for running in &self.running {
-            running
+        let cost = |bytes: u64| if bytes >= LARGE_REPLICA_BYTES { LARGE_REPLICA_COST } else { 1 };
+        let mut copy_costs = BTreeMap::<NodeId, usize>::new();
+        for running_move in &self.running {
+            running_move
                 .added
                 .iter()
-                .for_each(|node| *busy.entry(*node).or_default() += cost(running.bytes));
+                .for_each(|node| *copy_costs.entry(*node).or_default() += cost(running_move.bytes));
         }
 
-        let mut next = Vec::new();
-        for proposal in &self.moves {
-            let fits = proposal
-                .added()
-                .all(|node| busy.get(&node).is_none_or(|busy| *busy < SMALL_AT_ONCE));
+        let mut startable_moves = Vec::new();
+        for planned_move in &self.moves {
+            let fits = planned_move.added().all(|node| {
+                copy_costs.get(&node).is_none_or(|copy_costs| *copy_costs < COPY_COST_MAX)
+            });
             if fits {
-                for node in proposal.added() {
-                    *busy.entry(node).or_default() += cost(proposal.bytes);
+                for node in planned_move.added() {
+                    *copy_costs.entry(node).or_default() += cost(planned_move.bytes);
                 }
-                next.push(proposal.clone());
+                startable_moves.push(planned_move.clone());
             }
         }
-        next
+        startable_moves
     }
 }

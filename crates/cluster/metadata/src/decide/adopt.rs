@@ -1,32 +1,32 @@
 //! Adoption of another cluster's topics, keeping their ids and epochs.
 
 use super::configs::check_config_values;
-use super::draft::Draft;
-use super::topics::settings;
+use super::pending_changes::PendingChanges;
+use super::topics::initial_config_records;
+use crate::controller_error::Refusal;
 use crate::ids::NodeId;
 use crate::image::Image;
 use crate::image::topic::PartitionImage;
 use crate::limits::PARTITIONS_PER_OPERATION_MAX;
 use crate::operation::AdoptedTopic;
 use crate::record::MetadataRecord;
-use crate::refusal::Refusal;
-use crate::topic_name::{check_topic_name, colliding};
+use crate::topic_name::{check_topic_name, find_colliding_topic};
 
-/// Adopts `topics` with `node` as their only replica, and raises the next producer id to at least `next_producer_id`.
-pub(super) fn adopt(
-    draft: &mut Draft,
+/// Takes over the `topics` of another cluster with their ids, with `node` as their only replica. Raises the next producer id to at least `next_producer_id`, so that the other cluster's ids are not handed out again.
+pub(super) fn adopt_topics(
+    draft: &mut PendingChanges,
     node: NodeId,
     topics: &[AdoptedTopic],
     next_producer_id: i64,
 ) -> Vec<Result<(), Refusal>> {
     if draft.image().next_producer_id < next_producer_id {
-        draft.write(vec![MetadataRecord::ProducerIds { next: next_producer_id }]);
+        draft.append(vec![MetadataRecord::ProducerIds { next: next_producer_id }]);
     }
-    draft.each(topics, |image, topic| Ok((records(image, node, topic)?, ())))
+    draft.decide_each(topics, |image, topic| Ok((adopted_topic_records(image, node, topic)?, ())))
 }
 
-/// The records that create one adopted topic, whose partitions `node` leads in their old leader epochs.
-fn records(
+/// The records that create one topic taken over from another cluster. It keeps its id and its leader epochs, and `node` is the only replica.
+fn adopted_topic_records(
     image: &Image,
     node: NodeId,
     topic: &AdoptedTopic,
@@ -39,7 +39,7 @@ fn records(
     if image.topic(name).is_some() || image.topic_by_id(topic.id).is_some() {
         return Err(Refusal::TopicExists { name: name.clone() });
     }
-    if let Some(other) = colliding(image, name) {
+    if let Some(other) = find_colliding_topic(image, name) {
         let reason = format!("Topic '{name}' collides with existing topic: {other}");
         return Err(Refusal::InvalidTopicName { name: name.clone(), reason });
     }
@@ -57,7 +57,7 @@ fn records(
     let id = topic.id;
     let mut records =
         vec![MetadataRecord::Topic { id, name: name.clone(), internal: topic.internal }];
-    for (number, leader_epoch) in (0..).zip(&topic.leader_epochs) {
+    for (partition_index, leader_epoch) in (0..).zip(&topic.leader_epochs) {
         let image = PartitionImage {
             safety: Default::default(),
             remote: None,
@@ -68,10 +68,10 @@ fn records(
             replicas: [node].into(),
             isr: [node].into(),
         };
-        records.push(MetadataRecord::partition(id, number, &image));
+        records.push(MetadataRecord::partition(id, partition_index, &image));
     }
 
-    records.extend(settings(name, topic.internal, &topic.configs));
+    records.extend(initial_config_records(name, topic.internal, &topic.configs));
     Ok(records)
 }
 

@@ -1,27 +1,30 @@
 //! The records that begin a round of balancing, and those that say who places a topic.
 
-use super::changes::View;
+use super::changes::DecisionContext;
 use crate::image::Image;
 use crate::image::topic::TopicImage;
+use crate::placement_control::{Balancing, Placing, Round};
 use crate::record::MetadataRecord;
-use crate::steering::{Balancing, Placing, Round};
 
 /// The record that sets the balancer's state, or none if it is unchanged.
-pub(super) fn set(image: &Image, balancing: Balancing) -> Vec<MetadataRecord> {
-    Vec::from_iter((balancing != image.balancing()).then_some(MetadataRecord::Balancing(balancing)))
+pub(super) fn set_balancer_state(image: &Image, state: Balancing) -> Vec<MetadataRecord> {
+    Vec::from_iter((state != image.balancing()).then_some(MetadataRecord::Balancing(state)))
 }
 
-/// The record that begins a round of balancing. A round that is only due does not begin while balancing is switched off.
-pub(super) fn begin(View { image, defaults }: View<'_>, round: Round) -> Vec<MetadataRecord> {
-    let before = image.balancing();
-    let round = match round {
-        Round::Asked => Some(round),
-        Round::Due => before.round.or(defaults.balances(image).then_some(round)),
+/// The record that starts a rebalance of replicas. An automatic rebalance does not start while `balance.enable` is off, and does not replace a running one.
+pub(super) fn start_rebalance(
+    DecisionContext { image, defaults }: DecisionContext<'_>,
+    trigger: Round,
+) -> Vec<MetadataRecord> {
+    let current = image.balancing();
+    let trigger = match trigger {
+        Round::Asked => Some(trigger),
+        Round::Due => current.round.or(defaults.balances(image).then_some(trigger)),
     };
-    set(image, Balancing { is_awake: true, round, ..before })
+    set_balancer_state(image, Balancing { is_awake: true, round: trigger, ..current })
 }
 
 /// The record that sets who places the replicas of `topic`. `None` if that is unchanged.
-pub(super) fn place(topic: &TopicImage, placing: Placing) -> Option<MetadataRecord> {
-    (topic.placing != placing).then_some(MetadataRecord::Placing { topic: topic.id, placing })
+pub(super) fn set_placement_mode(topic: &TopicImage, mode: Placing) -> Option<MetadataRecord> {
+    (topic.placing != mode).then_some(MetadataRecord::Placing { topic: topic.id, placing: mode })
 }

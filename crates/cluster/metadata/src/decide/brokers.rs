@@ -2,108 +2,122 @@
 
 use uuid::Uuid;
 
-use super::changes::View;
-use super::checks::check_epoch;
-use super::defaults::is_relaxed;
-use super::mutant::{Mutant, is_planted};
+use super::changes::DecisionContext;
+use super::checks::check_broker_epoch;
+use super::defaults::has_relaxed_durability;
+use super::mutant::{Mutant, is_injected};
 use super::partitions::{BrokerChange, DataLoss, partition_changes};
+use crate::controller_error::Refusal;
 use crate::ids::NodeId;
 use crate::image::Image;
 use crate::image::broker::{BrokerImage, Directory, Endpoint};
 use crate::image::topic::TopicImage;
 use crate::operation::Loss;
+use crate::placement_control::Round;
 use crate::record::MetadataRecord;
-use crate::refusal::Refusal;
-use crate::steering::Round;
 
 type Decision<T> = Result<(Vec<MetadataRecord>, T), Refusal>;
 
 pub(super) struct Registration<'a> {
     pub(super) node: NodeId,
-    pub(super) previous: Option<i64>,
+    pub(super) previous_epoch: Option<i64>,
     pub(super) incarnation: Uuid,
     pub(super) endpoints: &'a [Endpoint],
     pub(super) rack: Option<&'a str>,
     pub(super) directories: &'a [Directory],
-    pub(super) replaced: &'a [Uuid],
+    pub(super) replaced_directories: &'a [Uuid],
     pub(super) fenced: bool,
 }
 
-/// Registers a broker process. A process that registers again without changes keeps its epoch.
+/// Registers a broker process, and returns its broker epoch. A process that registers again without changes keeps its epoch.
 ///
-/// Another process takes over the node id. If the registered process is not fenced, it may still be
-/// alive somewhere else, so the new one has to show that it is not: it has only directories of its
-/// predecessor, whose locks it holds. (A cluster of one registers unfenced and is not asked. It
-/// holds the lock on the metadata.)
+/// A new process takes over the node id. If the registered process is not fenced, it may still run elsewhere. So the new one must list only log directories of its predecessor, whose file locks it holds. A single-node cluster registers unfenced and skips this check, because it holds the lock on the metadata.
+///
+/// A broker's first log directory holds every replica without a recorded directory.
 pub(super) fn register(
-    view @ View { image, .. }: View<'_>,
-    new: &Registration<'_>,
+    view @ DecisionContext { image, .. }: DecisionContext<'_>,
+    registration: &Registration<'_>,
 ) -> Decision<i64> {
-    let node = new.node;
-    let before = image.directories(node);
-    let after = if new.directories.is_empty() { before } else { new.directories };
-    let registered = image.broker(node);
-    if let Some(registered) = registered {
-        let is_same_process = registered.incarnation == new.incarnation;
-        let is_unchanged = registered.endpoints == new.endpoints
-            && registered.rack.as_deref() == new.rack
-            && before == after;
+    let node = registration.node;
+    let old_directories = image.directories(node);
+    let new_directories = if registration.directories.is_empty() {
+        old_directories
+    } else {
+        registration.directories
+    };
+    let current = image.broker(node);
+    if let Some(current) = current {
+        let is_same_process = current.incarnation == registration.incarnation;
+        let is_unchanged = current.endpoints == registration.endpoints
+            && current.rack.as_deref() == registration.rack
+            && old_directories == new_directories;
         if is_same_process && is_unchanged {
-            return Ok((Vec::new(), registered.epoch));
+            return Ok((Vec::new(), current.epoch));
         }
 
-        check_previous(new, registered)?;
+        check_previous_epoch(registration, current)?;
         if !is_same_process
-            && !registered.fenced
-            && new.fenced
-            && !is_successor(before, new.directories)
+            && !current.fenced
+            && registration.fenced
+            && !is_successor(old_directories, registration.directories)
         {
             return Err(Refusal::DuplicateBroker { node });
         }
-    } else if new.previous.is_some() {
+    } else if registration.previous_epoch.is_some() {
         return Err(Refusal::UnknownBroker { node });
     }
 
-    let next = i64::try_from(image.version()).unwrap_or(i64::MAX - 1) + 1;
-    let epoch = registered.map_or(next, |registered| next.max(registered.epoch + 1));
+    // Broker epochs follow the metadata log index, and always increase.
+    let next_epoch = i64::try_from(image.version()).unwrap_or(i64::MAX - 1) + 1;
+    let epoch = current.map_or(next_epoch, |current| next_epoch.max(current.epoch + 1));
     let mut records = vec![
         MetadataRecord::RegisterBroker {
             node,
             epoch,
-            incarnation: new.incarnation,
-            endpoints: new.endpoints.to_vec(),
-            rack: new.rack.map(str::to_owned),
-            fenced: new.fenced,
+            incarnation: registration.incarnation,
+            endpoints: registration.endpoints.to_vec(),
+            rack: registration.rack.map(str::to_owned),
+            fenced: registration.fenced,
         },
-        begin_epoch(image, node),
+        begin_node_epoch(image, node),
     ];
-    if before != after {
-        records.push(MetadataRecord::Directories { node, directories: after.to_vec() });
+    if old_directories != new_directories {
+        records.push(MetadataRecord::Directories { node, directories: new_directories.to_vec() });
     }
-    if registered.is_none() && image.brokers().next().is_some() {
-        records.extend(crate::decide::balancing::begin(view, Round::Due));
+    if current.is_none() && image.brokers().next().is_some() {
+        records.extend(crate::decide::balancing::start_rebalance(view, Round::Due));
     }
 
-    let is_listed = |id: Uuid| after.iter().any(|directory| directory.id == id);
-    let home = before.first().map(|home| home.id);
-    let harm = |topic: &TopicImage, partition: i32| match topic.directory(partition, node).or(home)
+    let is_listed = |id: Uuid| new_directories.iter().any(|directory| directory.id == id);
+    let first_directory = old_directories.first().map(|first_directory| first_directory.id);
+    let data_loss = |topic: &TopicImage, partition: i32| match topic
+        .directory(partition, node)
+        .or(first_directory)
     {
-        Some(id) if !is_listed(id) || new.replaced.contains(&id) => DataLoss::Replaced,
+        Some(id) if !is_listed(id) || registration.replaced_directories.contains(&id) => {
+            DataLoss::DiskReplaced
+        }
         Some(_) | None => DataLoss::None,
     };
-    records
-        .extend(partition_changes(view, &BrokerChange { node, alive: !new.fenced, harm: &harm }));
+    records.extend(partition_changes(
+        view,
+        &BrokerChange { node, is_alive: !registration.fenced, data_loss: &data_loss },
+    ));
 
-    if let Some(home) = after.first() {
-        // A replica whose directory is gone starts again in the home directory.
+    if let Some(first_directory) = new_directories.first() {
+        // A replica whose directory is gone starts again in the first directory.
         for topic in image.topics_by_id() {
-            let gone =
-                topic.directories.iter().filter(|((_, on), id)| *on == node && !is_listed(**id));
-            records.extend(gone.map(|((partition, _), _)| MetadataRecord::PartitionDirectory {
-                topic: topic.id,
-                partition: *partition,
-                node,
-                directory: home.id,
+            let orphaned_replicas = topic
+                .directories
+                .iter()
+                .filter(|((_, replica_node), id)| *replica_node == node && !is_listed(**id));
+            records.extend(orphaned_replicas.map(|((partition, _), _)| {
+                MetadataRecord::PartitionDirectory {
+                    topic: topic.id,
+                    partition: *partition,
+                    node,
+                    directory: first_directory.id,
+                }
             }));
         }
     }
@@ -111,114 +125,124 @@ pub(super) fn register(
 }
 
 /// A delayed registration of an earlier process must not replace a newer one.
-fn check_previous(new: &Registration<'_>, known: &BrokerImage) -> Result<(), Refusal> {
-    if new.previous == Some(known.epoch) {
+fn check_previous_epoch(
+    registration: &Registration<'_>,
+    current: &BrokerImage,
+) -> Result<(), Refusal> {
+    if registration.previous_epoch == Some(current.epoch) {
         return Ok(());
     }
-    let given = new.previous.unwrap_or(-1);
-    Err(Refusal::StaleBrokerEpoch { node: new.node, given, current: known.epoch })
+    let previous_epoch = registration.previous_epoch.unwrap_or(-1);
+    Err(Refusal::StaleBrokerEpoch {
+        node: registration.node,
+        given: previous_epoch,
+        current: current.epoch,
+    })
 }
 
-/// Whether a process with the directories `after` must be the successor of the one with `before`: it lists no directory that the
-/// earlier one did not list. Missing directories are listed too, so one common directory proves nothing. But a process that runs
-/// elsewhere has a directory of its own.
-fn is_successor(before: &[Directory], after: &[Directory]) -> bool {
-    let is_known = |new: &Directory| before.iter().any(|old| old.id == new.id);
-    !after.is_empty() && after.iter().all(is_known)
+/// Whether a process with `new_directories` must be the successor of the one with `old_directories`: it lists no log directory that the earlier one did not list.
+///
+/// Missing directories are listed too, so one common directory proves nothing. But a process that runs elsewhere has a directory of its own.
+fn is_successor(old_directories: &[Directory], new_directories: &[Directory]) -> bool {
+    let is_known = |new: &Directory| old_directories.iter().any(|old| old.id == new.id);
+    !new_directories.is_empty() && new_directories.iter().all(is_known)
 }
 
-fn begin_epoch(image: &Image, node: NodeId) -> MetadataRecord {
+fn begin_node_epoch(image: &Image, node: NodeId) -> MetadataRecord {
     MetadataRecord::NodeEpoch { node, epoch: image.node_epoch(node).next() }
 }
 
-pub(super) fn end_epoch(image: &Image, node: NodeId) -> MetadataRecord {
+pub(super) fn end_node_epoch(image: &Image, node: NodeId) -> MetadataRecord {
     MetadataRecord::NodeEpoch { node, epoch: image.node_epoch(node).ended() }
 }
 
-/// Fences a broker that is lost. That also ends its epoch, so its waiting writes become void.
-pub(super) fn fence(view: View<'_>, node: NodeId, epoch: i64) -> Decision<()> {
-    let (mut records, ()) = hand_over(view, node, epoch)?;
+/// Fences a broker that is unreachable. Unlike a controlled shutdown, this also ends its node epoch, so the cluster rejects its pending writes.
+pub(super) fn fence(view: DecisionContext<'_>, node: NodeId, epoch: i64) -> Decision<()> {
+    let (mut records, ()) = fence_for_shutdown(view, node, epoch)?;
     if !records.is_empty() {
-        records.push(end_epoch(view.image, node));
+        records.push(end_node_epoch(view.image, node));
     }
     Ok((records, ()))
 }
 
-/// Fences a broker, and takes its leaderships and its ISR memberships away.
-pub(super) fn hand_over(
-    view @ View { image, .. }: View<'_>,
+/// Fences a broker for a controlled shutdown, and takes its leaderships and its ISR memberships away. Does nothing if it is fenced already.
+pub(super) fn fence_for_shutdown(
+    view @ DecisionContext { image, .. }: DecisionContext<'_>,
     node: NodeId,
     epoch: i64,
 ) -> Decision<()> {
-    if check_epoch(image, node, epoch)?.fenced {
+    if check_broker_epoch(image, node, epoch)?.fenced {
         return Ok((Vec::new(), ()));
     }
     let mut records = vec![MetadataRecord::FenceBroker { node }];
-    let is_alive = false;
-    records.extend(partition_changes(view, &BrokerChange::unharmed(node, is_alive)));
+    records.extend(partition_changes(view, &BrokerChange::fenced(node)));
     Ok((records, ()))
 }
 
 /// Unfences a broker, and elects it for the leaderless partitions that it may lead.
 pub(super) fn unfence(
-    view @ View { image, .. }: View<'_>,
+    view @ DecisionContext { image, .. }: DecisionContext<'_>,
     node: NodeId,
     epoch: i64,
 ) -> Decision<()> {
-    if !check_epoch(image, node, epoch)?.fenced {
+    if !check_broker_epoch(image, node, epoch)?.fenced {
         return Ok((Vec::new(), ()));
     }
     let mut records = vec![MetadataRecord::UnfenceBroker { node }];
     if image.node_epoch(node).has_ended() {
-        records.push(begin_epoch(image, node));
+        records.push(begin_node_epoch(image, node));
     }
-    let is_alive = true;
-    records.extend(partition_changes(view, &BrokerChange::unharmed(node, is_alive)));
+    records.extend(partition_changes(view, &BrokerChange::unfenced(node)));
     Ok((records, ()))
 }
 
-/// Removes a broker from the cluster, after taking its leaderships and its ISR memberships away.
-pub(super) fn unregister(view @ View { image, .. }: View<'_>, node: NodeId) -> Decision<()> {
+/// Removes a broker from the cluster, after taking its leaderships and its ISR memberships away. Keeps the cluster-wide settings that only this broker had, and starts a rebalance if the balancer is active.
+pub(super) fn unregister(
+    view @ DecisionContext { image, .. }: DecisionContext<'_>,
+    node: NodeId,
+) -> Decision<()> {
     if image.broker(node).is_none() {
         return Err(Refusal::UnknownBroker { node });
     }
-    let is_alive = false;
-    let mut records = partition_changes(view, &BrokerChange::unharmed(node, is_alive));
-    records.extend(crate::shared_settings::outlast(image, |other| *other != node));
+    let mut records = partition_changes(view, &BrokerChange::fenced(node));
+    records.extend(crate::shared_settings::preserve_shared_settings(image, |other| *other != node));
     records.push(MetadataRecord::UnregisterBroker { node });
-    records.push(end_epoch(image, node));
+    records.push(end_node_epoch(image, node));
     if image.balancing().is_awake {
-        records.extend(crate::decide::balancing::begin(view, Round::Due));
+        records.extend(crate::decide::balancing::start_rebalance(view, Round::Due));
     }
     Ok((records, ()))
 }
 
-/// Fences a node's last process, and takes the replicas that it can no longer vouch for out of the in-sync and eligible
-/// sets.
+/// Handles a restarted broker's report that it may have lost records. Fences its previous process, and takes the affected replicas out of the ISRs and the eligible leader replicas (ELR).
+///
+/// A topic with relaxed durability acknowledges records before it syncs them. `Mutant`s are bugs that tests inject.
 pub(super) fn report_loss(
-    view @ View { image, .. }: View<'_>,
+    view @ DecisionContext { image, .. }: DecisionContext<'_>,
     node: NodeId,
-    previous: Option<i64>,
+    previous_epoch: Option<i64>,
     loss: &Loss,
 ) -> Decision<()> {
-    let current = image.broker(node).map(|known| known.epoch);
-    if previous != current {
-        let given = previous.unwrap_or(-1);
+    let current = image.broker(node).map(|broker| broker.epoch);
+    if previous_epoch != current {
+        let reported_epoch = previous_epoch.unwrap_or(-1);
         let current = current.unwrap_or(-1);
-        return Err(Refusal::StaleBrokerEpoch { node, given, current });
+        return Err(Refusal::StaleBrokerEpoch { node, given: reported_epoch, current });
     }
 
-    let home = image.directories(node).first().map(|home| home.id);
-    let harm = |topic: &TopicImage, partition: i32| match loss {
-        _ if is_planted(Mutant::LossIsIgnored) => DataLoss::None,
-        Loss::Crash { .. } if is_planted(Mutant::CrashIsIgnored) => DataLoss::None,
-        Loss::Crash { is_relaxed: default } if is_relaxed(image, topic, node, *default) => {
+    let first_directory = image.directories(node).first().map(|first_directory| first_directory.id);
+    let data_loss = |topic: &TopicImage, partition: i32| match loss {
+        _ if is_injected(Mutant::LossIsIgnored) => DataLoss::None,
+        Loss::Crash { .. } if is_injected(Mutant::CrashIsIgnored) => DataLoss::None,
+        Loss::Crash { is_relaxed: is_relaxed_by_default }
+            if has_relaxed_durability(image, topic, node, *is_relaxed_by_default) =>
+        {
             DataLoss::Unsynced
         }
         Loss::Crash { .. } => DataLoss::Crashed,
-        Loss::Unsure => DataLoss::Doubt,
+        Loss::Unsure => DataLoss::TailUncertain,
         Loss::Directories(ids) => {
-            let directory = topic.directory(partition, node).or(home);
+            let directory = topic.directory(partition, node).or(first_directory);
             if directory.is_some_and(|id| ids.contains(&id)) {
                 DataLoss::Lost
             } else {
@@ -230,6 +254,9 @@ pub(super) fn report_loss(
 
     let mut records =
         Vec::from_iter(image.is_alive(node).then_some(MetadataRecord::FenceBroker { node }));
-    records.extend(partition_changes(view, &BrokerChange { node, alive: false, harm: &harm }));
+    records.extend(partition_changes(
+        view,
+        &BrokerChange { node, is_alive: false, data_loss: &data_loss },
+    ));
     Ok((records, ()))
 }

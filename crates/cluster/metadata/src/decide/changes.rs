@@ -9,40 +9,43 @@
 use records::LeaderEpoch;
 
 use super::defaults::Defaults;
-use super::mutant::{Mutant, is_planted};
+use super::mutant::{Mutant, is_injected};
 use crate::ids::NodeId;
 use crate::image::Image;
-use crate::image::steering::Reluctance;
+use crate::image::placement_control::LeaderPenalty;
 use crate::image::topic::{PartitionImage, TopicImage};
 use crate::node_list::NodeList;
 use crate::record::MetadataRecord;
 
 /// What a decision about partitions reads.
 #[derive(Clone, Copy)]
-pub(super) struct View<'a> {
+pub(super) struct DecisionContext<'a> {
     pub(super) image: &'a Image,
     pub(super) defaults: &'a Defaults,
 }
 
-impl View<'_> {
-    /// The records that give a partition the state `next` in a new partition epoch; none if nothing differs. `lost` is
-    /// a replica that does not stay eligible.
-    pub(super) fn change(
+impl DecisionContext<'_> {
+    /// The records that give a partition the state `next` in a new partition epoch; empty if nothing differs.
+    ///
+    /// Also moves the leadership away from an unfit leader, and recomputes the eligible leader replicas (ELR), which `lost_replica` may not be among.
+    pub(super) fn change_partition(
         self,
         topic: &TopicImage,
-        number: i32,
+        partition_index: i32,
         mut next: PartitionImage,
-        lost: Option<NodeId>,
+        lost_replica: Option<NodeId>,
     ) -> Vec<MetadataRecord> {
-        let Some(before) = topic.partition(number) else { return Vec::new() };
-        if let Some(successor) = self.successor((topic, number), before, &next) {
-            lead(&mut next, Some(successor));
+        let Some(before) = topic.partition(partition_index) else { return Vec::new() };
+        if let Some(successor) = self.fitter_leader((topic, partition_index), before, &next) {
+            set_leader(&mut next, Some(successor));
         }
 
-        next.safety.eligible = self.eligible(topic, number, before, &next, lost);
+        next.safety.eligible =
+            self.eligible_replicas(topic, partition_index, before, &next, lost_replica);
         next.safety.awaits_longest &= next.leader.is_none() || !next.safety.eligible.is_empty();
-        if next.safety.forced_epoch != before.safety.forced_epoch {
-            next.safety.losses = next.safety.losses.and(next.safety.forced_epoch);
+        // An unclean election may have lost records.
+        if next.safety.unclean_epoch != before.safety.unclean_epoch {
+            next.safety.losses = next.safety.losses.with_loss(next.safety.unclean_epoch);
         }
 
         if next == *before {
@@ -50,38 +53,38 @@ impl View<'_> {
         }
 
         next.partition_epoch = before.partition_epoch + 1;
-        let safety = next.safety.records(&before.safety, topic.id, number);
-        [MetadataRecord::partition_change(topic.id, number, next)]
+        let safety_records = next.safety.change_records(&before.safety, topic.id, partition_index);
+        [MetadataRecord::partition_change(topic.id, partition_index, next)]
             .into_iter()
-            .chain(safety)
+            .chain(safety_records)
             .collect()
     }
 
-    /// How unfit the replica of a partition on `node` is to lead.
-    pub(super) fn reluctance(
+    /// Why the replica of a partition on `node` should not lead, if there is a reason: the worse of damage to the replica and the state of its node.
+    pub(super) fn leader_penalty(
         self,
-        (topic, number): (&TopicImage, i32),
+        (topic, partition_index): (&TopicImage, i32),
         node: NodeId,
-    ) -> Reluctance {
-        let least = if self.image.is_damaged(node, topic.id, number) {
-            Reluctance::Damaged
+    ) -> LeaderPenalty {
+        let replica_penalty = if self.image.is_damaged(node, topic.id, partition_index) {
+            LeaderPenalty::Damaged
         } else {
-            Reluctance::None
+            LeaderPenalty::None
         };
-        least.max(self.image.reluctance(node, topic.directory(number, node)))
+        replica_penalty.max(self.image.leader_penalty(node, topic.directory(partition_index, node)))
     }
 
-    /// The in-sync replica that takes over from a leader which is demoted, drained, damaged or unable to write. `None` if the
-    /// leader is fit, or no replica is fitter. The successor must be in the ISR both `before` the change and after it, in
-    /// `partition`.
-    fn successor(
+    /// The in-sync replica that takes over from a leader which is slow, drained, damaged or unable to write. `None` if the leader is fit, or no replica is fitter.
+    ///
+    /// The new leader must be in the ISR both `before` the change and after it, in `partition`.
+    fn fitter_leader(
         self,
-        at: (&TopicImage, i32),
+        topic_partition: (&TopicImage, i32),
         before: &PartitionImage,
         partition: &PartitionImage,
     ) -> Option<NodeId> {
-        let of_leader = Some(self.reluctance(at, partition.leader?))
-            .filter(|reluctance| *reluctance > Reluctance::None)?;
+        let current_penalty = Some(self.leader_penalty(topic_partition, partition.leader?))
+            .filter(|penalty| *penalty > LeaderPenalty::None)?;
         let may_lead = |node: &NodeId| {
             partition.isr.contains(node) && before.isr.contains(node) && self.image.is_alive(*node)
         };
@@ -90,62 +93,74 @@ impl View<'_> {
             .iter()
             .copied()
             .filter(may_lead)
-            .min_by_key(|node| self.reluctance(at, *node))?;
-        (self.reluctance(at, best) < of_leader).then_some(best)
+            .min_by_key(|node| self.leader_penalty(topic_partition, *node))?;
+        (self.leader_penalty(topic_partition, best) < current_penalty).then_some(best)
     }
 
-    /// The records that move the leadership away from `node` wherever another in-sync replica is less reluctant to lead.
-    pub(super) fn relieve(self, node: NodeId) -> Vec<MetadataRecord> {
+    /// The records that move the leadership away from `node` wherever another in-sync replica is fitter to lead.
+    pub(super) fn move_leaders_from(self, node: NodeId) -> Vec<MetadataRecord> {
         let mut records = Vec::new();
         for topic in self.image.topics_by_id() {
-            for (number, partition) in
-                (0..).zip(&topic.partitions).filter(|(_, it)| it.leader == Some(node))
+            for (partition_index, partition) in
+                (0..).zip(&topic.partitions).filter(|(_, partition)| partition.leader == Some(node))
             {
-                records.extend(self.change(topic, number, partition.clone(), None));
+                // `change_partition` picks the fitter leader.
+                records.extend(self.change_partition(
+                    topic,
+                    partition_index,
+                    partition.clone(),
+                    None,
+                ));
             }
         }
         records
     }
 
-    /// The eligible replicas of a partition that changes from `before` to `next`: those that had all committed records and are
-    /// outside the new ISR, except `lost`. Empty if the new ISR is large enough to commit records without them.
-    fn eligible(
+    /// The eligible leader replicas (KIP-966) of a partition that changes from `before` to `next`: those that had all committed records and are outside the new ISR, except `lost_replica`.
+    ///
+    /// Empty after an unclean election, and if the new ISR is large enough to commit records without them. `Mutant`s are bugs that tests inject.
+    fn eligible_replicas(
         self,
         topic: &TopicImage,
-        number: i32,
+        partition_index: i32,
         before: &PartitionImage,
         next: &PartitionImage,
-        lost: Option<NodeId>,
+        lost_replica: Option<NodeId>,
     ) -> NodeList {
-        let is_forced = next.safety.forced_epoch != before.safety.forced_epoch;
-        // After a comparison, the other complete replicas still have all committed records.
-        let is_compared = next.safety.compared_epoch == next.safety.forced_epoch;
-        if is_forced && !is_compared {
+        let is_unclean = next.safety.unclean_epoch != before.safety.unclean_epoch;
+        // If the election compared the logs, the other ISR and ELR members still have all committed records.
+        let were_logs_compared = next.safety.log_comparison_epoch == next.safety.unclean_epoch;
+        if is_unclean && !were_logs_compared {
             return NodeList::default();
         }
 
-        let lost = lost.filter(|_| !is_planted(Mutant::LostReplicaStaysEligible));
+        let lost_replica = lost_replica.filter(|_| !is_injected(Mutant::LostReplicaStaysEligible));
         let is_outside_isr = |node: &NodeId| {
-            next.replicas.contains(node) && !next.isr.contains(node) && Some(*node) != lost
+            next.replicas.contains(node) && !next.isr.contains(node) && Some(*node) != lost_replica
         };
         let outside_isr: NodeList = before.complete().filter(is_outside_isr).collect();
-        let commits = || {
+        let can_commit = || {
             next.leader.is_some()
-                && next.isr.len() >= self.defaults.min_in_sync(self.image, topic, number)
+                && next.isr.len() >= self.defaults.min_in_sync(self.image, topic, partition_index)
         };
-        if outside_isr.is_empty() || commits() || is_planted(Mutant::NobodyIsEligible) {
+        if outside_isr.is_empty() || can_commit() || is_injected(Mutant::NobodyIsEligible) {
             return NodeList::default();
         }
         outside_isr
     }
 
-    /// Clears the eligible replicas of partitions that have enough in sync since `min.insync.replicas` was lowered.
-    pub(super) fn review_eligible(self) -> Vec<MetadataRecord> {
+    /// The records that clear the eligible leader replicas (ELR) of partitions whose ISR is large enough since `min.insync.replicas` was lowered.
+    pub(super) fn recompute_eligible_replicas(self) -> Vec<MetadataRecord> {
         let mut records = Vec::new();
         for topic in self.image.topics_by_id() {
-            for (number, partition) in (0..).zip(&topic.partitions) {
+            for (partition_index, partition) in (0..).zip(&topic.partitions) {
                 if !partition.safety.eligible.is_empty() {
-                    records.extend(self.change(topic, number, partition.clone(), None));
+                    records.extend(self.change_partition(
+                        topic,
+                        partition_index,
+                        partition.clone(),
+                        None,
+                    ));
                 }
             }
         }
@@ -154,7 +169,7 @@ impl View<'_> {
 }
 
 /// Sets the leader of a partition, and begins a new leader epoch even if the leader stays the same.
-pub(super) fn lead(partition: &mut PartitionImage, leader: Option<NodeId>) {
+pub(super) fn set_leader(partition: &mut PartitionImage, leader: Option<NodeId>) {
     partition.leader = leader;
     partition.leader_epoch = LeaderEpoch(partition.leader_epoch.0 + 1);
 }

@@ -1,13 +1,13 @@
 //! Look-ups and refusals that several decisions share.
 
+use crate::controller_error::Refusal;
 use crate::ids::{NodeId, TopicId};
 use crate::image::Image;
 use crate::image::broker::BrokerImage;
 use crate::image::topic::{PartitionImage, TopicImage};
-use crate::refusal::Refusal;
 
 /// Returns the broker if `epoch` is its current epoch.
-pub(super) fn check_epoch(
+pub(super) fn check_broker_epoch(
     image: &Image,
     node: NodeId,
     epoch: i64,
@@ -19,16 +19,16 @@ pub(super) fn check_epoch(
     Ok(broker)
 }
 
-pub(super) fn find(
+pub(super) fn find_partition(
     image: &Image,
     id: TopicId,
     partition: i32,
 ) -> Result<(&TopicImage, &PartitionImage), Refusal> {
     let topic = image.topic_by_id(id).ok_or(Refusal::UnknownTopicId { id })?;
-    let found = topic.partition(partition).ok_or(Refusal::UnknownPartition { id, partition })?;
-    Ok((topic, found))
+    let state = topic.partition(partition).ok_or(Refusal::UnknownPartition { id, partition })?;
+    Ok((topic, state))
 }
 
-pub(super) fn invalid(reason: String) -> Refusal {
+pub(super) fn invalid_request(reason: String) -> Refusal {
     Refusal::InvalidRequest { reason }
 }

@@ -7,27 +7,28 @@ use std::collections::BTreeMap;
 
 use access::{Resource, share};
 
+use crate::controller_error::Refusal;
 use crate::image::Image;
 use crate::image::settings::ConfigResource;
 use crate::internal::InternalTopic;
 use crate::limits::{CONFIG_VALUE_BYTES_MAX, CONFIGURED_GROUP_ID_BYTES_MAX, CONFIGURED_GROUPS_MAX};
 use crate::operation::{ConfigAlteration, ConfigChange, ConfigEdit};
 use crate::record::MetadataRecord;
-use crate::refusal::Refusal;
 
 type Overrides = BTreeMap<String, String>;
 
-/// Whether one more group may have settings. All groups that one ACL allows count against one common part of the limit.
-fn has_room_for_group(image: &Image, id: &str) -> bool {
+/// Whether one more group may have config overrides. All groups under the name prefix of one ACL count against a common part of the limit.
+fn is_within_group_limit(image: &Image, id: &str) -> bool {
     share::admits((image.configured_groups().count(), CONFIGURED_GROUPS_MAX), 1, || {
         let scope = image.policy().acls().scope(Resource::group(id));
-        scope
-            .map_or(0, |scope| image.configured_groups().filter(|it| it.starts_with(scope)).count())
+        scope.map_or(0, |scope| {
+            image.configured_groups().filter(|group| group.starts_with(scope)).count()
+        })
     })
 }
 
-/// Changes the overrides of one resource. Returns the records, and the overrides that result.
-pub(super) fn alter(
+/// Handles `AlterConfigs` for one resource. Returns the records, and the config overrides that result. An internal topic keeps its fixed settings.
+pub(super) fn alter_config(
     image: &Image,
     alteration: &ConfigAlteration,
 ) -> Result<(Vec<MetadataRecord>, Overrides), Refusal> {
@@ -38,31 +39,36 @@ pub(super) fn alter(
         return Err(Refusal::UnknownTopic { name: name.clone() });
     }
 
-    let before: Overrides = image.config(resource).map(|all| (**all).clone()).unwrap_or_default();
+    let before: Overrides =
+        image.config(resource).map(|overrides| (**overrides).clone()).unwrap_or_default();
     let mut after = match &alteration.change {
-        ConfigChange::Replace(all) => all.clone(),
-        ConfigChange::ReplaceExcept { named, kept } => {
-            let staying = before.iter().filter(|(key, _)| kept.contains(key));
-            staying.chain(named).map(|(key, value)| (key.clone(), value.clone())).collect()
+        ConfigChange::Replace(overrides) => overrides.clone(),
+        ConfigChange::ReplaceExcept { named: new_overrides, kept: retained_keys } => {
+            let retained = before.iter().filter(|(key, _)| retained_keys.contains(key));
+            retained.chain(new_overrides).map(|(key, value)| (key.clone(), value.clone())).collect()
         }
-        ConfigChange::Incremental(edits) => edit_all(&before, edits)?,
+        ConfigChange::Incremental(edits) => apply_edits(&before, edits)?,
     };
     check_config_values(&after)?;
 
     if let ConfigResource::Topic(name) = resource {
-        if let Some(row) = image.topic(name).and_then(|topic| InternalTopic::of(topic)) {
-            row.check(&before, &after, !matches!(alteration.change, ConfigChange::Incremental(_)))?;
-            row.enforce(&mut after);
+        if let Some(internal_topic) = image.topic(name).and_then(|topic| InternalTopic::of(topic)) {
+            internal_topic.check_config_change(
+                &before,
+                &after,
+                !matches!(alteration.change, ConfigChange::Incremental(_)),
+            )?;
+            internal_topic.enforce_fixed_settings(&mut after);
         }
         let is_internal = image.topic(name).is_some_and(|topic| topic.internal);
-        check_delay(is_internal, &before, &after)?;
-        super::tier_settings::check(is_internal, &before, &after)?;
+        check_delivery_delay(is_internal, &before, &after)?;
+        super::tier_settings::check_tiering_config(is_internal, &before, &after)?;
     }
 
     if let ConfigResource::Group(id) = resource
         && before.is_empty()
         && !after.is_empty()
-        && (id.len() > CONFIGURED_GROUP_ID_BYTES_MAX || !has_room_for_group(image, id))
+        && (id.len() > CONFIGURED_GROUP_ID_BYTES_MAX || !is_within_group_limit(image, id))
     {
         return Err(Refusal::PolicyViolation {
             reason: format!(
@@ -72,11 +78,11 @@ pub(super) fn alter(
         });
     }
 
-    let removed = before
+    let removals = before
         .keys()
         .filter(|key| !after.contains_key(*key))
         .map(|key| MetadataRecord::RemoveConfig { resource: resource.clone(), key: key.clone() });
-    let set =
+    let updates =
         after.iter().filter(|(key, value)| before.get(*key) != Some(value)).map(|(key, value)| {
             MetadataRecord::SetConfig {
                 resource: resource.clone(),
@@ -86,26 +92,27 @@ pub(super) fn alter(
         });
 
     Ok((
-        removed
-            .chain(set)
-            .chain(super::tier_settings::switch_off(image, resource, &after))
+        removals
+            .chain(updates)
+            .chain(super::tier_settings::disable_tiering_records(image, resource, &after))
             .collect(),
         after,
     ))
 }
 
-/// Refuses settings that would lose the records that `delivery.delay` holds back: switching it off, or using it on an internal or
-/// compacted topic. The requesting node cannot check that, because its image may be behind.
-pub(super) fn check_delay(
+/// Rejects topic configs that would lose the records that `delivery.delay` holds back: switching it off, or using it on an internal or compacted topic. The requesting node cannot check that, because its image may be behind.
+pub(super) fn check_delivery_delay(
     is_internal: bool,
     before: &Overrides,
     after: &Overrides,
 ) -> Result<(), Refusal> {
-    let delays = |all: &Overrides| all.get("delivery.delay").is_some_and(|value| value == "true");
+    let has_delay = |overrides: &Overrides| {
+        overrides.get("delivery.delay").is_some_and(|value| value == "true")
+    };
     let is_compacted =
-        after.get("cleanup.policy").is_some_and(|list| items(list).contains(&"compact"));
-    let reason = match delays(after) {
-        false if delays(before) => "delivery.delay cannot be switched off; create a new topic",
+        after.get("cleanup.policy").is_some_and(|list| split_list(list).contains(&"compact"));
+    let reason = match has_delay(after) {
+        false if has_delay(before) => "delivery.delay cannot be switched off; create a new topic",
         true if is_internal || is_compacted => {
             "delivery.delay is not for internal or compacted topics"
         }
@@ -114,12 +121,12 @@ pub(super) fn check_delay(
     Err(Refusal::InvalidConfig { reason: reason.to_owned() })
 }
 
-/// Applies incremental edits to a copy of `before`. Refuses two edits of one key.
-fn edit_all(before: &Overrides, edits: &[(String, ConfigEdit)]) -> Result<Overrides, Refusal> {
+/// Applies `IncrementalAlterConfigs` edits to a copy of `before`. Rejects two edits of one key.
+fn apply_edits(before: &Overrides, edits: &[(String, ConfigEdit)]) -> Result<Overrides, Refusal> {
     let mut after = before.clone();
-    let mut seen = std::collections::BTreeSet::new();
+    let mut edited_keys = std::collections::BTreeSet::new();
     for (key, edit) in edits {
-        if !seen.insert(key) {
+        if !edited_keys.insert(key) {
             return Err(Refusal::InvalidRequest {
                 reason: format!("Error due to duplicate config keys: {key}"),
             });
@@ -127,19 +134,19 @@ fn edit_all(before: &Overrides, edits: &[(String, ConfigEdit)]) -> Result<Overri
         let value = match edit {
             ConfigEdit::Delete => None,
             ConfigEdit::Set(value) => Some(value.clone()),
-            ConfigEdit::Append { items: more, default } => {
-                let mut list = items(before.get(key).unwrap_or(default));
-                for item in items(more) {
+            ConfigEdit::Append { items: added_items, default } => {
+                let mut list = split_list(before.get(key).unwrap_or(default));
+                for item in split_list(added_items) {
                     if !list.contains(&item) {
                         list.push(item);
                     }
                 }
                 Some(list.join(","))
             }
-            ConfigEdit::Subtract { items: less, default } => {
-                let less = items(less);
-                let mut list = items(before.get(key).unwrap_or(default));
-                list.retain(|item| !less.contains(item));
+            ConfigEdit::Subtract { items: removed_items, default } => {
+                let removed_items = split_list(removed_items);
+                let mut list = split_list(before.get(key).unwrap_or(default));
+                list.retain(|item| !removed_items.contains(item));
                 Some(list.join(","))
             }
         };
@@ -151,7 +158,7 @@ fn edit_all(before: &Overrides, edits: &[(String, ConfigEdit)]) -> Result<Overri
     Ok(after)
 }
 
-fn items(list: &str) -> Vec<&str> {
+fn split_list(list: &str) -> Vec<&str> {
     list.split(',').map(str::trim).filter(|item| !item.is_empty()).collect()
 }
 

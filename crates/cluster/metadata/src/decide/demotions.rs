@@ -3,54 +3,59 @@
 //! A leader takes such a follower back only if it needs it. That condition is looser than the one here, so the two do not undo
 //! each other.
 
-use super::changes::View;
+use super::changes::DecisionContext;
 use crate::ids::NodeId;
-use crate::image::steering::Reluctance;
+use crate::image::placement_control::LeaderPenalty;
 use crate::image::topic::{PartitionImage, TopicImage};
 use crate::limits::IN_SYNC_WITHOUT_DEMOTED_MIN;
 use crate::record::MetadataRecord;
 
-/// Returns the records that take demoted nodes out of the in-sync sets, wherever a partition can do without them.
-pub(super) fn shrink_in_sync_sets(view: View<'_>) -> Vec<MetadataRecord> {
+/// Returns the records that take demoted (persistently slow) brokers out of the ISRs, wherever a partition can do without them.
+pub(super) fn shrink_in_sync_sets(view: DecisionContext<'_>) -> Vec<MetadataRecord> {
     let mut records = Vec::new();
     let demoted = view.image.demotions.keys().copied();
-    let kept_out = Vec::from_iter(demoted.filter(|node| view.image.is_kept_out_of_sync(*node)));
-    if kept_out.is_empty() {
+    let excluded_nodes =
+        Vec::from_iter(demoted.filter(|node| view.image.is_kept_out_of_sync(*node)));
+    if excluded_nodes.is_empty() {
         return records;
     }
 
     for topic in view.image.topics_by_id() {
-        for (number, partition) in (0..).zip(&topic.partitions) {
-            if let Some(next) = without_demoted(&kept_out, view, topic, number, partition) {
-                records.extend(view.change(topic, number, next, None));
+        for (partition_index, partition) in (0..).zip(&topic.partitions) {
+            if let Some(next) =
+                without_demoted(&excluded_nodes, view, topic, partition_index, partition)
+            {
+                records.extend(view.change_partition(topic, partition_index, next, None));
             }
         }
     }
     records
 }
 
-/// The partition with the followers on the `kept_out` nodes removed from its ISR. `None` if it has no such member, is moving, or
-/// has too few healthy members to spare them.
+/// The partition with the followers on the slow `excluded_nodes` removed from its ISR. `None` if its ISR has no such member, it is being reassigned, or it has too few healthy members to spare them.
 fn without_demoted(
-    kept_out: &[NodeId],
-    view: View<'_>,
+    excluded_nodes: &[NodeId],
+    view: DecisionContext<'_>,
     topic: &TopicImage,
-    number: i32,
+    partition_index: i32,
     partition: &PartitionImage,
 ) -> Option<PartitionImage> {
     let leader = partition.leader?;
-    let members = || partition.isr.iter().copied();
+    let isr = || partition.isr.iter().copied();
     // A move ends only when its new replicas are in sync.
-    if members().all(|node| !kept_out.contains(&node)) || topic.reassignments.contains_key(&number)
+    if isr().all(|node| !excluded_nodes.contains(&node))
+        || topic.reassignments.contains_key(&partition_index)
     {
         return None;
     }
 
-    let healthy =
-        members().filter(|node| view.reluctance((topic, number), *node) == Reluctance::None);
-    let needed =
-        view.defaults.min_in_sync(view.image, topic, number).max(IN_SYNC_WITHOUT_DEMOTED_MIN);
-    let staying = members().filter(|node| *node == leader || !kept_out.contains(node));
-    (healthy.count() >= needed)
-        .then(|| PartitionImage { isr: staying.collect(), ..partition.clone() })
+    let healthy_replicas = isr()
+        .filter(|node| view.leader_penalty((topic, partition_index), *node) == LeaderPenalty::None);
+    let min_isr = view
+        .defaults
+        .min_in_sync(view.image, topic, partition_index)
+        .max(IN_SYNC_WITHOUT_DEMOTED_MIN);
+    let new_isr = isr().filter(|node| *node == leader || !excluded_nodes.contains(node));
+    (healthy_replicas.count() >= min_isr)
+        .then(|| PartitionImage { isr: new_isr.collect(), ..partition.clone() })
 }

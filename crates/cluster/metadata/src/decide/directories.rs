@@ -12,15 +12,16 @@ use crate::image::Image;
 use crate::operation::DirectoryLoads;
 use crate::record::MetadataRecord;
 
-/// Appends to `records` the directory of each replica that they add to `image`. `asking` has the partition counts that the
-/// requesting node reports for its own directories.
-pub(super) fn place(
+/// Assigns each replica that `records` add to the log directory with the fewest partitions, and appends the assignments to `records`. `requester_loads` has the partition counts that the requesting node reports for its own directories.
+pub(super) fn assign_directories(
     image: &Image,
     records: &mut Vec<MetadataRecord>,
-    asking: Option<&DirectoryLoads>,
+    requester_loads: Option<&DirectoryLoads>,
 ) {
-    let mut loads = BTreeMap::from_iter(asking.map(|it| (it.node, it.loads.clone())));
-    let mut placed = Vec::new();
+    let mut loads = BTreeMap::from_iter(
+        requester_loads.map(|requester| (requester.node, requester.loads.clone())),
+    );
+    let mut assignments = Vec::new();
     for record in records.iter() {
         let (MetadataRecord::Partition { topic, partition, replicas, .. }
         | MetadataRecord::PartitionChange { topic, partition, replicas, .. }) = record
@@ -30,18 +31,24 @@ pub(super) fn place(
 
         let topic = *topic;
         let partition = *partition;
-        let before = image.topic_by_id(topic).and_then(|it| it.partition(partition));
-        let is_new = |node: &NodeId| before.is_none_or(|it| !it.replicas.contains(node));
+        let old_state = image.topic_by_id(topic).and_then(|topic| topic.partition(partition));
+        let is_new =
+            |node: &NodeId| old_state.is_none_or(|partition| !partition.replicas.contains(node));
         for node in replicas.iter().copied().filter(is_new) {
-            let loads = loads.entry(node).or_insert_with(|| count(image, node));
+            let loads = loads.entry(node).or_insert_with(|| directory_loads(image, node));
             let Some((directory, load)) = loads.iter_mut().min_by_key(|(_, load)| *load) else {
                 continue;
             };
 
             *load += 1;
             let directory = *directory;
-            if image.directories(node).first().is_none_or(|home| home.id != directory) {
-                placed.push(MetadataRecord::PartitionDirectory {
+            // A replica without a record is in its node's first directory.
+            if image
+                .directories(node)
+                .first()
+                .is_none_or(|first_directory| first_directory.id != directory)
+            {
+                assignments.push(MetadataRecord::PartitionDirectory {
                     topic,
                     partition,
                     node,
@@ -50,21 +57,26 @@ pub(super) fn place(
             }
         }
     }
-    records.extend(placed);
+    records.extend(assignments);
 }
 
-/// The working directories of a node that has several, each with its number of partitions.
-fn count(image: &Image, node: NodeId) -> Vec<(Uuid, u64)> {
-    let all = image.directories(node);
-    if all.len() < 2 {
+/// The writable log directories of a node, each with its number of partitions. Empty if the node has only one, so that there is no choice.
+fn directory_loads(image: &Image, node: NodeId) -> Vec<(Uuid, u64)> {
+    let directories = image.directories(node);
+    if directories.len() < 2 {
         return Vec::new();
     }
 
-    let working = all.iter().filter(|it| !image.ailing(node).contains(&it.id));
-    let mut loads: Vec<(Uuid, u64)> = working.map(|it| (it.id, 0)).collect();
+    let writable =
+        directories.iter().filter(|directory| !image.ailing(node).contains(&directory.id));
+    let mut loads: Vec<(Uuid, u64)> = writable.map(|directory| (directory.id, 0)).collect();
     for topic in image.topics_by_id() {
-        let here = (0..).zip(&topic.partitions).filter(|(_, it)| it.replicas.contains(&node));
-        for directory in here.filter_map(|(number, _)| image.directory_of(topic, number, node)) {
+        let local_partitions = (0..)
+            .zip(&topic.partitions)
+            .filter(|(_, partition)| partition.replicas.contains(&node));
+        for directory in local_partitions
+            .filter_map(|(partition_index, _)| image.directory_of(topic, partition_index, node))
+        {
             loads.iter_mut().filter(|(id, _)| *id == directory).for_each(|(_, load)| *load += 1);
         }
     }

@@ -3,67 +3,78 @@
 
 use records::{LeaderEpoch, Offset};
 
-use super::changes::{View, lead};
-use super::checks::find;
-use super::draft::Draft;
-use super::partitions::{BrokerChange, DataLoss, elect, partition_change_in};
+use super::changes::{DecisionContext, set_leader};
+use super::checks::find_partition;
+use super::partitions::{BrokerChange, DataLoss, apply_broker_change, elect_leader};
+use super::pending_changes::PendingChanges;
+use crate::controller_error::Refusal;
 use crate::ids::{NodeId, TopicId};
 use crate::image::topic::{PartitionImage, TopicImage};
 use crate::operation::ForcedLeader;
-use crate::placement::{Loads, another};
+use crate::placement::{BrokerLoads, best_broker_for_replica};
+use crate::placement_control::PartitionAtEpoch;
 use crate::record::MetadataRecord;
-use crate::refusal::Refusal;
-use crate::steering::PartitionAtEpoch;
 
 /// A topic, a partition number, and the result of the election there.
 type ElectionResult = (TopicId, i32, Result<(), Refusal>);
 
+/// The election type of Kafka's `ElectLeaders`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ElectionType {
+    Preferred,
+    Unclean,
+}
+
 /// Handles `ElectLeaders`. `None` stands for all partitions, and then the results leave out those that needed no election.
-pub(super) fn on_request(
-    draft: &mut Draft,
+pub(super) fn elect_leaders(
+    draft: &mut PendingChanges,
     partitions: Option<&[(TopicId, i32)]>,
-    unclean: bool,
+    election_type: ElectionType,
 ) -> Vec<ElectionResult> {
-    let all: Vec<(TopicId, i32)>;
-    let asked = match partitions {
-        Some(asked) => asked,
+    let all_partitions: Vec<(TopicId, i32)>;
+    let requested = match partitions {
+        Some(requested) => requested,
         None => {
-            all = draft
+            all_partitions = draft
                 .image()
                 .topics_by_id()
                 .flat_map(|topic| {
-                    (0..).zip(&topic.partitions).map(|(number, _)| (topic.id, number))
+                    (0..)
+                        .zip(&topic.partitions)
+                        .map(|(partition_index, _)| (topic.id, partition_index))
                 })
                 .collect();
-            &all
+            &all_partitions
         }
     };
 
-    let results = draft.each_in_view(asked, |view, (topic, partition)| {
-        Ok((elect_one(view, *topic, *partition, unclean)?, ()))
+    let results = draft.decide_each_in_context(requested, |view, (topic, partition)| {
+        Ok((elect_partition_leader(view, *topic, *partition, election_type)?, ()))
     });
-    let elected =
-        asked.iter().zip(results).map(|((topic, number), result)| (*topic, *number, result));
+    let elections = requested
+        .iter()
+        .zip(results)
+        .map(|((topic, partition_index), result)| (*topic, *partition_index, result));
     let is_reported = |(_, _, result): &ElectionResult| {
         partitions.is_some() || *result != Err(Refusal::ElectionNotNeeded)
     };
-    elected.filter(is_reported).collect()
+    elections.filter(is_reported).collect()
 }
 
-/// Elects the preferred leader of one partition, or with `unclean` a leader for a partition that has none.
-fn elect_one(
-    view @ View { image, .. }: View<'_>,
+/// Handles `ElectLeaders` for one partition. A preferred election needs the first replica to be in sync and no less fit than the leader. An unclean one gives a leaderless partition a live replica that has all committed records.
+fn elect_partition_leader(
+    view @ DecisionContext { image, .. }: DecisionContext<'_>,
     topic: TopicId,
-    number: i32,
-    unclean: bool,
+    partition_index: i32,
+    election_type: ElectionType,
 ) -> Result<Vec<MetadataRecord>, Refusal> {
-    let (topic, partition) = find(image, topic, number)?;
+    let (topic, partition) = find_partition(image, topic, partition_index)?;
     let mut next = partition.clone();
-    if unclean {
+    if election_type == ElectionType::Unclean {
         if partition.leader.is_some() {
             return Err(Refusal::ElectionNotNeeded);
         }
-        elect(&mut next, |node| image.is_alive(node));
+        elect_leader(&mut next, |node| image.is_alive(node));
         if next.leader.is_none() {
             return Err(Refusal::EligibleLeadersNotAvailable);
         }
@@ -74,48 +85,63 @@ fn elect_one(
         }
         let leader = preferred
             .filter(|node| image.is_alive(*node) && partition.isr.contains(node))
-            .filter(|_| !partition.awaits_comparison())
-            .filter(|node| super::tend::is_as_willing(view, (topic, number), partition, *node))
+            .filter(|_| !partition.awaits_log_comparison())
+            .filter(|node| {
+                super::reconcile::is_as_fit_as_leader(
+                    view,
+                    (topic, partition_index),
+                    partition,
+                    *node,
+                )
+            })
             .ok_or(Refusal::PreferredLeaderNotAvailable)?;
-        lead(&mut next, Some(leader));
+        set_leader(&mut next, Some(leader));
     }
-    Ok(view.change(topic, number, next, None))
+    Ok(view.change_partition(topic, partition_index, next, None))
 }
 
-/// Gives partitions without a leader the replicas that were chosen by comparing their logs.
-pub(super) fn force(draft: &mut Draft, choices: &[ForcedLeader]) -> Vec<ElectionResult> {
-    let mut loads = Loads::of(draft.image());
-    let results =
-        draft.each_in_view(choices, |view, choice| Ok((force_one(view, choice, &mut loads)?, ())));
-    choices.iter().zip(results).map(|(it, result)| (it.of.topic, it.of.partition, result)).collect()
+/// Gives leaderless partitions the leaders that were chosen by comparing the logs of their replicas. Returns one result for each.
+pub(super) fn force_leaders(
+    draft: &mut PendingChanges,
+    choices: &[ForcedLeader],
+) -> Vec<ElectionResult> {
+    let mut loads = BrokerLoads::of(draft.image());
+    let results = draft.decide_each_in_context(choices, |view, choice| {
+        Ok((force_leader(view, choice, &mut loads)?, ()))
+    });
+    choices
+        .iter()
+        .zip(results)
+        .map(|(choice, result)| (choice.of.topic, choice.of.partition, result))
+        .collect()
 }
 
-/// Makes the chosen replica the leader and only ISR member of a leaderless partition, and records whether committed records may
-/// be lost. If the nodes of all replicas were removed, another node starts with an empty log.
-fn force_one(
-    view @ View { image, .. }: View<'_>,
+/// Makes the chosen replica the leader and only ISR member of a leaderless partition, and records whether committed records may be lost. If the brokers of all replicas were removed, another broker starts with an empty log.
+fn force_leader(
+    view @ DecisionContext { image, .. }: DecisionContext<'_>,
     choice: &ForcedLeader,
-    loads: &mut Loads,
+    loads: &mut BrokerLoads,
 ) -> Result<Vec<MetadataRecord>, Refusal> {
-    let number = choice.of.partition;
-    if find(image, choice.of.topic, number)?.1.leader.is_some() {
+    let partition_index = choice.of.partition;
+    if find_partition(image, choice.of.topic, partition_index)?.1.leader.is_some() {
         return Err(Refusal::ElectionNotNeeded);
     }
 
-    let (topic, partition) = in_epoch(view, choice.of)?;
+    let (topic, partition) = find_partition_at_epoch(view, choice.of)?;
     let mut next = partition.clone();
     let mut records = Vec::new();
     let leader = match choice.leader {
         Some(node) if partition.replicas.contains(&node) && image.is_alive(node) => node,
         None if partition.replicas.iter().all(|node| image.broker(*node).is_none()) => {
-            let node = another(image, &[], loads).ok_or(Refusal::EligibleLeadersNotAvailable)?;
+            let node = best_broker_for_replica(image, &[], loads)
+                .ok_or(Refusal::EligibleLeadersNotAvailable)?;
             loads.add(&[node]);
             next.replicas =
                 [node].into_iter().chain(partition.replicas.iter().skip(1).copied()).collect();
-            if topic.reassignments.contains_key(&number) {
+            if topic.reassignments.contains_key(&partition_index) {
                 records.push(MetadataRecord::Reassignment {
                     topic: topic.id,
-                    partition: number,
+                    partition: partition_index,
                     moving: None,
                 });
             }
@@ -125,66 +151,72 @@ fn force_one(
     };
 
     next.leader_epoch = next.leader_epoch.max(LeaderEpoch(choice.last_epoch));
-    lead(&mut next, Some(leader));
+    set_leader(&mut next, Some(leader));
     next.isr = [leader].into();
     match choice.extends {
-        Some(node) if partition.complete().any(|complete| complete == node) => {
+        // The leader has the whole log of an ISR or ELR member, so the election is clean.
+        Some(node) if partition.complete().any(|replica| replica == node) => {
             next.safety.awaits_longest = false;
-            next.safety.compared_epoch = next.leader_epoch.0;
-            // Only a log that was rolled back ends earlier.
-            next.safety.settled = next.safety.settled.min(choice.log_end);
+            next.safety.log_comparison_epoch = next.leader_epoch.0;
+            // Only a log whose disk was rolled back ends earlier.
+            next.safety.replicated_offset = next.safety.replicated_offset.min(choice.log_end);
             if image.lacks_second_replica(partition) {
-                next.safety.losses = next.safety.losses.and(next.leader_epoch.0);
+                next.safety.losses = next.safety.losses.with_loss(next.leader_epoch.0);
             }
         }
         Some(_) => return Err(Refusal::EligibleLeadersNotAvailable),
         None => {
             next.safety = next.safety.forced(next.leader_epoch, Offset(choice.log_end));
             // A crashed replica goes on without a second one. It lacks records only if its disk was rolled back.
-            if partition.awaits_comparison() && partition.complete().any(|node| node == leader) {
-                next.safety.compared_epoch = next.leader_epoch.0;
+            if partition.awaits_log_comparison() && partition.complete().any(|node| node == leader)
+            {
+                next.safety.log_comparison_epoch = next.leader_epoch.0;
             }
         }
     }
 
-    records.extend(view.change(topic, number, next, None));
+    records.extend(view.change_partition(topic, partition_index, next, None));
     Ok(records)
 }
 
-/// Deposes a leader that lacks committed records, as the replica on `witness` reports: a follower has them, or the leader itself
-/// cannot open its log. Another complete replica takes over. If there is none, the partition waits for an operator.
-pub(super) fn dispute(
-    view: View<'_>,
-    witness: NodeId,
-    led: PartitionAtEpoch,
+/// Deposes a leader that lacks committed records, as the replica on `reporter` has found: a follower has them, or the leader itself cannot open its log.
+///
+/// Another ISR or ELR member takes over. If there is none, the partition waits for an operator.
+pub(super) fn depose_leader(
+    view: DecisionContext<'_>,
+    reporter: NodeId,
+    target: PartitionAtEpoch,
 ) -> Result<Vec<MetadataRecord>, Refusal> {
-    let (topic, partition) = in_epoch(view, led)?;
-    if !partition.replicas.contains(&witness) {
+    let (topic, partition) = find_partition_at_epoch(view, target)?;
+    if !partition.replicas.contains(&reporter) {
         return Ok(Vec::new());
     }
     let Some(node) = partition.leader else { return Ok(Vec::new()) };
-    let broker_change = BrokerChange { node, alive: true, harm: &|_, _| DataLoss::Lost };
-    Ok(partition_change_in(view, topic, led.partition, partition, &broker_change))
+    let broker_change = BrokerChange { node, is_alive: true, data_loss: &|_, _| DataLoss::Lost };
+    Ok(apply_broker_change(view, topic, target.partition, partition, &broker_change))
 }
 
 /// Gives the leader of a partition a new epoch.
-pub(super) fn renew(view: View<'_>, led: PartitionAtEpoch) -> Result<Vec<MetadataRecord>, Refusal> {
-    let (topic, partition) = in_epoch(view, led)?;
+pub(super) fn bump_leader_epoch(
+    view: DecisionContext<'_>,
+    target: PartitionAtEpoch,
+) -> Result<Vec<MetadataRecord>, Refusal> {
+    let (topic, partition) = find_partition_at_epoch(view, target)?;
     let mut next = partition.clone();
-    lead(&mut next, partition.leader);
-    Ok(view.change(topic, led.partition, next, None))
+    set_leader(&mut next, partition.leader);
+    Ok(view.change_partition(topic, target.partition, next, None))
 }
 
-/// Finds the partition that `led` names. Refuses if its leader epoch is no longer the one in `led`.
-pub(super) fn in_epoch(
-    view: View<'_>,
-    led: PartitionAtEpoch,
+/// Finds the partition that `target` names. Fails if its leader epoch is no longer the one in `target`.
+pub(super) fn find_partition_at_epoch(
+    view: DecisionContext<'_>,
+    target: PartitionAtEpoch,
 ) -> Result<(&TopicImage, &PartitionImage), Refusal> {
-    let (topic, partition) = find(view.image, led.topic, led.partition)?;
-    let given = led.leader_epoch;
+    let (topic, partition) = find_partition(view.image, target.topic, target.partition)?;
+    let requested_epoch = target.leader_epoch;
     let current = partition.leader_epoch.0;
-    if given != current {
-        return Err(Refusal::FencedLeaderEpoch { given, current });
+    if requested_epoch != current {
+        return Err(Refusal::FencedLeaderEpoch { given: requested_epoch, current });
     }
     Ok((topic, partition))
 }

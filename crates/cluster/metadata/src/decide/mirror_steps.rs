@@ -2,15 +2,15 @@
 
 use records::{LeaderEpoch, Offset};
 
-use super::changes::View;
-use super::checks::{find, invalid};
-use super::elections::in_epoch;
+use super::changes::DecisionContext;
+use super::checks::{find_partition, invalid_request};
+use super::elections::find_partition_at_epoch;
+use crate::controller_error::Refusal;
 use crate::ids::TopicId;
 use crate::image::topic::{PartitionImage, TopicImage};
 use crate::mirrors::{MirroredPartition, MirroredTopic, Phase, Reversal, Seal, Stage, Step};
+use crate::placement_control::PartitionAtEpoch;
 use crate::record::MetadataRecord;
-use crate::refusal::Refusal;
-use crate::steering::PartitionAtEpoch;
 
 /// How far the leader epoch here stays above the source's. That many elections at the source need no new epoch here.
 const EPOCHS_AHEAD: i32 = 100;
@@ -19,69 +19,91 @@ const EPOCHS_AHEAD: i32 = 100;
 const EPOCHS_AFTER_SEAL: i32 = 5_000;
 
 /// The record that sets the mirror state of a partition, or clears it with `None`.
-pub(super) fn changed(led: PartitionAtEpoch, mirror: Option<MirroredPartition>) -> MetadataRecord {
+pub(super) fn mirror_state_record(
+    target: PartitionAtEpoch,
+    mirror: Option<MirroredPartition>,
+) -> MetadataRecord {
     MetadataRecord::MirroredPartition {
-        topic: led.topic,
-        partition: led.partition,
+        topic: target.topic,
+        partition: target.partition,
         mirror: mirror.map(Box::new),
     }
 }
 
-pub(super) fn in_phase(
-    led: PartitionAtEpoch,
-    known: &MirroredPartition,
+/// The record that moves a mirrored partition to `phase`.
+pub(super) fn phase_record(
+    target: PartitionAtEpoch,
+    current: &MirroredPartition,
     phase: Phase,
 ) -> MetadataRecord {
-    changed(led, Some(MirroredPartition { phase, ..*known }))
+    mirror_state_record(target, Some(MirroredPartition { phase, ..*current }))
 }
 
-/// A leader epoch that is safely above the source's epoch `source`. Refuses if that leaves no room for a later promotion.
-pub(super) fn above(source: i32) -> Result<i32, Refusal> {
-    let epoch = source.max(0).saturating_add(EPOCHS_AHEAD);
+/// A leader epoch for a mirrored partition that is safely above the epoch in its source cluster. Fails if that is too high for the later jump at the mirror's promotion.
+pub(super) fn epoch_above_source(source_epoch: i32) -> Result<i32, Refusal> {
+    let epoch = source_epoch.max(0).saturating_add(EPOCHS_AHEAD);
     match LeaderEpoch(epoch.saturating_add(EPOCHS_AFTER_SEAL)).of_next_era() {
         Some(_) => Ok(epoch),
-        None => Err(invalid(format!("The source's leader epoch {source} is too high."))),
+        None => {
+            Err(invalid_request(format!("The source's leader epoch {source_epoch} is too high.")))
+        }
     }
 }
 
 /// The records that keep the partition's leader and give it a new leader epoch of at least `epoch`.
-fn raise(view: View<'_>, topic: &TopicImage, number: i32, epoch: i32) -> Vec<MetadataRecord> {
-    let Some(known) = topic.partition(number) else { return Vec::new() };
-    let leader_epoch = LeaderEpoch(epoch.max(known.leader_epoch.0 + 1));
-    view.change(topic, number, PartitionImage { leader_epoch, ..known.clone() }, None)
-}
-
-/// The records that mark a new partition as mirrored. `start` and `epoch` are the log start offset and leader epoch of its
-/// source.
-pub(super) fn begin(
-    view: View<'_>,
-    id: TopicId,
-    number: i32,
-    start: i64,
+fn raise_leader_epoch(
+    view: DecisionContext<'_>,
+    topic: &TopicImage,
+    partition_index: i32,
     epoch: i32,
 ) -> Vec<MetadataRecord> {
-    let Ok((topic, _)) = find(view.image, id, number) else { return Vec::new() };
+    let Some(current) = topic.partition(partition_index) else { return Vec::new() };
+    let leader_epoch = LeaderEpoch(epoch.max(current.leader_epoch.0 + 1));
+    view.change_partition(
+        topic,
+        partition_index,
+        PartitionImage { leader_epoch, ..current.clone() },
+        None,
+    )
+}
+
+/// The records that mark a new partition as a mirror of a partition in another cluster, and raise its leader epoch above that of the source.
+pub(super) fn start_mirroring(
+    view: DecisionContext<'_>,
+    id: TopicId,
+    partition_index: i32,
+    source_start_offset: i64,
+    source_epoch: i32,
+) -> Vec<MetadataRecord> {
+    let Ok((topic, _)) = find_partition(view.image, id, partition_index) else { return Vec::new() };
     let mirror = MirroredPartition {
         phase: Phase::Copying,
-        start: start.max(0),
+        start: source_start_offset.max(0),
         synced_ms: 0,
         synced_epoch: 0,
         source_end: 0,
     };
-    let marked =
-        changed(PartitionAtEpoch { topic: id, partition: number, leader_epoch: 0 }, Some(mirror));
-    raise(view, topic, number, above(epoch).unwrap_or(0)).into_iter().chain([marked]).collect()
+    let state_record = mirror_state_record(
+        PartitionAtEpoch { topic: id, partition: partition_index, leader_epoch: 0 },
+        Some(mirror),
+    );
+    raise_leader_epoch(view, topic, partition_index, epoch_above_source(source_epoch).unwrap_or(0))
+        .into_iter()
+        .chain([state_record])
+        .collect()
 }
 
-/// The records for one step that the leader of a mirrored partition reports: its next phase, and a new leader epoch where the
-/// step needs one. A step that does not fit the current phase changes nothing.
-pub(super) fn take(
-    view: View<'_>,
-    led: PartitionAtEpoch,
+/// The records for one step that the leader of a mirrored partition reports: its next phase, and a new leader epoch where the step needs one. A step that does not fit the current phase changes nothing.
+///
+/// To *seal* a partition is to stop copying and fix where the copied records end, before a promotion opens it for writes.
+pub(super) fn apply_step(
+    view: DecisionContext<'_>,
+    target: PartitionAtEpoch,
     step: &Step,
 ) -> Result<Vec<MetadataRecord>, Refusal> {
-    let (topic, partition) = in_epoch(view, led)?;
-    let mirror = topic.mirror.as_ref().and_then(|it| view.image.mirror(&it.mirror));
+    let (topic, partition) = find_partition_at_epoch(view, target)?;
+    let mirror =
+        topic.mirror.as_ref().and_then(|mirrored_topic| view.image.mirror(&mirrored_topic.mirror));
     let Some((mirror, current)) = mirror.zip(partition.mirror.as_deref()) else {
         return Ok(Vec::new());
     };
@@ -89,15 +111,17 @@ pub(super) fn take(
     let copying = MirroredPartition { phase: Phase::Copying, ..*current };
     let is_copying = matches!(current.phase, Phase::Copying | Phase::Skipping);
     let (next, epoch) = match (step, &current.phase) {
-        (Step::Pass(source), _) if is_copying => (current.clone(), Some(above(*source)?)),
+        (Step::Pass(source), _) if is_copying => {
+            (current.clone(), Some(epoch_above_source(*source)?))
+        }
         (Step::Start(start), _) if is_copying && *start > current.start => {
             (MirroredPartition { start: *start, ..copying }, Some(0))
         }
         (Step::Synced(time), _) if is_copying => (
-            MirroredPartition { synced_ms: *time, synced_epoch: led.leader_epoch, ..copying },
+            MirroredPartition { synced_ms: *time, synced_epoch: target.leader_epoch, ..copying },
             None,
         ),
-        // A partition that has quarantined all its records begins where its source does.
+        // A partition that has truncated all its records begins where its source does.
         (Step::Cut(0), Phase::Cutting(1..)) => {
             (MirroredPartition { synced_ms: 0, ..copying }, None)
         }
@@ -110,8 +134,9 @@ pub(super) fn take(
             Phase::Copying | Phase::Skipping | Phase::Stopped(_),
         ) if mirror.stage == Stage::Opening || (mirror.stage == Stage::Promoting && is_copying) => {
             // A promotion that waits can seal a partition any number of times.
-            let clear = (*source_epoch).min(led.leader_epoch).saturating_add(EPOCHS_AFTER_SEAL);
-            let epoch = clear.max(led.leader_epoch.saturating_add(1));
+            let safe_epoch =
+                (*source_epoch).min(target.leader_epoch).saturating_add(EPOCHS_AFTER_SEAL);
+            let epoch = safe_epoch.max(target.leader_epoch.saturating_add(1));
             // A leader that has lost sealed records no longer asks the source.
             let source_end = if mirror.stage == Stage::Opening {
                 current.source_end.max(*source_end)
@@ -122,19 +147,22 @@ pub(super) fn take(
             (MirroredPartition { phase, source_end, ..copying }, Some(epoch))
         }
         (Step::Open, Phase::Sealed(seal)) if mirror.stage == Stage::Opening => {
-            let epoch = partition.leader_epoch.of_next_era().map_or(0, |it| it.0);
+            let epoch = partition.leader_epoch.of_next_era().map_or(0, |epoch| epoch.0);
             (MirroredPartition { phase: Phase::Open(*seal), ..copying }, Some(epoch))
         }
         _ => return Ok(Vec::new()),
     };
-    let raised = epoch.map(|it| raise(view, topic, led.partition, it)).unwrap_or_default();
-    Ok(raised.into_iter().chain([changed(led, Some(next))]).collect())
+    let epoch_records = epoch
+        .map(|epoch| raise_leader_epoch(view, topic, target.partition, epoch))
+        .unwrap_or_default();
+    Ok(epoch_records.into_iter().chain([mirror_state_record(target, Some(next))]).collect())
 }
 
-/// Makes a topic follow the cluster that has promoted its copy. As after an unclean election, each leader is the only replica in
-/// sync, so the followers quarantine the records that it truncates.
-pub(super) fn reverse(
-    view: View<'_>,
+/// The records that reverse a mirror: a local topic follows the cluster that has promoted its copy, and truncates what that cluster never copied.
+///
+/// As after an unclean election, each leader is the only replica in sync, so the followers quarantine the records that it truncates.
+pub(super) fn reverse_topic(
+    view: DecisionContext<'_>,
     name: &str,
     reversal: &Reversal,
 ) -> Result<Vec<MetadataRecord>, Refusal> {
@@ -142,7 +170,7 @@ pub(super) fn reverse(
         .image
         .topic_by_id(reversal.topic)
         .ok_or(Refusal::UnknownTopicId { id: reversal.topic })?;
-    view.image.check_reversal(topic, reversal).map_err(invalid)?;
+    view.image.check_reversal(topic, reversal).map_err(invalid_request)?;
     let mirror = MirroredTopic {
         mirror: name.to_owned(),
         source_id: reversal.promoted_id,
@@ -152,14 +180,14 @@ pub(super) fn reverse(
 
     let mut records =
         vec![MetadataRecord::MirroredTopic { topic: topic.id, mirror: Some(Box::new(mirror)) }];
-    for ((number, local), (promoted, epoch)) in
+    for ((partition_index, local), (promoted, epoch)) in
         (0..).zip(&topic.partitions).zip(&reversal.partitions)
     {
         let (Phase::Open(seal), Some(leader)) = (&promoted.phase, local.leader) else { continue };
-        let leader_epoch = LeaderEpoch(above(seal.epoch.max(*epoch))?);
+        let leader_epoch = LeaderEpoch(epoch_above_source(seal.epoch.max(*epoch))?);
         let safety = local.safety.forced(leader_epoch, Offset(seal.end.max(0)));
         let next = PartitionImage { leader_epoch, isr: [leader].into(), safety, ..local.clone() };
-        records.extend(view.change(topic, number, next, None));
+        records.extend(view.change_partition(topic, partition_index, next, None));
 
         let mirror = MirroredPartition {
             phase: Phase::Cutting(seal.end.max(0)),
@@ -169,8 +197,8 @@ pub(super) fn reverse(
             ..*promoted
         };
 
-        records.push(changed(
-            PartitionAtEpoch { topic: topic.id, partition: number, leader_epoch: 0 },
+        records.push(mirror_state_record(
+            PartitionAtEpoch { topic: topic.id, partition: partition_index, leader_epoch: 0 },
             Some(mirror),
         ));
     }

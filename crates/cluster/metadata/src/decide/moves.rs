@@ -1,149 +1,186 @@
 //! Moves of replicas: to other brokers (KIP-455), and to another log directory of the same broker (KIP-113).
 //!
 //! A move to other brokers adds the new replicas outside the ISR, where they catch up like any follower. Once
-//! they are in sync, [`super::tend`] drops the old ones. To cancel is to end the move at its origin.
+//! they are in sync, [`super::reconcile_partitions`] drops the old ones. To cancel is to end the move at its origin.
 //!
 //! Invariant: the end of a move leaves a member of the ISR, and elects only such a member. So it loses no
 //! committed record, even if the topic allows unclean elections. If two replicas have all committed records and the target has
 //! room for two, two keep them.
 
-use super::changes::{View, lead};
-use super::checks::find;
+use super::changes::{DecisionContext, set_leader};
+use super::checks::find_partition;
 use super::topics::check_assignments;
+use crate::controller_error::Refusal;
 use crate::ids::NodeId;
 use crate::image::Image;
 use crate::image::topic::{PartitionImage, Reassignment, TopicImage};
 use crate::node_list::NodeList;
 use crate::operation::{DirectoryChange, NewReplicas};
+use crate::placement_control::Placing;
 use crate::record::MetadataRecord;
-use crate::refusal::Refusal;
-use crate::steering::Placing;
 
-/// Begins a move, gives it another target, or cancels it.
+/// What a request does to the reassignment of a partition.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum MoveAction {
+    /// Starts it, or gives it another target.
+    Start,
+    Cancel,
+}
+
+/// Handles `AlterPartitionReassignments` for one partition: begins a reassignment, gives it another target, or cancels it.
 pub(super) fn reassign(
-    view @ View { image, .. }: View<'_>,
+    view @ DecisionContext { image, .. }: DecisionContext<'_>,
     request: &NewReplicas,
     may_change_factor: bool,
 ) -> Result<Vec<MetadataRecord>, Refusal> {
     let unknown = || Refusal::UnknownTopic { name: request.topic.clone() };
-    let (topic, partition) =
-        find(image, image.topic(&request.topic).ok_or_else(unknown)?.id, request.partition)?;
-    let before = topic.reassignments.get(&request.partition);
-    let origin = before.map_or(&partition.replicas, |before| &before.origin).clone();
+    let (topic, partition) = find_partition(
+        image,
+        image.topic(&request.topic).ok_or_else(unknown)?.id,
+        request.partition,
+    )?;
+    let running = topic.reassignments.get(&request.partition);
+    let origin = running.map_or(&partition.replicas, |running| &running.origin).clone();
     let target = match &request.replicas {
-        None => before.ok_or(Refusal::NotMoving)?.origin.clone(),
-        Some(target) if before.is_none() && **target == *origin => return Ok(Vec::new()),
+        None => running.ok_or(Refusal::NotMoving)?.origin.clone(),
+        Some(target) if running.is_none() && **target == *origin => return Ok(Vec::new()),
         Some(target) => {
             check_assignments(image, &[target], None)?;
-            let from = before.map_or(origin.len(), |before| before.target.len());
-            let to = target.len();
-            if from != to && !may_change_factor {
-                let reason = format!("The number of replicas would change from {from} to {to}.");
+            let old_count = running.map_or(origin.len(), |running| running.target.len());
+            let new_count = target.len();
+            if old_count != new_count && !may_change_factor {
+                let reason =
+                    format!("The number of replicas would change from {old_count} to {new_count}.");
                 return Err(Refusal::InvalidReplicationFactor { reason });
             }
             target.as_slice().into()
         }
     };
 
-    let moving = Reassignment { origin, target };
+    let reassignment = Reassignment { origin, target };
+    let action = if request.replicas.is_none() { MoveAction::Cancel } else { MoveAction::Start };
     let mut records =
-        redirect(view, topic, request.partition, partition, moving, request.replicas.is_none())?;
+        apply_reassignment(view, topic, request.partition, partition, reassignment, action)?;
 
     // Otherwise the controller would undo what the operator chose.
     if !topic.fixed_factor && request.replicas.is_some() {
         records.push(MetadataRecord::FixedFactor { topic: topic.id });
     }
     if request.replicas.is_some() {
-        records.extend(crate::decide::balancing::place(topic, Placing::Pinned));
+        records.extend(crate::decide::balancing::set_placement_mode(topic, Placing::Pinned));
     }
     Ok(records)
 }
 
-/// Adds the new replicas of the move's target to a partition, and ends the move at once if that is safe. Refuses a cancellation
-/// that cannot end at once.
-pub(super) fn redirect(
-    view @ View { image, .. }: View<'_>,
+/// Adds the target replicas of a reassignment to a partition, and completes the reassignment at once if that is safe. Rejects a cancellation that cannot complete at once.
+pub(super) fn apply_reassignment(
+    view @ DecisionContext { image, .. }: DecisionContext<'_>,
     topic: &TopicImage,
-    number: i32,
+    partition_index: i32,
     partition: &PartitionImage,
-    moving: Reassignment,
-    is_cancel: bool,
+    reassignment: Reassignment,
+    action: MoveAction,
 ) -> Result<Vec<MetadataRecord>, Refusal> {
+    let is_cancel = action == MoveAction::Cancel;
     let mut next = partition.clone();
-    let added = moving.target.iter().filter(|node| !partition.replicas.contains(node));
-    next.replicas = partition.replicas.iter().chain(added).copied().collect();
+    let adding_replicas =
+        reassignment.target.iter().filter(|node| !partition.replicas.contains(node));
+    next.replicas = partition.replicas.iter().chain(adding_replicas).copied().collect();
     next.partition_epoch += 1;
 
     // Without a leader, every old replica may be needed for an unclean election.
-    let has_ended = (is_cancel || next.leader.is_some()) && finish(image, &mut next, &moving);
+    let has_ended = (is_cancel || next.leader.is_some())
+        && try_complete_reassignment(image, &mut next, &reassignment);
     if is_cancel && !has_ended {
         return Err(Refusal::InvalidReplicaAssignment {
             reason: "Too few of the original replicas are in sync to cancel the move.".to_owned(),
         });
     }
-    let moving = (!has_ended).then_some(moving);
-    let mut records = view.change(topic, number, next, None);
-    records.push(MetadataRecord::Reassignment { topic: topic.id, partition: number, moving });
+    let reassignment = (!has_ended).then_some(reassignment);
+    let mut records = view.change_partition(topic, partition_index, next, None);
+    records.push(MetadataRecord::Reassignment {
+        topic: topic.id,
+        partition: partition_index,
+        moving: reassignment,
+    });
     Ok(records)
 }
 
-/// Ends a move, if that is safe: reduces the partition's replicas to the move's target. Returns whether it did.
+/// Completes a reassignment if that is safe: reduces the partition's replicas to the target. Returns whether it did.
 ///
-/// All new replicas must be in sync. As far as the target has room for them, as many copies must stay in sync
-/// as the origin has now, and two if there are two. Two copies must also stay complete if an eligible replica is the second.
-pub(super) fn finish(image: &Image, partition: &mut PartitionImage, moving: &Reassignment) -> bool {
-    let Reassignment { origin, target } = moving;
-    if partition.awaits_comparison() {
+/// All new replicas must be in sync. Up to the size of the target, as many replicas must stay in sync as the origin has now, and two if there are two. Two must also keep all committed records if the second is an eligible leader replica (ELR).
+pub(super) fn try_complete_reassignment(
+    image: &Image,
+    partition: &mut PartitionImage,
+    reassignment: &Reassignment,
+) -> bool {
+    let Reassignment { origin, target } = reassignment;
+    if partition.awaits_log_comparison() {
         // Any replica may turn out to have the longest log.
         return false;
     }
 
     let is_in_sync = |node: &NodeId| partition.isr.contains(node);
-    let kept: NodeList = target.iter().copied().filter(is_in_sync).collect();
-    let of_origin = origin.iter().copied().filter(is_in_sync).count();
-    let needed = of_origin.max(2).min(partition.isr.len()).min(target.len()).max(1);
-    if kept.len() < needed || !target.iter().all(|node| origin.contains(node) || is_in_sync(node)) {
+    let new_isr: NodeList = target.iter().copied().filter(is_in_sync).collect();
+    let origin_in_sync = origin.iter().copied().filter(is_in_sync).count();
+    let min_in_sync = origin_in_sync.max(2).min(partition.isr.len()).min(target.len()).max(1);
+    if new_isr.len() < min_in_sync
+        || !target.iter().all(|node| origin.contains(node) || is_in_sync(node))
+    {
         return false;
     }
 
     // A node that was removed from the cluster stays eligible, but its copy is gone.
-    let complete = Vec::from_iter(partition.complete().filter(|it| image.broker(*it).is_some()));
-    let stay_complete = complete.iter().filter(|node| target.contains(node)).count();
-    if stay_complete < complete.len().min(target.len()).min(2) {
+    let complete_replicas =
+        Vec::from_iter(partition.complete().filter(|node| image.broker(*node).is_some()));
+    let complete_in_target = complete_replicas.iter().filter(|node| target.contains(node)).count();
+    if complete_in_target < complete_replicas.len().min(target.len()).min(2) {
         return false;
     }
 
-    let stays = partition.leader.filter(|leader| kept.contains(leader));
+    let retained_leader = partition.leader.filter(|leader| new_isr.contains(leader));
     // A new epoch even for the same leader: a dropped replica deletes its records. If it is added again, what it
     // has fetched before must not count.
-    lead(partition, stays.or_else(|| kept.iter().copied().find(|node| image.is_alive(*node))));
+    set_leader(
+        partition,
+        retained_leader.or_else(|| new_isr.iter().copied().find(|node| image.is_alive(*node))),
+    );
     partition.replicas = target.clone();
-    partition.isr = kept;
+    partition.isr = new_isr;
     true
 }
 
-/// Records the directory of a replica. A leader begins a new epoch, in which its followers report again.
+/// Records the log directory of a replica that has moved within its broker (KIP-113). A leader begins a new epoch, in which its followers report again.
 pub(super) fn change_directory(
     image: &Image,
     change: &DirectoryChange,
 ) -> Result<Vec<MetadataRecord>, Refusal> {
-    let DirectoryChange { topic, partition, partition_epoch: given, node, broker_epoch, directory } =
-        *change;
-    crate::decide::checks::check_epoch(image, node, broker_epoch)?;
-    let mut next = find(image, topic, partition)?.1.clone();
-    if given != next.partition_epoch {
-        return Err(Refusal::InvalidUpdateVersion { given, current: next.partition_epoch });
+    let DirectoryChange {
+        topic,
+        partition,
+        partition_epoch: requested_epoch,
+        node,
+        broker_epoch,
+        directory,
+    } = *change;
+    crate::decide::checks::check_broker_epoch(image, node, broker_epoch)?;
+    let mut next = find_partition(image, topic, partition)?.1.clone();
+    if requested_epoch != next.partition_epoch {
+        return Err(Refusal::InvalidUpdateVersion {
+            given: requested_epoch,
+            current: next.partition_epoch,
+        });
     }
 
     if !next.replicas.contains(&node)
-        || image.directories(node).iter().all(|known| known.id != directory)
+        || image.directories(node).iter().all(|listed| listed.id != directory)
     {
         let reason = format!("Broker {node} does not have this replica or this log directory.");
         return Err(Refusal::InvalidRequest { reason });
     }
 
     if next.leader == Some(node) {
-        lead(&mut next, Some(node));
+        set_leader(&mut next, Some(node));
     }
 
     next.partition_epoch += 1;

@@ -21,11 +21,11 @@ thread_local! {
 }
 
 #[cfg(test)]
-pub(super) fn is_planted(mutant: Mutant) -> bool {
+pub(super) fn is_injected(mutant: Mutant) -> bool {
     PLANTED.get() == Some(mutant)
 }
 
 #[cfg(not(test))]
-pub(super) const fn is_planted(_: Mutant) -> bool {
+pub(super) const fn is_injected(_: Mutant) -> bool {
     false
 }

@@ -7,31 +7,31 @@
 
 use records::Offset;
 
-use super::changes::{View, lead};
-use super::checks::find;
+use super::changes::{DecisionContext, set_leader};
+use super::checks::find_partition;
+use crate::controller_error::Refusal;
 use crate::ids::NodeId;
 use crate::image::Image;
 use crate::image::topic::{PartitionImage, TopicImage};
 use crate::operation::IsrChange;
 use crate::record::MetadataRecord;
-use crate::refusal::Refusal;
 
-/// Applies a leader's request to change the ISR of one partition.
-pub(super) fn alter(
-    view @ View { image, .. }: View<'_>,
+/// Handles a leader's `AlterPartition` request, which changes the ISR of one partition. Returns the records and the partition's new state.
+pub(super) fn alter_isr(
+    view @ DecisionContext { image, .. }: DecisionContext<'_>,
     node: NodeId,
     broker_epoch: i64,
     change: &IsrChange,
 ) -> Result<(Vec<MetadataRecord>, PartitionImage), Refusal> {
-    crate::decide::checks::check_epoch(image, node, broker_epoch)?;
-    let (topic, partition) = find(image, change.topic, change.partition)?;
+    crate::decide::checks::check_broker_epoch(image, node, broker_epoch)?;
+    let (topic, partition) = find_partition(image, change.topic, change.partition)?;
     let current = partition.leader_epoch.0;
-    let given = change.leader_epoch;
-    if given < current {
-        return Err(Refusal::FencedLeaderEpoch { given, current });
+    let requested_epoch = change.leader_epoch;
+    if requested_epoch < current {
+        return Err(Refusal::FencedLeaderEpoch { given: requested_epoch, current });
     }
-    if given > current {
-        return Err(Refusal::UnknownLeaderEpoch { given, current });
+    if requested_epoch > current {
+        return Err(Refusal::UnknownLeaderEpoch { given: requested_epoch, current });
     }
     if partition.leader != Some(node) {
         return Err(Refusal::NotLeader { node, leader: partition.leader });
@@ -58,7 +58,7 @@ pub(super) fn alter(
                 reason: format!("In-sync replica {member} is no replica or is listed twice."),
             });
         }
-        if image.broker(*member).is_none_or(|known| known.fenced || known.epoch != *epoch) {
+        if image.broker(*member).is_none_or(|broker| broker.fenced || broker.epoch != *epoch) {
             return Err(Refusal::IneligibleReplica { node: *member });
         }
     }
@@ -70,14 +70,17 @@ pub(super) fn alter(
     let mut next = partition.clone();
     next.isr = change.isr.iter().map(|(member, _)| *member).collect();
     next.partition_epoch += 1;
-    Ok((view.change(topic, change.partition, next.clone(), None), next))
+    Ok((view.change_partition(topic, change.partition, next.clone(), None), next))
 }
 
-/// Raises the partition epoch if a change was refused only because `member` is fenced. The leader stops waiting
-/// for that member, so a delayed copy of the request must not succeed once the member is back.
-pub(super) fn void(image: &Image, change: &IsrChange, member: NodeId) -> Option<MetadataRecord> {
-    image.broker(member).filter(|known| change.isr.contains(&(member, known.epoch)))?;
-    let mut next = find(image, change.topic, change.partition).ok()?.1.clone();
+/// The record that raises the partition epoch if an ISR change was rejected only because `member` is fenced. The leader stops waiting for that member, so a delayed copy of the request must not succeed once the member is back.
+pub(super) fn invalidate_isr_change(
+    image: &Image,
+    change: &IsrChange,
+    member: NodeId,
+) -> Option<MetadataRecord> {
+    image.broker(member).filter(|broker| change.isr.contains(&(member, broker.epoch)))?;
+    let mut next = find_partition(image, change.topic, change.partition).ok()?.1.clone();
     next.partition_epoch += 1;
     Some(MetadataRecord::partition_change(change.topic, change.partition, next))
 }
@@ -92,9 +95,9 @@ pub(super) enum DataLoss {
     /// Its process crashed, and the topic is relaxed. The replica stays complete only if no other one does.
     Unsynced,
     /// Its last records may be missing. If no other replica is complete, the longest of all logs leads.
-    Doubt,
+    TailUncertain,
     /// An operator has declared its disk replaced. A partition with a single replica starts empty.
-    Replaced,
+    DiskReplaced,
     /// Its records are missing, and may be on a disk that is not mounted, or in a backup.
     Lost,
 }
@@ -103,102 +106,119 @@ pub(super) enum DataLoss {
 pub(super) struct BrokerChange<'a> {
     pub(super) node: NodeId,
     /// Whether it may lead from now on. If not, it loses its leaderships and leaves the ISRs.
-    pub(super) alive: bool,
+    pub(super) is_alive: bool,
     /// What has become of its replica of a partition.
-    pub(super) harm: &'a dyn Fn(&TopicImage, i32) -> DataLoss,
+    pub(super) data_loss: &'a dyn Fn(&TopicImage, i32) -> DataLoss,
 }
 
 impl BrokerChange<'_> {
-    /// The broker is fenced or unfenced, and has all its records.
-    pub(super) fn unharmed(node: NodeId, alive: bool) -> BrokerChange<'static> {
-        BrokerChange { node, alive, harm: &|_, _| DataLoss::None }
+    /// The broker is fenced, and has all its records.
+    pub(super) fn fenced(node: NodeId) -> BrokerChange<'static> {
+        BrokerChange { node, is_alive: false, data_loss: &|_, _| DataLoss::None }
+    }
+
+    /// The broker is unfenced, and has all its records.
+    pub(super) fn unfenced(node: NodeId) -> BrokerChange<'static> {
+        BrokerChange { node, is_alive: true, data_loss: &|_, _| DataLoss::None }
     }
 }
 
-/// Returns the changes of all partitions that follow from what happens to a broker.
+/// Returns the records that update the leaders and ISRs of all partitions of a broker that is fenced, is unfenced or has lost records.
 pub(super) fn partition_changes(
-    view: View<'_>,
+    view: DecisionContext<'_>,
     broker_change: &BrokerChange<'_>,
 ) -> Vec<MetadataRecord> {
     let mut records = Vec::new();
     for topic in view.image.topics_by_id() {
-        for (number, partition) in (0..).zip(&topic.partitions) {
+        for (partition_index, partition) in (0..).zip(&topic.partitions) {
             if partition.replicas.contains(&broker_change.node) {
-                records.extend(partition_change_in(view, topic, number, partition, broker_change));
+                records.extend(apply_broker_change(
+                    view,
+                    topic,
+                    partition_index,
+                    partition,
+                    broker_change,
+                ));
             }
         }
     }
     records
 }
 
-/// Returns the records for one partition after a change of a broker that has a replica of it. The replica leaves the ISR if it is
-/// fenced or has lost records, a new leader is elected if needed, and a possible loss of committed records is noted.
-pub(super) fn partition_change_in(
-    view: View<'_>,
+/// Returns the records for one partition after one of its brokers was fenced, was unfenced or has lost records.
+///
+/// The replica leaves the ISR if it is fenced or has lost records, a new leader is elected if needed, and a possible loss of committed records is recorded. A replica is *complete* if it is in the ISR or an eligible leader replica (ELR).
+pub(super) fn apply_broker_change(
+    view: DecisionContext<'_>,
     topic: &TopicImage,
-    number: i32,
+    partition_index: i32,
     partition: &PartitionImage,
     broker_change: &BrokerChange<'_>,
 ) -> Vec<MetadataRecord> {
     let node = broker_change.node;
-    let is_complete = partition.complete().any(|complete| complete == node);
-    let harm = if is_complete { (broker_change.harm)(topic, number) } else { DataLoss::None };
-    let is_last = partition.complete().count() == 1;
+    let is_complete = partition.complete().any(|replica| replica == node);
+    let data_loss = if is_complete {
+        (broker_change.data_loss)(topic, partition_index)
+    } else {
+        DataLoss::None
+    };
+    let is_last_complete = partition.complete().count() == 1;
     let is_replicated = partition.replicas.len() > 1;
-    let lost = match harm {
+    let is_lost = match data_loss {
         DataLoss::None | DataLoss::Crashed => false,
-        DataLoss::Unsynced => !is_last,
-        DataLoss::Doubt | DataLoss::Replaced => is_replicated,
+        DataLoss::Unsynced => !is_last_complete,
+        DataLoss::TailUncertain | DataLoss::DiskReplaced => is_replicated,
         DataLoss::Lost => true,
     };
 
     let mut next = partition.clone();
-    if lost || (!broker_change.alive && partition.isr.len() > 1) {
+    if is_lost || (!broker_change.is_alive && partition.isr.len() > 1) {
         next.isr = next.isr.iter().copied().filter(|member| *member != node).collect();
     }
 
-    if partition.leader.is_none_or(|leader| leader == node && (lost || !broker_change.alive)) {
-        if lost {
+    if partition.leader.is_none_or(|leader| leader == node && (is_lost || !broker_change.is_alive))
+    {
+        if is_lost {
             next.safety.eligible =
-                next.safety.eligible.iter().copied().filter(|it| *it != node).collect();
+                next.safety.eligible.iter().copied().filter(|replica| *replica != node).collect();
         }
-        let may_lead =
-            |member| if member == node { broker_change.alive } else { view.image.is_alive(member) };
-        elect(&mut next, may_lead);
+        let may_lead = |member| {
+            if member == node { broker_change.is_alive } else { view.image.is_alive(member) }
+        };
+        elect_leader(&mut next, may_lead);
     }
 
-    if !is_replicated && matches!(harm, DataLoss::Doubt | DataLoss::Replaced) {
+    if !is_replicated && matches!(data_loss, DataLoss::TailUncertain | DataLoss::DiskReplaced) {
         // The only replica goes on with the records it has. Consumers with a stored offset have to learn of that.
         let leader = next.leader;
-        lead(&mut next, leader);
+        set_leader(&mut next, leader);
         next.safety = next.safety.forced(next.leader_epoch, Offset::ZERO);
     }
 
-    if is_last && matches!(harm, DataLoss::Unsynced) {
+    if is_last_complete && matches!(data_loss, DataLoss::Unsynced) {
         // The loss is noted for the epoch of the partition's next leader.
         let is_elected = next.leader.is_some() && next.leader_epoch > partition.leader_epoch;
         let loss_epoch = if is_elected { next.leader_epoch.0 } else { next.leader_epoch.0 + 1 };
-        next.safety.losses = next.safety.losses.and(loss_epoch);
+        next.safety.losses = next.safety.losses.with_loss(loss_epoch);
         if !is_elected && let leader @ Some(_) = next.leader {
-            lead(&mut next, leader);
+            set_leader(&mut next, leader);
         }
     }
 
-    next.safety.awaits_longest = match harm {
-        // `View::change` clears the flag again if the replica does not stay complete.
+    next.safety.awaits_longest = match data_loss {
+        // `change_partition` clears the flag again if the replica does not stay complete.
         DataLoss::Crashed | DataLoss::Unsynced => is_replicated,
-        DataLoss::Doubt if is_last => is_replicated,
-        DataLoss::Replaced | DataLoss::Lost if is_last => false,
-        DataLoss::None | DataLoss::Doubt | DataLoss::Replaced | DataLoss::Lost => {
+        DataLoss::TailUncertain if is_last_complete => is_replicated,
+        DataLoss::DiskReplaced | DataLoss::Lost if is_last_complete => false,
+        DataLoss::None | DataLoss::TailUncertain | DataLoss::DiskReplaced | DataLoss::Lost => {
             partition.safety.awaits_longest
         }
     };
-    view.change(topic, number, next, lost.then_some(node))
+    view.change_partition(topic, partition_index, next, is_lost.then_some(node))
 }
 
-/// Elects a new leader: the first live in-sync replica in replica order (the preferred leader comes first), else the
-/// first live eligible one. Elects none while the logs have to be compared.
-pub(super) fn elect(partition: &mut PartitionImage, may_lead: impl Fn(NodeId) -> bool) {
+/// Elects a new leader: the first live in-sync replica in replica order, else the first live eligible leader replica (ELR). Elects none while the replicas' logs have to be compared after a crash.
+pub(super) fn elect_leader(partition: &mut PartitionImage, may_lead: impl Fn(NodeId) -> bool) {
     let may_elect = !partition.safety.awaits_longest;
     let candidates =
         || partition.replicas.iter().copied().filter(|node| may_elect && may_lead(*node));
@@ -206,10 +226,10 @@ pub(super) fn elect(partition: &mut PartitionImage, may_lead: impl Fn(NodeId) ->
         .find(|node| partition.isr.contains(node))
         .or_else(|| candidates().find(|node| partition.safety.eligible.contains(node)));
     if leader.is_some() || partition.leader.is_some() {
-        lead(partition, leader);
+        set_leader(partition, leader);
     }
     if let Some(leader) = leader.filter(|leader| !partition.isr.contains(leader)) {
-        // The others have to follow the new leader first, whatever they hold.
+        // The other replicas have to follow the new leader before they rejoin the ISR.
         partition.isr = [leader].into();
     }
 }

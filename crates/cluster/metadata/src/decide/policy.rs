@@ -3,62 +3,64 @@
 use access::{Administrators, Change, Invalid, Login, deleted_principal, principal_of};
 use env::Random;
 
-use super::draft::Draft;
+use super::pending_changes::PendingChanges;
 use crate::image::Image;
 use crate::record::MetadataRecord;
 use crate::topology::{self, Author, Limit, Parameter};
 
-/// Decides each change by itself.
-pub(super) fn change_each(
-    draft: &mut Draft,
+/// Decides changes of users, ACLs, quotas and tokens, each by itself and without checks on their author.
+pub(super) fn change_policy(
+    draft: &mut PendingChanges,
     changes: &[Change],
     random: &dyn Random,
 ) -> Vec<Result<(), Invalid>> {
-    change_as(draft, None, None, changes, random)
+    change_policy_as(draft, None, None, changes, random)
 }
 
-/// Like [`change_each`], but refuses all changes if their author's login has ended, or if no
-/// administrator would remain.
+/// Decides changes of users, ACLs, quotas and tokens. Rejects all of them if their author's authentication is no longer valid, or if no administrator would remain.
 ///
-/// Only the result of all changes counts. So one request can replace an administrator's ACLs, and
-/// a refused one leaves no user with half of its credentials.
-pub(super) fn change_as(
-    draft: &mut Draft,
+/// Only the result of all changes counts. So one request can replace an administrator's ACLs, and a rejected one leaves no user with half of its credentials.
+pub(super) fn change_policy_as(
+    draft: &mut PendingChanges,
     author: Option<&Login>,
     administrators: Option<&Administrators>,
     changes: &[Change],
     random: &dyn Random,
 ) -> Vec<Result<(), Invalid>> {
     let before = draft.image().clone();
-    if let Some(Err(ended)) = author.map(|login| login.check(&before.policy)) {
-        return vec![Err(ended.into()); changes.len()];
+    if let Some(Err(error)) = author.map(|login| login.check(&before.policy)) {
+        return vec![Err(error.into()); changes.len()];
     }
 
-    let allows_without_acl = administrators.is_some_and(|it| it.allows_without_acl);
-    let results = draft.each(changes, |image, change| {
-        Ok((records_for(image, change, allows_without_acl, random)?, ()))
+    let allows_without_acl = administrators.is_some_and(|admins| admins.allows_without_acl);
+    let results = draft.decide_each(changes, |image, change| {
+        Ok((policy_change_records(image, change, allows_without_acl, random)?, ()))
     });
     if let Some(administrators) = administrators
         && let Err(lockout) =
             administrators.check_change(&before.policy, &draft.image().policy, author)
     {
-        *draft =
-            Draft { image: before, defaults: draft.defaults, records: Vec::new(), replayed: 0 };
+        // Roll back all changes.
+        *draft = PendingChanges {
+            image: before,
+            defaults: draft.defaults,
+            records: Vec::new(),
+            replayed_count: 0,
+        };
         return vec![Err(lockout); changes.len()];
     }
     results
 }
 
-/// The records for one change. A user's first password also gets a random number that tells it
-/// from earlier passwords for that name.
-fn records_for(
+/// The records for one change of a user, ACL, quota or token, with the cleanup that follows from it. A user's first password also gets a random incarnation number, which tells the user from earlier ones of that name.
+fn policy_change_records(
     image: &Image,
     change: &Change,
     allows_without_acl: bool,
     random: &dyn Random,
 ) -> Result<Vec<MetadataRecord>, Invalid> {
     image.policy.check(change)?;
-    let birth = match change {
+    let new_incarnation = match change {
         Change::SetCredential { user, .. } if image.policy.incarnation(user).is_none() => {
             Some(Change::SetBirth(user.clone(), random.next_u64()))
         }
@@ -66,25 +68,23 @@ fn records_for(
     };
 
     let changes = (image.policy.deletion_update_for(change).into_iter())
-        .chain(birth)
+        .chain(new_incarnation)
         .chain([change.clone()])
-        .chain(renewer_removals(image, change));
+        .chain(renewable_token_removals(image, change));
     let mut records = Vec::from_iter(changes.map(policy_record));
     if let Change::DeleteUser { user, .. } = change {
         records.extend(parameter_removals(image, user));
-        records.extend(orphan_routes(image, user));
-        let kept = image.policy.acls_outlasting(user, allows_without_acl);
-        records.extend(kept.into_iter().map(Change::AddAcl).map(policy_record));
+        records.extend(reassign_routes_of_deleted_user(image, user));
+        let retained_acls = image.policy.acls_outlasting(user, allows_without_acl);
+        records.extend(retained_acls.into_iter().map(Change::AddAcl).map(policy_record));
     }
     Ok(records)
 }
 
-/// Removes the tokens that a user may renew, if `change` removes the user's password or ends its
-/// logins. A holder of the password could read their secrets.
+/// The changes that remove the delegation tokens that a user may renew, if `change` removes the user's last password or ends its sessions. A holder of the password could read their secrets.
 ///
-/// These are records of their own, because earlier releases keep such tokens when they apply
-/// `change`.
-fn renewer_removals(image: &Image, change: &Change) -> Vec<Change> {
+/// These are separate records, because earlier releases keep such tokens when they apply `change`.
+fn renewable_token_removals(image: &Image, change: &Change) -> Vec<Change> {
     let is_last_credential = |user: &str, hash: &access::Hash| {
         image.policy.users().get(user).is_some_and(|credentials| credentials.keys().eq([hash]))
     };
@@ -100,8 +100,10 @@ fn renewer_removals(image: &Image, change: &Change) -> Vec<Change> {
 
     let principal = principal_of(user);
     let tokens = image.policy.tokens().values();
-    let renewed = tokens.filter(|token| token.renewers.contains(&principal));
-    renewed.map(|token| Change::SetTokenExpiry { id: token.id.clone(), expires_ms: None }).collect()
+    let renewable_tokens = tokens.filter(|token| token.renewers.contains(&principal));
+    renewable_tokens
+        .map(|token| Change::SetTokenExpiry { id: token.id.clone(), expires_ms: None })
+        .collect()
 }
 
 /// Removes a deleted user's AMQP limits and topic permissions.
@@ -120,18 +122,17 @@ fn parameter_removals(image: &Image, user: &str) -> Vec<MetadataRecord> {
     removals.map(topology_record).collect()
 }
 
-/// Gives a deleted user's routes to the principal that keeps its denials.
+/// The records that give a deleted user's AMQP routes (bindings, dead-letter and alternate exchanges) to a placeholder principal that keeps the user's deny ACLs.
 ///
-/// Other users rely on the routes, so they stay. They must neither pass to the next user with the
-/// name, nor begin to carry the messages that their author was denied.
-fn orphan_routes(image: &Image, user: &str) -> Vec<MetadataRecord> {
+/// Other users rely on the routes, so they stay. They must neither pass to the next user with the name, nor begin to carry the messages that their author was denied.
+fn reassign_routes_of_deleted_user(image: &Image, user: &str) -> Vec<MetadataRecord> {
     let principal = principal_of(user);
-    let former = deleted_principal(&principal);
+    let placeholder = deleted_principal(&principal);
     let mut records = Vec::new();
     for (route, author) in image.topology().authors() {
         if *author.principal == *principal {
             let mut author: Author = author.clone();
-            author.principal = former.as_str().into();
+            author.principal = placeholder.as_str().into();
             records.push(topology_record(topology::Change::SetAuthor(route.clone(), Some(author))));
         }
     }

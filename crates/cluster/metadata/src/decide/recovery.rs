@@ -6,7 +6,7 @@
 use records::{LeaderEpoch, Offset};
 use uuid::Uuid;
 
-use super::changes::View;
+use super::changes::DecisionContext;
 use super::defaults::Defaults;
 use crate::ids::NodeId;
 use crate::image::Image;
@@ -20,10 +20,18 @@ pub(super) const EPOCHS_SKIPPED: i32 = 1_000;
 /// Producer ids that the lost nodes may have handed out.
 pub(super) const PRODUCER_IDS_SKIPPED: i64 = 1_000_000_000;
 
-/// The records for a cluster of `survivors` with the new identity `id`.
-pub(crate) fn recover(image: &Image, survivors: &NodeList, id: Uuid) -> Vec<MetadataRecord> {
-    let recovery =
-        Recovery { previous: image.identity().map(|it| it.id), survivors: survivors.clone() };
+/// The records that rebuild a cluster from `survivors` after the quorum's majority is gone for good. The cluster gets the new identity `id`.
+///
+/// The survivors may lack the newest metadata. So epochs and producer ids jump ahead, and each partition loses its leader until the logs of its replicas are compared.
+pub(crate) fn recovery_records(
+    image: &Image,
+    survivors: &NodeList,
+    id: Uuid,
+) -> Vec<MetadataRecord> {
+    let recovery = Recovery {
+        previous: image.identity().map(|identity| identity.id),
+        survivors: survivors.clone(),
+    };
     let mut records = vec![
         MetadataRecord::Identity(Identity { id, recovery: Some(recovery) }),
         MetadataRecord::ProducerIds {
@@ -31,10 +39,10 @@ pub(crate) fn recover(image: &Image, survivors: &NodeList, id: Uuid) -> Vec<Meta
         },
     ];
 
-    let view = View { image, defaults: &Defaults::default() };
+    let view = DecisionContext { image, defaults: &Defaults::default() };
     let survives = |node: &NodeId| survivors.contains(node);
     for topic in image.topics_by_id() {
-        for (number, partition) in (0..).zip(&topic.partitions) {
+        for (partition_index, partition) in (0..).zip(&topic.partitions) {
             let mut next = partition.clone();
             next.leader = None;
             next.isr = NodeList::default();
@@ -44,7 +52,7 @@ pub(crate) fn recover(image: &Image, survivors: &NodeList, id: Uuid) -> Vec<Meta
             if !topic.fixed_factor && next.replicas.iter().any(survives) {
                 next.replicas = next.replicas.iter().copied().filter(survives).collect();
             }
-            records.extend(view.change(topic, number, next, None));
+            records.extend(view.change_partition(topic, partition_index, next, None));
         }
         // A move to a lost node would never end. The partition keeps the replicas of both lists.
         records.extend(topic.reassignments.keys().map(|&partition| MetadataRecord::Reassignment {
@@ -54,15 +62,15 @@ pub(crate) fn recover(image: &Image, survivors: &NodeList, id: Uuid) -> Vec<Meta
         }));
     }
 
-    records.extend(crate::shared_settings::outlast(image, survives));
-    let gone = image.brokers().map(|broker| broker.id).filter(|node| !survives(node));
-    for node in gone {
+    records.extend(crate::shared_settings::preserve_shared_settings(image, survives));
+    let lost_nodes = image.brokers().map(|broker| broker.id).filter(|node| !survives(node));
+    for node in lost_nodes {
         records.push(MetadataRecord::UnregisterBroker { node });
-        records.push(super::brokers::end_epoch(image, node));
+        records.push(super::brokers::end_node_epoch(image, node));
         // The key is not revoked, because a lost node that comes back has to learn of the recovery.
         if image.policy.node_keys().contains_key(&node.0) {
-            let forgetting = access::Change::SetNodeKey(node.0, None);
-            records.push(MetadataRecord::Policy(Box::new(forgetting)));
+            let key_removal = access::Change::SetNodeKey(node.0, None);
+            records.push(MetadataRecord::Policy(Box::new(key_removal)));
         }
     }
     records

@@ -5,8 +5,9 @@
 
 use records::{LeaderEpoch, Offset};
 
-use super::checks::invalid;
+use super::checks::invalid_request;
 use super::recovery::{EPOCHS_SKIPPED, PRODUCER_IDS_SKIPPED};
+use crate::controller_error::Refusal;
 use crate::files::entry::records_len;
 use crate::ids::NodeId;
 use crate::image::Image;
@@ -14,34 +15,34 @@ use crate::image::settings::ConfigResource;
 use crate::image::topic::PartitionImage;
 use crate::operation::Operation;
 use crate::record::MetadataRecord;
-use crate::refusal::Refusal;
 use crate::safety::Safety;
 
 /// The size at which a part is full. Each part is one entry of the log.
 const PART_BYTES: usize = 4 << 20;
 
-/// Splits the records of a backup, `saved`, into the operations that restore them in the new cluster of `node`.
-pub fn restoring(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Operation>, Refusal> {
-    let mut parts = Vec::new();
-    let mut part = Vec::new();
+/// Splits the metadata records of a backup into the operations that restore them in the new single-node cluster of `node`. Each operation fits into one log entry.
+#[deprecated = "RN:pub:2031449:restoring:restore_operations"]
+pub fn restoring(node: NodeId, backup: &[MetadataRecord]) -> Result<Vec<Operation>, Refusal> {
+    let mut operations = Vec::new();
+    let mut chunk = Vec::new();
     let mut bytes = 0;
-    for group in restored(node, saved)? {
+    for group in rewrite_for_single_node(node, backup)? {
         if bytes >= PART_BYTES {
-            parts.push(Operation::Restore(std::mem::take(&mut part)));
+            operations.push(Operation::Restore(std::mem::take(&mut chunk)));
             bytes = 0;
         }
         bytes += records_len(&group);
-        part.extend(group);
+        chunk.extend(group);
     }
 
-    parts.push(Operation::Restore(part));
-    Ok(parts)
+    operations.push(Operation::Restore(chunk));
+    Ok(operations)
 }
 
 /// Whether the cluster of a backup required authentication.
 #[must_use]
-pub fn was_secured(saved: &Image) -> bool {
-    saved.policy().is_secured() || crate::legacy::is_secured_without_mark(saved)
+pub fn was_secured(backup: &Image) -> bool {
+    backup.policy().is_secured() || crate::legacy::is_secured_without_mark(backup)
 }
 
 impl Image {
@@ -53,35 +54,41 @@ impl Image {
     }
 }
 
-/// Accepts one part of a backup, if the cluster is new and has one node. The last part sets the next producer id, so the cluster
-/// accepts no part after it.
-pub(super) fn decide(
+/// Accepts one chunk of a backup's metadata records, if the cluster is new and has one node. The last chunk sets the next producer id, so the cluster accepts none after it.
+pub(super) fn accept_backup_chunk(
     image: &Image,
-    part: &[MetadataRecord],
+    chunk: &[MetadataRecord],
 ) -> Result<Vec<MetadataRecord>, Refusal> {
     if image.next_producer_id > 0 || image.brokers().count() != 1 {
-        return Err(invalid("Only a new cluster takes a backup.".to_owned()));
+        return Err(invalid_request("Only a new cluster takes a backup.".to_owned()));
     }
-    image.try_apply(part).map(|_| part.to_vec()).map_err(|error| invalid(error.to_string()))
+    image
+        .try_apply(chunk)
+        .map(|_| chunk.to_vec())
+        .map_err(|error| invalid_request(error.to_string()))
 }
 
 /// Rewrites the records of a backup for a cluster whose only node is `node`. Returns them in groups that must share a log entry.
-fn restored(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Vec<MetadataRecord>>, Refusal> {
-    let (old, _) = Image::default().try_apply(saved).map_err(|error| invalid(error.to_string()))?;
+fn rewrite_for_single_node(
+    node: NodeId,
+    backup: &[MetadataRecord],
+) -> Result<Vec<Vec<MetadataRecord>>, Refusal> {
+    let (backup_image, _) =
+        Image::default().try_apply(backup).map_err(|error| invalid_request(error.to_string()))?;
     let mut groups = Vec::new();
-    for topic in old.topics() {
+    for topic in backup_image.topics() {
         let mut records = vec![MetadataRecord::Topic {
             id: topic.id,
             name: topic.name.to_string(),
             internal: topic.internal,
         }];
 
-        for (number, partition) in (0..).zip(&topic.partitions) {
+        for (partition_index, partition) in (0..).zip(&topic.partitions) {
             // The original cluster may have been recovered since the backup, and each recovery skips `EPOCHS_SKIPPED` epochs.
             let leader_epoch =
                 LeaderEpoch(partition.leader_epoch.0.saturating_add(10 * EPOCHS_SKIPPED));
             let mut safety = partition.safety.forced(leader_epoch, Offset::ZERO);
-            safety.losses = safety.losses.and(leader_epoch.0);
+            safety.losses = safety.losses.with_loss(leader_epoch.0);
 
             let leader = Some(node);
             let replicas = [node].into();
@@ -96,16 +103,20 @@ fn restored(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Vec<MetadataRe
                 remote: None,
                 mirror: None,
             };
-            records.push(MetadataRecord::partition(topic.id, number, &restored));
-            records.extend(restored.safety.records(&Safety::default(), topic.id, number));
+            records.push(MetadataRecord::partition(topic.id, partition_index, &restored));
+            records.extend(restored.safety.change_records(
+                &Safety::default(),
+                topic.id,
+                partition_index,
+            ));
         }
 
         records.extend(topic.mirror_records());
-        records.extend(topic.growth_records());
+        records.extend(topic.partition_increase_records());
         groups.push(records);
     }
 
-    let others = old.to_records().into_iter().filter(|record| match record {
+    let other_records = backup_image.to_records().into_iter().filter(|record| match record {
         MetadataRecord::SetConfig { resource, .. } => {
             !matches!(resource, ConfigResource::Broker(_))
         }
@@ -120,14 +131,14 @@ fn restored(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Vec<MetadataRe
         | MetadataRecord::Declaration { .. } => true,
         _ => false,
     });
-    if was_secured(&old) {
+    if was_secured(&backup_image) {
         groups.push(vec![MetadataRecord::Policy(Box::new(access::Change::MarkSecured))]);
     }
 
-    let next = old.next_producer_id.saturating_add(PRODUCER_IDS_SKIPPED);
-    let last = crate::shared_settings::outlast(&old, |_| false)
+    let next = backup_image.next_producer_id.saturating_add(PRODUCER_IDS_SKIPPED);
+    let final_records = crate::shared_settings::preserve_shared_settings(&backup_image, |_| false)
         .into_iter()
         .chain([MetadataRecord::ProducerIds { next }]);
-    groups.extend(others.chain(last).map(|it| vec![it]));
+    groups.extend(other_records.chain(final_records).map(|record| vec![record]));
     Ok(groups)
 }

@@ -13,7 +13,7 @@ use env::sim::SimRandom;
 use records::LeaderEpoch;
 use uuid::Uuid;
 
-use super::recovery::recover;
+use super::recovery::recovery_records;
 use super::*;
 use crate::{
     ConfigAlteration, ConfigChange, ConfigEdit, ConfigResource, CreatedTopic, Directory,
@@ -741,7 +741,7 @@ fn a_deleted_users_limits_end_and_its_routes_keep_its_denials() {
         topology::Change::SetAuthor(route.clone(), Some(author)),
         topology::Change::SetParameter(Parameter::Limit(limit.clone(), Some(1))),
     ];
-    cluster.image.extend(&changes.map(|change| MetadataRecord::Topology(Box::new(change))));
+    cluster.image.apply_in_place(&changes.map(|change| MetadataRecord::Topology(Box::new(change))));
 
     let pay = Resource::topic("pay");
     let denial = Acl { allows: false, ..Acl::allowing("User:app", Action::Write, pay) };

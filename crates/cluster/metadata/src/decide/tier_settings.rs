@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use crate::controller_error::Refusal;
 use crate::image::Image;
 use crate::image::settings::ConfigResource;
 use crate::record::MetadataRecord;
-use crate::refusal::Refusal;
-use crate::tiers::{ENABLE, Generation};
+use crate::tiers::{Generation, TIERING_ENABLE_KEY};
 
 type Overrides = BTreeMap<String, String>;
 
@@ -14,18 +14,20 @@ fn is_on(overrides: &Overrides, key: &str) -> bool {
     overrides.get(key).is_some_and(|value| value == "true")
 }
 
-/// Refuses settings that would lose records in the bucket. The requesting node cannot check that, because its image may be
-/// behind.
-pub(super) fn check(
+/// Rejects topic configs that would lose records in tiered storage. The requesting node cannot check that, because its image may be behind.
+pub(super) fn check_tiering_config(
     is_internal: bool,
     before: &Overrides,
     after: &Overrides,
 ) -> Result<(), Refusal> {
     let is_compacted = after
         .get("cleanup.policy")
-        .is_some_and(|list| list.split(',').any(|it| it.trim() == "compact"));
-    let reason = match is_on(after, ENABLE) {
-        false if is_on(before, ENABLE) && !is_on(after, "remote.log.delete.on.disable") => {
+        .is_some_and(|list| list.split(',').any(|policy| policy.trim() == "compact"));
+    let reason = match is_on(after, TIERING_ENABLE_KEY) {
+        false
+            if is_on(before, TIERING_ENABLE_KEY)
+                && !is_on(after, "remote.log.delete.on.disable") =>
+        {
             "Switching remote.storage.enable off deletes the records in the bucket. To do that, also set \
              remote.log.delete.on.disable=true. To stop only the uploads, set remote.log.copy.disable=true"
         }
@@ -37,14 +39,16 @@ pub(super) fn check(
     Err(Refusal::InvalidConfig { reason: reason.to_owned() })
 }
 
-/// The records that discard a topic's objects, if these settings switch its tiering off.
-pub(super) fn switch_off(
+/// The records that mark a topic's objects in tiered storage for deletion, if the configs `after` switch its tiering off. Later uploads belong to the next generation of objects.
+pub(super) fn disable_tiering_records(
     image: &Image,
     resource: &ConfigResource,
     after: &Overrides,
 ) -> Vec<MetadataRecord> {
     let ConfigResource::Topic(name) = resource else { return Vec::new() };
-    let Some(topic) = image.topic(name).filter(|it| image.is_tiered(it) && !is_on(after, ENABLE))
+    let Some(topic) = image
+        .topic(name)
+        .filter(|topic| image.is_tiered(topic) && !is_on(after, TIERING_ENABLE_KEY))
     else {
         return Vec::new();
     };

@@ -3,63 +3,68 @@
 
 use records::Offset;
 
-use super::changes::View;
-use super::checks::invalid;
-use super::elections::in_epoch;
+use super::changes::DecisionContext;
+use super::checks::invalid_request;
+use super::elections::find_partition_at_epoch;
+use crate::controller_error::Refusal;
 use crate::image::topic::TopicImage;
+use crate::placement_control::PartitionAtEpoch;
 use crate::record::MetadataRecord;
-use crate::refusal::Refusal;
-use crate::steering::PartitionAtEpoch;
 use crate::tiers::{Remote, Tier};
 
-/// The record for a request about the bucket, or none if it changes nothing. Refuses a commit that is based on an outdated state.
-pub(super) fn decide(view: View<'_>, tier: &Tier) -> Result<Vec<MetadataRecord>, Refusal> {
-    let record = |led: &PartitionAtEpoch, remote| MetadataRecord::Remote {
-        topic: led.topic,
-        partition: led.partition,
+/// The record for an operation on tiered storage, or none if it changes nothing. Rejects the commit of an upload that is based on an outdated state of the remote log.
+pub(super) fn decide_tier_operation(
+    view: DecisionContext<'_>,
+    operation: &Tier,
+) -> Result<Vec<MetadataRecord>, Refusal> {
+    let record = |target: &PartitionAtEpoch, remote| MetadataRecord::Remote {
+        topic: target.topic,
+        partition: target.partition,
         remote: Box::new(remote),
     };
-    Ok(Vec::from_iter(match tier {
+    Ok(Vec::from_iter(match operation {
         Tier::Claim(id) => {
-            view.image.bucket_folder.is_none().then_some(MetadataRecord::BucketFolder(*id))
+            view.image.bucket_prefix.is_none().then_some(MetadataRecord::BucketFolder(*id))
         }
         Tier::BackedUp(time_ms) => Some(MetadataRecord::BackedUp(*time_ms)),
         Tier::Forget(generation) => {
             Some(MetadataRecord::Discarded { generation: *generation, is_left: false })
         }
-        Tier::Trim(led, to) => {
-            let (_, current) = tiered(view, *led)?;
-            let trimmed =
-                current.map_or_else(|| Remote::empty(0, Offset(*to)), |it| it.trimmed(Offset(*to)));
-            (current != Some(&trimmed)).then(|| record(led, trimmed))
+        Tier::Trim(target, new_start) => {
+            let (_, current) = find_tiered_partition(view, *target)?;
+            let trimmed = current.map_or_else(
+                || Remote::empty(0, Offset(*new_start)),
+                |range| range.trimmed(Offset(*new_start)),
+            );
+            (current != Some(&trimmed)).then(|| record(target, trimmed))
         }
-        Tier::Commit { of, generation, previous, remote } => {
-            let (topic, current) = tiered(view, *of)?;
-            let follows =
-                current.is_none_or(|it| remote.end >= it.end && remote.revision >= it.revision);
+        Tier::Commit { of: target, generation, previous: previous_revision, remote } => {
+            let (topic, current) = find_tiered_partition(view, *target)?;
+            let is_forward = current
+                .is_none_or(|range| remote.end >= range.end && remote.revision >= range.revision);
             if topic.generation != *generation
-                || current.map(|it| it.revision) != *previous
-                || !follows
+                || current.map(|range| range.revision) != *previous_revision
+                || !is_forward
                 || remote.start > remote.end
             {
-                return Err(invalid(
+                return Err(invalid_request(
                     "The partition's part in the bucket has changed meanwhile.".to_owned(),
                 ));
             }
-            Some(record(of, remote.trimmed(Offset(current.map_or(0, |it| it.start)))))
+            // A trim that came between stays in force.
+            Some(record(target, remote.trimmed(Offset(current.map_or(0, |range| range.start)))))
         }
     }))
 }
 
-/// Finds a partition in the leader epoch of `led`, and returns its topic and its range in the bucket. Refuses a topic that is not
-/// tiered.
-fn tiered(
-    view: View<'_>,
-    led: PartitionAtEpoch,
+/// Finds a partition in the leader epoch of `target`, and returns its topic and its range in tiered storage, if it has one. Fails for a topic that is not tiered.
+fn find_tiered_partition(
+    view: DecisionContext<'_>,
+    target: PartitionAtEpoch,
 ) -> Result<(&TopicImage, Option<&Remote>), Refusal> {
-    let (topic, partition) = in_epoch(view, led)?;
+    let (topic, partition) = find_partition_at_epoch(view, target)?;
     if !view.image.is_tiered(topic) {
-        return Err(invalid("The topic is not tiered.".to_owned()));
+        return Err(invalid_request("The topic is not tiered.".to_owned()));
     }
     Ok((topic, partition.remote.as_deref()))
 }

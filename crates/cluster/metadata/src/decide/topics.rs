@@ -6,7 +6,8 @@ use env::Random;
 use records::LeaderEpoch;
 
 use super::configs::check_config_values;
-use super::draft::Draft;
+use super::pending_changes::PendingChanges;
+use crate::controller_error::Refusal;
 use crate::ids::{NodeId, TopicId};
 use crate::image::Image;
 use crate::image::settings::ConfigResource;
@@ -16,37 +17,46 @@ use crate::limits::{PARTITIONS_PER_OPERATION_MAX, REPLICAS_DEFAULT, REPLICAS_PER
 use crate::new_topic::{NewTopic, Placement};
 use crate::node_list::NodeList;
 use crate::operation::{CreatedTopic, NewPartitions};
-use crate::placement::{Loads, spread};
+use crate::placement::{BrokerLoads, assign_replicas};
+use crate::placement_control::{Placing, Service};
 use crate::record::MetadataRecord;
-use crate::refusal::Refusal;
-use crate::steering::{Placing, Service};
-use crate::topic_name::{check_topic_name, colliding};
+use crate::topic_name::{check_topic_name, find_colliding_topic};
 
 type Decision<T> = Result<(Vec<MetadataRecord>, T), Refusal>;
 
-/// Creates topics, with one result for each. With `is_for_queue`, a name may differ from an existing one only in `.` and `_`.
-pub(super) fn create(
-    draft: &mut Draft,
+/// What a new topic is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum TopicPurpose {
+    Ordinary,
+    /// It stores an AMQP queue, so its name may differ from an existing one only in `.` and `_`.
+    Queue,
+}
+
+/// Handles `CreateTopics`: validates each topic, assigns its replicas, and appends its records to `draft`. Returns one result for each.
+pub(super) fn create_topics(
+    draft: &mut PendingChanges,
     topics: &[NewTopic],
-    is_for_queue: bool,
+    purpose: TopicPurpose,
     random: &dyn Random,
 ) -> Vec<Result<CreatedTopic, Refusal>> {
     let duplicates = duplicates(topics.iter().map(|topic| topic.name.as_str()));
     let mut partitions_left = PARTITIONS_PER_OPERATION_MAX;
-    let mut loads = Loads::to_place(draft.image());
-    draft.each(topics, |image, topic| {
-        refuse_duplicate(&duplicates, &topic.name)?;
+    let mut loads = BrokerLoads::for_placement(draft.image());
+    draft.decide_each(topics, |image, topic| {
+        reject_duplicate(&duplicates, &topic.name)?;
         check_topic_name(&topic.name)?;
         if image.topic(&topic.name).is_some() {
             return Err(Refusal::TopicExists { name: topic.name.clone() });
         }
 
         // Groups may differ only in `.` and `_`, and each needs a topic for its dead letters. So may queues.
-        let is_dead_letter_topic =
-            topic.configs.get("errors.deadletterqueue.group.enable").is_some_and(|it| it == "true");
+        let is_dead_letter_topic = topic
+            .configs
+            .get("errors.deadletterqueue.group.enable")
+            .is_some_and(|value| value == "true");
         if !is_dead_letter_topic
-            && !is_for_queue
-            && let Some(other) = colliding(image, &topic.name)
+            && purpose != TopicPurpose::Queue
+            && let Some(other) = find_colliding_topic(image, &topic.name)
         {
             return Err(Refusal::InvalidTopicName {
                 name: topic.name.clone(),
@@ -55,20 +65,25 @@ pub(super) fn create(
         }
 
         check_config_values(&topic.configs)?;
-        super::configs::check_delay(topic.internal, &BTreeMap::new(), &topic.configs)?;
-        super::tier_settings::check(topic.internal, &BTreeMap::new(), &topic.configs)?;
+        super::configs::check_delivery_delay(topic.internal, &BTreeMap::new(), &topic.configs)?;
+        super::tier_settings::check_tiering_config(
+            topic.internal,
+            &BTreeMap::new(),
+            &topic.configs,
+        )?;
         let replicas = match &topic.placement {
             Placement::Spread { partitions, replication_factor } => {
-                let count = positive(*partitions)?;
+                let count = positive_partition_count(*partitions)?;
                 take_from_budget(&mut partitions_left, count)?;
-                let factor = factor(image, topic.fixed_factor, *replication_factor);
-                spread(image, count, factor, &mut loads, random)?
+                let factor =
+                    effective_replication_factor(image, topic.fixed_factor, *replication_factor);
+                assign_replicas(image, count, factor, &mut loads, random)?
             }
             Placement::Manual(assignments) => {
                 take_from_budget(&mut partitions_left, assignments.len())?;
-                let lists: Vec<&[NodeId]> = consecutive(assignments)?;
-                check_assignments(image, &lists, None)?;
-                lists.into_iter().map(NodeList::from).collect()
+                let replica_lists: Vec<&[NodeId]> = ordered_replica_lists(assignments)?;
+                check_assignments(image, &replica_lists, None)?;
+                replica_lists.into_iter().map(NodeList::from).collect()
             }
         };
 
@@ -97,100 +112,100 @@ pub(super) fn create(
         }
 
         add_partitions(&mut records, image, id, 0, replicas);
-        records.extend(settings(&topic.name, topic.internal, &topic.configs));
+        records.extend(initial_config_records(&topic.name, topic.internal, &topic.configs));
         Ok((records, created))
     })
 }
 
-/// The records with the settings of a new topic. An internal one always gets those that it needs.
-pub(super) fn settings(
+/// The `SetConfig` records of a new topic. An internal topic always gets the configs that it needs.
+pub(super) fn initial_config_records(
     name: &str,
     is_internal: bool,
-    wanted: &BTreeMap<String, String>,
+    requested: &BTreeMap<String, String>,
 ) -> impl Iterator<Item = MetadataRecord> {
-    let mut all = wanted.clone();
-    if is_internal && let Some(row) = InternalTopic::named(name) {
-        row.complete(&mut all);
+    let mut configs = requested.clone();
+    if is_internal && let Some(internal_topic) = InternalTopic::named(name) {
+        internal_topic.complete(&mut configs);
     }
     let resource = ConfigResource::Topic(name.to_owned());
-    all.into_iter().map(move |(key, value)| MetadataRecord::SetConfig {
+    configs.into_iter().map(move |(key, value)| MetadataRecord::SetConfig {
         resource: resource.clone(),
         key,
         value,
     })
 }
 
-pub(super) fn delete(image: &Image, id: TopicId) -> Decision<String> {
+pub(super) fn delete_topic(image: &Image, id: TopicId) -> Decision<String> {
     let topic = image.topic_by_id(id).ok_or(Refusal::UnknownTopicId { id })?;
     internal::check_deletion(image, topic)?;
     Ok((vec![MetadataRecord::RemoveTopic { id }], topic.name.to_string()))
 }
 
-/// Adds partitions to topics, with one result for each. A read-only mirrored topic grows only with `is_for_mirror`.
-pub(super) fn grow(
-    draft: &mut Draft,
+/// Handles `CreatePartitions`, with one result for each topic. A read-only mirrored topic grows only at its mirror's request.
+pub(super) fn create_partitions(
+    draft: &mut PendingChanges,
     topics: &[NewPartitions],
-    grower: Grower,
+    requester: PartitionRequester,
     random: &dyn Random,
 ) -> Vec<Result<(), Refusal>> {
     let duplicates = duplicates(topics.iter().map(|topic| topic.name.as_str()));
-    let mut left = PARTITIONS_PER_OPERATION_MAX;
-    let mut loads = Loads::to_place(draft.image());
-    draft.each(topics, |image, wanted| {
-        refuse_duplicate(&duplicates, &wanted.name)?;
+    let mut partitions_left = PARTITIONS_PER_OPERATION_MAX;
+    let mut loads = BrokerLoads::for_placement(draft.image());
+    draft.decide_each(topics, |image, request| {
+        reject_duplicate(&duplicates, &request.name)?;
         let topic = image
-            .topic(&wanted.name)
-            .ok_or_else(|| Refusal::UnknownTopic { name: wanted.name.clone() })?;
+            .topic(&request.name)
+            .ok_or_else(|| Refusal::UnknownTopic { name: request.name.clone() })?;
         if topic.internal {
             // The number of partitions determines the partition that a key is stored in.
             return Err(Refusal::InvalidPartitions {
                 reason: format!(
                     "The number of partitions of the internal topic {} cannot be changed: what is \
                      stored in it would be looked for in other partitions and not be found.",
-                    wanted.name
+                    request.name
                 ),
             });
         }
 
-        if topic.is_read_only() && matches!(grower, Grower::User { .. }) {
+        if topic.is_read_only() && matches!(requester, PartitionRequester::User { .. }) {
             let reason = format!(
                 "The topic {} is a mirror, and gets its partitions from its source.",
-                wanted.name
+                request.name
             );
             return Err(Refusal::InvalidPartitions { reason });
         }
 
-        let now = topic.partitions.len();
-        let total = usize::try_from(wanted.total).unwrap_or(0);
-        if total <= now {
-            let reason = if total == now {
-                format!("Topic already has {now} partition(s).")
+        let current_count = topic.partitions.len();
+        let total = usize::try_from(request.total).unwrap_or(0);
+        if total <= current_count {
+            let reason = if total == current_count {
+                format!("Topic already has {current_count} partition(s).")
             } else {
                 format!(
-                    "The topic {} currently has {now} partition(s); {} would not be an increase.",
-                    wanted.name, wanted.total
+                    "The topic {} currently has {current_count} partition(s); {} would not be an increase.",
+                    request.name, request.total
                 )
             };
             return Err(Refusal::InvalidPartitions { reason });
         }
 
-        let more = total - now;
-        take_from_budget(&mut left, more)?;
+        let added_count = total - current_count;
+        take_from_budget(&mut partitions_left, added_count)?;
         let factor = match topic.placing {
-            Placing::Factor(wanted) => usize::from(wanted),
+            Placing::Factor(replicas) => usize::from(replicas),
             Placing::Free | Placing::Pinned => topic.factor(0),
         };
-        let replicas = match &wanted.assignments {
+        let replicas = match &request.assignments {
             None => {
-                let like_others = i16::try_from(factor).unwrap_or(i16::MAX);
-                let factor = self::factor(image, topic.fixed_factor, like_others);
-                spread(image, more, factor, &mut loads, random)?
+                let existing_factor = i16::try_from(factor).unwrap_or(i16::MAX);
+                let factor = self::effective_replication_factor(image, topic.fixed_factor, existing_factor);
+                assign_replicas(image, added_count, factor, &mut loads, random)?
             }
             Some(lists) => {
-                if lists.len() != more {
+                if lists.len() != added_count {
                     return Err(Refusal::InvalidReplicaAssignment {
                         reason: format!(
-                            "Attempted to add {more} additional partition(s), but only {} \
+                            "Attempted to add {added_count} additional partition(s), but only {} \
                              assignment(s) were specified.",
                             lists.len()
                         ),
@@ -203,15 +218,15 @@ pub(super) fn grow(
             }
         };
 
-        let first = i32::try_from(now).unwrap_or(i32::MAX);
+        let first_index = i32::try_from(current_count).unwrap_or(i32::MAX);
         let mut records = Vec::with_capacity(replicas.len());
-        add_partitions(&mut records, image, topic.id, first, replicas);
-        if let Grower::User { now_ms } = grower {
-            let growth = crate::image::topic::Growth { partitions_before: now, time_ms: now_ms };
+        add_partitions(&mut records, image, topic.id, first_index, replicas);
+        if let PartitionRequester::User { now_ms } = requester {
+            let growth = crate::image::topic::Growth { partitions_before: current_count, time_ms: now_ms };
             records.push(MetadataRecord::Growth(topic.id, growth));
         }
-        if wanted.assignments.is_some() {
-            records.extend(crate::decide::balancing::place(topic, Placing::Pinned));
+        if request.assignments.is_some() {
+            records.extend(crate::decide::balancing::set_placement_mode(topic, Placing::Pinned));
         }
         Ok((records, ()))
     })
@@ -219,7 +234,7 @@ pub(super) fn grow(
 
 /// The origin of a request to add partitions.
 #[derive(Clone, Copy)]
-pub(super) enum Grower {
+pub(super) enum PartitionRequester {
     User { now_ms: i64 },
     Mirror,
 }
@@ -229,22 +244,26 @@ fn add_partitions(
     records: &mut Vec<MetadataRecord>,
     image: &Image,
     topic: TopicId,
-    first: i32,
+    first_index: i32,
     replicas: Vec<NodeList>,
 ) {
-    for (partition, list) in (first..).zip(replicas) {
-        records.push(MetadataRecord::partition(topic, partition, &new_partition(image, list)));
+    for (partition, partition_replicas) in (first_index..).zip(replicas) {
+        records.push(MetadataRecord::partition(
+            topic,
+            partition,
+            &new_partition(image, partition_replicas),
+        ));
     }
 }
 
-/// A new partition. Its ISR is the live replicas, and the first of them leads, unless it is reluctant.
+/// The state of a new partition. Its ISR is the live replicas. The first of them leads, unless it is slower, drained or has a bad disk.
 fn new_partition(image: &Image, replicas: NodeList) -> PartitionImage {
     let isr: NodeList = replicas.iter().copied().filter(|node| image.is_alive(*node)).collect();
     PartitionImage {
         safety: Default::default(),
         remote: None,
         mirror: None,
-        leader: isr.iter().copied().min_by_key(|node| image.reluctance(*node, None)),
+        leader: isr.iter().copied().min_by_key(|node| image.leader_penalty(*node, None)),
         leader_epoch: LeaderEpoch::ZERO,
         partition_epoch: 0,
         replicas,
@@ -252,22 +271,23 @@ fn new_partition(image: &Image, replicas: NodeList) -> PartitionImage {
     }
 }
 
-/// The number of replicas of new partitions. If the creator did not choose it, it is as many as the cluster has room for, and
-/// [`super::tend`] adds replicas later. Brokers that are down count up to the default number, because fewer replicas would lower the
-/// default of `min.insync.replicas` to 1.
-fn factor(image: &Image, fixed: bool, wanted: i16) -> i16 {
-    if fixed || wanted <= 0 {
-        return wanted;
+/// The replication factor of new partitions. Unless the creator has fixed it, it is capped by the number of brokers, and the controller adds replicas later.
+///
+/// Brokers that are down count up to the default factor, because fewer replicas would lower the default of `min.insync.replicas` to 1.
+fn effective_replication_factor(image: &Image, is_fixed: bool, requested: i16) -> i16 {
+    if is_fixed || requested <= 0 {
+        return requested;
     }
 
-    let live = image.brokers().filter(|broker| image.takes_replicas(broker.id)).count();
-    let staying = image.brokers().filter(|it| image.service(it.id) != Service::Leaving).count();
-    let room = live.max(staying.min(REPLICAS_DEFAULT)).max(1);
-    let wanted = usize::try_from(wanted).unwrap_or(0).max(REPLICAS_DEFAULT);
-    i16::try_from(wanted.min(room)).unwrap_or(i16::MAX)
+    let live_count = image.brokers().filter(|broker| image.accepts_replicas(broker.id)).count();
+    let remaining_count =
+        image.brokers().filter(|broker| image.service(broker.id) != Service::Leaving).count();
+    let capacity = live_count.max(remaining_count.min(REPLICAS_DEFAULT)).max(1);
+    let requested = usize::try_from(requested).unwrap_or(0).max(REPLICAS_DEFAULT);
+    i16::try_from(requested.min(capacity)).unwrap_or(i16::MAX)
 }
 
-fn positive(partitions: i32) -> Result<usize, Refusal> {
+fn positive_partition_count(partitions: i32) -> Result<usize, Refusal> {
     match usize::try_from(partitions) {
         Ok(count) if count > 0 => Ok(count),
         _ => Err(Refusal::InvalidPartitions {
@@ -276,7 +296,7 @@ fn positive(partitions: i32) -> Result<usize, Refusal> {
     }
 }
 
-/// Subtracts `count` from the number of partitions that the operation may still create. Refuses if too few are `left`.
+/// Subtracts `count` from the number of partitions that the operation may still create. Fails if too few are `left`.
 fn take_from_budget(left: &mut usize, count: usize) -> Result<(), Refusal> {
     *left = left.checked_sub(count).ok_or_else(|| Refusal::PolicyViolation {
         reason: format!(
@@ -288,14 +308,19 @@ fn take_from_budget(left: &mut usize, count: usize) -> Result<(), Refusal> {
 }
 
 /// Returns the replica lists if the partitions are numbered 0, 1, 2 and so on.
-fn consecutive(assignments: &BTreeMap<i32, Vec<NodeId>>) -> Result<Vec<&[NodeId]>, Refusal> {
-    let refuse =
+fn ordered_replica_lists(
+    assignments: &BTreeMap<i32, Vec<NodeId>>,
+) -> Result<Vec<&[NodeId]>, Refusal> {
+    let reject =
         |reason: &str| Err(Refusal::InvalidReplicaAssignment { reason: reason.to_owned() });
     if assignments.is_empty() {
-        return refuse("The manual partition assignment includes no partitions.");
+        return reject("The manual partition assignment includes no partitions.");
     }
-    if !(0..).zip(assignments.keys()).all(|(expected, number)| expected == *number) {
-        return refuse("partitions should be a consecutive 0-based integer sequence");
+    if !(0..)
+        .zip(assignments.keys())
+        .all(|(expected, partition_index)| expected == *partition_index)
+    {
+        return reject("partitions should be a consecutive 0-based integer sequence");
     }
     Ok(assignments.values().map(Vec::as_slice).collect())
 }
@@ -304,19 +329,19 @@ fn consecutive(assignments: &BTreeMap<i32, Vec<NodeId>>) -> Result<Vec<&[NodeId]
 /// list sets it.
 pub(super) fn check_assignments(
     image: &Image,
-    lists: &[&[NodeId]],
+    replica_lists: &[&[NodeId]],
     mut factor: Option<usize>,
 ) -> Result<(), Refusal> {
-    let refuse = |reason: String| Err(Refusal::InvalidReplicaAssignment { reason });
-    for list in lists {
+    let reject = |reason: String| Err(Refusal::InvalidReplicaAssignment { reason });
+    for list in replica_lists {
         if list.is_empty() {
-            return refuse(
+            return reject(
                 "The manual partition assignment includes an empty replica list.".into(),
             );
         }
 
         if list.len() > REPLICAS_PER_PARTITION_MAX {
-            return refuse(format!(
+            return reject(format!(
                 "The manual partition assignment includes a partition with {} replica(s), more \
                  than {REPLICAS_PER_PARTITION_MAX}.",
                 list.len()
@@ -326,27 +351,27 @@ pub(super) fn check_assignments(
         let mut seen = BTreeSet::new();
         for node in *list {
             if image.broker(*node).is_none() {
-                return refuse(format!(
+                return reject(format!(
                     "The manual partition assignment includes broker {node}, but no such broker \
                      is registered."
                 ));
             }
             if !seen.insert(node) {
-                return refuse(format!(
+                return reject(format!(
                     "The manual partition assignment includes the broker {node} more than once."
                 ));
             }
         }
 
         if !list.iter().any(|node| image.is_alive(*node)) {
-            return refuse(
+            return reject(
                 "All brokers specified in the manual partition assignment are fenced.".into(),
             );
         }
 
         let expected = *factor.get_or_insert(list.len());
         if list.len() != expected {
-            return refuse(format!(
+            return reject(format!(
                 "The manual partition assignment includes a partition with {} replica(s), but \
                  this is not consistent with previous partitions, which have {expected} \
                  replica(s).",
@@ -363,7 +388,7 @@ fn duplicates<'a>(names: impl Iterator<Item = &'a str>) -> BTreeSet<&'a str> {
     names.filter(|name| !seen.insert(*name)).collect()
 }
 
-fn refuse_duplicate(duplicates: &BTreeSet<&str>, name: &str) -> Result<(), Refusal> {
+fn reject_duplicate(duplicates: &BTreeSet<&str>, name: &str) -> Result<(), Refusal> {
     if duplicates.contains(name) {
         return Err(Refusal::InvalidRequest { reason: format!("Duplicate topic name {name}.") });
     }

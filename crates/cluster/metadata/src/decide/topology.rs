@@ -6,17 +6,17 @@ use crate::image::settings::ConfigResource;
 use crate::new_topic::NewTopic;
 use crate::record::MetadataRecord;
 use crate::topology::arguments::QueueArguments;
+use crate::topology::error::TopologyRefusal;
 use crate::topology::model::Author;
 use crate::topology::naming::topic_of;
-use crate::topology::objection::TopologyRefusal;
 use crate::topology::request::TopologyRequest;
 use crate::topology::state::{Change, PROVISIONAL_END_MIN, Queue};
 
-/// The record that carries out a request, unless it changes nothing. `create` adds the topic of a new queue, and returns its id.
-pub(crate) fn decide(
+/// The record that carries out a request about AMQP virtual hosts, exchanges, queues, bindings or policies. `None` if it changes nothing. `create_topic` adds the topic that stores a new queue, and returns its id.
+pub(crate) fn decide_topology_request(
     image: &Image,
     request: &TopologyRequest,
-    create: impl FnOnce(&NewTopic) -> Result<TopicId, crate::refusal::Refusal>,
+    create_topic: impl FnOnce(&NewTopic) -> Result<TopicId, crate::controller_error::Refusal>,
 ) -> Result<Option<MetadataRecord>, TopologyRefusal> {
     let topology = image.topology();
     if !topology.is_changed_by(request)? {
@@ -28,25 +28,28 @@ pub(crate) fn decide(
         TopologyRequest::DeleteHost(host) => Change::RemoveHost(host),
         TopologyRequest::DeclareExchange(exchange) => Change::AddExchange(exchange),
         TopologyRequest::DeleteExchange { name, .. } => Change::RemoveExchange(name),
-        TopologyRequest::DeclareQueue { declared, id, topic, may_adopt } => {
+        TopologyRequest::DeclareQueue { declared: declaration, id, topic, may_adopt } => {
             let (topic, owns_topic) = match image.topic(&topic.name) {
-                None => {
-                    (create(&topic).map_err(|it| TopologyRefusal::Refused(it.to_string()))?, true)
-                }
-                Some(it) if may_adopt && topology.queue_of(it.id).is_none() => {
+                None => (
+                    create_topic(&topic)
+                        .map_err(|error| TopologyRefusal::Refused(error.to_string()))?,
+                    true,
+                ),
+                Some(existing) if may_adopt && topology.queue_of(existing.id).is_none() => {
                     // A stream's own retention would delete what the topic was kept for.
-                    let is_stream = QueueArguments::read(&declared).is_ok_and(|it| it.is_stream());
-                    (it.id, topology.queue_starts(it.id).is_some() && !is_stream)
+                    let is_stream = QueueArguments::read(&declaration)
+                        .is_ok_and(|arguments| arguments.is_stream());
+                    (existing.id, topology.queue_starts(existing.id).is_some() && !is_stream)
                 }
-                Some(it) => {
+                Some(existing) => {
                     return Err(TopologyRefusal::Forbidden(format!(
                         "access to topic '{}' refused",
-                        it.name
+                        existing.name
                     )));
                 }
             };
             Change::SetQueue(Queue {
-                declared: topology.with_default_type(declared).into_stored(),
+                declared: topology.with_default_type(declaration).into_stored(),
                 id,
                 topic,
                 owns_topic,
@@ -64,7 +67,7 @@ pub(crate) fn decide(
             return Ok(is_current.then(|| remove_queue(image, topic)));
         }
         TopologyRequest::KeepTopic { deletion, .. } => {
-            let is_due = decide(image, &deletion, create)?.is_some();
+            let is_due = decide_topology_request(image, &deletion, create_topic)?.is_some();
             let Some(topic) = deletion.deleted_queue().filter(|_| is_due) else { return Ok(None) };
             Change::RemoveQueue(topic)
         }
@@ -92,17 +95,17 @@ pub(crate) fn decide(
 
 /// The record that removes the queue on a topic, and the topic too if the queue owns it.
 fn remove_queue(image: &Image, topic: TopicId) -> MetadataRecord {
-    if image.topology().queue_of(topic).is_some_and(|it| it.owns_topic) {
+    if image.topology().queue_of(topic).is_some_and(|queue| queue.owns_topic) {
         MetadataRecord::RemoveTopic { id: topic }
     } else {
         MetadataRecord::Topology(Box::new(Change::RemoveQueue(topic)))
     }
 }
 
-/// The records that follow `decided` if a deleted queue leaves its own topic to other readers, or a new queue takes that topic back.
+/// The records that follow `decided` if a deleted AMQP queue leaves its topic to other consumers, or a new queue takes that topic back.
 ///
-/// A topic without its queue has the broker's default retention, because nothing else would delete its records.
-pub(crate) fn hand_over_topic(
+/// A topic without its queue has the broker's default retention, because nothing else would delete its records. A queue's topic has unlimited retention.
+pub(crate) fn topic_handover_records(
     image: &Image,
     request: &TopologyRequest,
     decided: Option<&MetadataRecord>,
@@ -111,9 +114,9 @@ pub(crate) fn hand_over_topic(
     const UNLIMITED: &str = "-1";
 
     let Some(MetadataRecord::Topology(change)) = decided else { return Vec::new() };
-    let (topic, ends) = match (request, &**change) {
-        (TopologyRequest::KeepTopic { ends, .. }, Change::RemoveQueue(topic)) => {
-            (*topic, Some(ends))
+    let (topic, end_offsets) = match (request, &**change) {
+        (TopologyRequest::KeepTopic { ends: end_offsets, .. }, Change::RemoveQueue(topic)) => {
+            (*topic, Some(end_offsets))
         }
         (TopologyRequest::DeclareQueue { .. }, Change::SetQueue(queue)) if queue.owns_topic => {
             (queue.topic, None)
@@ -121,14 +124,14 @@ pub(crate) fn hand_over_topic(
         _ => return Vec::new(),
     };
     // The topic of any other new queue is not in the image yet.
-    let Some(known) = image.topic_by_id(topic) else { return Vec::new() };
-    let resource = ConfigResource::Topic(known.name.to_string());
+    let Some(existing) = image.topic_by_id(topic) else { return Vec::new() };
+    let resource = ConfigResource::Topic(existing.name.to_string());
 
     let settings = RETENTION_KEYS.into_iter().filter_map(|key| {
         let value = image.config(&resource).and_then(|overrides| overrides.get(key));
         let resource = resource.clone();
         let key = key.to_owned();
-        match (ends, value.map(|value| &**value)) {
+        match (end_offsets, value.map(|value| &**value)) {
             (Some(_), Some(UNLIMITED)) => Some(MetadataRecord::RemoveConfig { resource, key }),
             (None, None) => {
                 Some(MetadataRecord::SetConfig { resource, key, value: UNLIMITED.to_owned() })
@@ -136,12 +139,14 @@ pub(crate) fn hand_over_topic(
             _ => None,
         }
     });
-    let starts = ends.map(|ends| Change::SetQueueStarts(topic, ends.clone()));
+    let starts = end_offsets.map(|end_offsets| Change::SetQueueStarts(topic, end_offsets.clone()));
     settings.chain(starts.map(|change| MetadataRecord::Topology(Box::new(change)))).collect()
 }
 
-/// The record that names the author of a granted route. Repeating a declaration keeps the author, unless a super user repeats it.
-pub(crate) fn attribute(
+/// The record that names the user who set up an AMQP route (a binding, dead-letter or alternate exchange), whose deny ACLs then apply to it.
+///
+/// Repeating a declaration keeps the author, unless a super user (`author` is `None`) repeats it.
+pub(crate) fn route_author_record(
     image: &Image,
     request: &TopologyRequest,
     author: Option<&Author>,
@@ -154,9 +159,13 @@ pub(crate) fn attribute(
         .then(|| MetadataRecord::Topology(Box::new(Change::SetAuthor(route, author.cloned()))))
 }
 
-/// The records that retain the messages of each queue for which a change of a policy ends at-least-once dead-lettering. They are
-/// written with that change, because the queue may have no leader at the moment.
-pub(crate) fn keep_letters(image: &Image, request: &TopologyRequest) -> Vec<MetadataRecord> {
+/// The records that retain the messages of each AMQP queue for which a policy change ends at-least-once dead-lettering.
+///
+/// They are written with that change, because the queue may have no leader at the moment. So the end offset is provisional, above all real ones, until the leader lowers it.
+pub(crate) fn dead_letter_retention_records(
+    image: &Image,
+    request: &TopologyRequest,
+) -> Vec<MetadataRecord> {
     let change = match request {
         TopologyRequest::SetPolicy(policy) => Change::SetPolicy(policy.clone()),
         TopologyRequest::DeletePolicy(name) => Change::RemovePolicy(name.clone()),
@@ -165,22 +174,22 @@ pub(crate) fn keep_letters(image: &Image, request: &TopologyRequest) -> Vec<Meta
     let mut after = image.topology().clone();
     after.apply(&change);
 
-    let provisional = PROVISIONAL_END_MIN.saturating_add_unsigned(image.version());
+    let provisional_end = PROVISIONAL_END_MIN.saturating_add_unsigned(image.version());
     let mut records = Vec::new();
     for queue in image.topology().queues().filter(|queue| queue.rules.is_at_least_once()) {
         if after.queue_of(queue.topic).is_some_and(|queue| !queue.rules.is_at_least_once()) {
             let count = image.topic_by_id(queue.topic).map_or(0, |topic| topic.partitions.len());
             let changes = (0..)
                 .take(count)
-                .map(|partition| Change::KeepLetters(queue.topic, partition, provisional));
+                .map(|partition| Change::KeepLetters(queue.topic, partition, provisional_end));
             records.extend(changes.map(Box::new).map(MetadataRecord::Topology));
         }
     }
     records
 }
 
-/// The records to append to a decision that changes policies, so that waiting messages keep the TTL that they have arrived with.
-pub(crate) fn keep_ttls(
+/// The records to append to a decision that changes AMQP policies, so that waiting messages keep the TTL that they arrived with.
+pub(crate) fn earlier_ttl_records(
     image: &Image,
     decision: &[MetadataRecord],
     now_ms: i64,
@@ -217,9 +226,8 @@ pub(crate) fn keep_ttls(
     records
 }
 
-/// The records that give the topics of stream queues their retention, for a new queue or a change of a policy. A setting that the
-/// change does not affect keeps the value that an operator may have given it.
-pub(crate) fn retain_streams(
+/// The records that give the topics of AMQP stream queues their retention configs, for a new queue or a policy change. A config that the change does not affect keeps the value that an operator may have given it.
+pub(crate) fn stream_retention_records(
     image: &Image,
     record: Option<&MetadataRecord>,
 ) -> Vec<MetadataRecord> {
@@ -238,10 +246,15 @@ pub(crate) fn retain_streams(
     let mut records = Vec::new();
     for queue in after.queues().filter(|queue| queue.owns_topic && queue.rules.is_stream()) {
         let name = &queue.declared.name;
-        let before = image.topology().queue_of(queue.topic).map(|it| it.rules.retention);
-        let old = before.unwrap_or_default().settings();
-        let changed = queue.rules.retention.settings().into_iter().filter(|it| !old.contains(it));
-        records.extend(changed.map(|(key, value)| MetadataRecord::SetConfig {
+        let before = image.topology().queue_of(queue.topic).map(|queue| queue.rules.retention);
+        let old_settings = before.unwrap_or_default().settings();
+        let changed_settings = queue
+            .rules
+            .retention
+            .settings()
+            .into_iter()
+            .filter(|setting| !old_settings.contains(setting));
+        records.extend(changed_settings.map(|(key, value)| MetadataRecord::SetConfig {
             resource: ConfigResource::Topic(topic_of(&name.host, &name.local)),
             key: key.to_owned(),
             value: value.to_string(),

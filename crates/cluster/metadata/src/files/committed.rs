@@ -31,12 +31,12 @@ impl CommittedFile {
         bytes.extend(MAGIC);
         bytes.extend(VERSION.to_be_bytes());
         put_log_id(Some(id), &mut bytes);
-        let loss = "until this works again, the node starts with older cluster metadata";
-        self.0.put(disk, &dir.join("committed"), &bytes, loss);
+        let consequence = "until this works again, the node starts with older cluster metadata";
+        self.0.put(disk, &dir.join("committed"), &bytes, consequence);
     }
 }
 
-/// Reads the newest entry known to be committed. `None` if the file is missing or invalid.
+/// Reads the id of the newest metadata log entry known to be committed. `None` if the file is missing or invalid.
 pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<LogId>, FileError> {
     let bytes = in_place::read::<LEN>(disk, &dir.join("committed"))?;
     Ok(bytes.and_then(|bytes| {

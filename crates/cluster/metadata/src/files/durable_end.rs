@@ -34,6 +34,7 @@ pub(crate) fn path(dir: &Path) -> PathBuf {
 }
 
 impl DurableEnd {
+    /// Encodes the marker of how far the metadata log is synced, without its checksum.
     fn encode(self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(LEN);
         bytes.extend(MAGIC);
@@ -66,9 +67,9 @@ pub(crate) struct DurableEndFile(InPlaceFile);
 impl DurableEndFile {
     /// Records how far the log is synced.
     pub(crate) fn put(&mut self, disk: &dyn Disk, dir: &Path, end: DurableEnd) {
-        let loss = "until this works again, damage to the last entry of the metadata log will be mistaken for \
+        let consequence = "until this works again, damage to the last entry of the metadata log will be mistaken for \
                     an unfinished write";
-        self.0.put(disk, &path(dir), &end.encode(), loss);
+        self.0.put(disk, &path(dir), &end.encode(), consequence);
     }
 }
 

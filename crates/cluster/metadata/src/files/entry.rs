@@ -19,7 +19,7 @@ const VOTERS: u8 = 2;
 /// The format version of new voter sets.
 const VOTERS_VERSION: u8 = 1;
 
-/// Appends term, leader, kind and content. The enclosing frame holds the index.
+/// Appends a Raft log entry's term, leader, kind and content. The enclosing frame holds the index.
 pub(crate) fn encode(entry: &Entry, bytes: &mut Vec<u8>) {
     bytes.extend(entry.log_id.leader_id.term.to_be_bytes());
     bytes.extend(entry.log_id.leader_id.node_id.0.to_be_bytes());
@@ -27,7 +27,7 @@ pub(crate) fn encode(entry: &Entry, bytes: &mut Vec<u8>) {
         EntryPayload::Blank => bytes.push(BLANK),
         EntryPayload::Normal(batch) => {
             bytes.push(RECORDS);
-            bytes.extend(batch.base.to_be_bytes());
+            bytes.extend(batch.base_version.to_be_bytes());
             put_records(&batch.records, bytes);
         }
         EntryPayload::Membership(voters) => {
@@ -37,18 +37,18 @@ pub(crate) fn encode(entry: &Entry, bytes: &mut Vec<u8>) {
     }
 }
 
-/// Decodes an entry that takes up all of `bytes`.
+/// Decodes a Raft log entry that takes up all of `bytes`.
 pub(crate) fn decode(bytes: &[u8], index: u64) -> Result<Entry, String> {
     let mut cursor = Cursor(bytes);
-    let short = || "entry is truncated".to_owned();
-    let term = cursor.u64().ok_or_else(short)?;
-    let node = NodeId(cursor.i32().ok_or_else(short)?);
-    let payload = match cursor.u8().ok_or_else(short)? {
+    let truncated = || "entry is truncated".to_owned();
+    let term = cursor.u64().ok_or_else(truncated)?;
+    let node = NodeId(cursor.i32().ok_or_else(truncated)?);
+    let payload = match cursor.u8().ok_or_else(truncated)? {
         BLANK => EntryPayload::Blank,
         RECORDS => {
-            let base = cursor.u64().ok_or_else(short)?;
+            let base_version = cursor.u64().ok_or_else(truncated)?;
             let records = Arc::new(take_records(&mut cursor)?);
-            EntryPayload::Normal(Batch::new(base, records))
+            EntryPayload::Normal(Batch::new(base_version, records))
         }
         VOTERS => EntryPayload::Membership(take_voters(&mut cursor)?),
         kind => return Err(format!("entry of unknown kind {kind}")),
@@ -68,20 +68,22 @@ pub(crate) fn put_records(records: &[MetadataRecord], bytes: &mut Vec<u8>) {
 
 /// The number of bytes that [`put_records`] would append.
 pub(crate) fn records_len(records: &[MetadataRecord]) -> usize {
-    let mut one = Vec::new();
+    let mut buffer = Vec::new();
     let sizes = records.iter().map(|record| {
-        one.clear();
-        record.encode(&mut one);
-        4 + one.len()
+        buffer.clear();
+        record.encode(&mut buffer);
+        4 + buffer.len()
     });
     4 + sizes.sum::<usize>()
 }
 
+/// Reads a count and that many length-prefixed metadata records.
 pub(crate) fn take_records(cursor: &mut Cursor<'_>) -> Result<Vec<MetadataRecord>, String> {
     let count = cursor.u32().ok_or("records are truncated")?;
     // A record takes at least five bytes, so the remaining bytes limit the allocation.
-    let fits = cursor.0.len() / 5;
-    let mut records = Vec::with_capacity(fits.min(usize::try_from(count).unwrap_or(fits)));
+    let max_count = cursor.0.len() / 5;
+    let mut records =
+        Vec::with_capacity(max_count.min(usize::try_from(count).unwrap_or(max_count)));
     for _ in 0..count {
         let record = cursor.sized().ok_or("records are truncated")?;
         records.push(MetadataRecord::decode(record).map_err(|error| error.to_string())?);
@@ -96,6 +98,7 @@ struct Voters {
     nodes: BTreeMap<NodeId, Voter>,
 }
 
+/// Appends a Raft membership with a length prefix and a format version.
 fn put_voters(membership: &Membership, bytes: &mut Vec<u8>) {
     let voters = Voters {
         configs: membership.get_joint_config().clone(),
@@ -108,6 +111,7 @@ fn put_voters(membership: &Membership, bytes: &mut Vec<u8>) {
     });
 }
 
+/// Reads a Raft membership that has a length prefix and a format version.
 fn take_voters(cursor: &mut Cursor<'_>) -> Result<Membership, String> {
     let bytes = cursor.sized().ok_or("voter set is truncated")?;
     match bytes.split_first() {

@@ -37,10 +37,10 @@ impl FileError {
         move |source| FileError::Io { path, source }
     }
 
-    /// Converts to an I/O error. A full disk keeps its error kind, so that callers can recognize it with [`is_full`].
+    /// Converts to an I/O error. A full disk keeps its error kind, so that callers can recognize it with [`is_disk_full`].
     pub(crate) fn into_io(self) -> io::Error {
         match self {
-            FileError::Io { source, .. } if is_full(&source) => source,
+            FileError::Io { source, .. } if is_disk_full(&source) => source,
             error => io::Error::other(error),
         }
     }
@@ -56,6 +56,6 @@ impl FileError {
 
 /// Whether a write failed only because the disk is full. Do not use it for syncs: after a failed sync,
 /// it is unknown what is durable.
-pub(crate) fn is_full(error: &io::Error) -> bool {
+pub(crate) fn is_disk_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

@@ -22,15 +22,15 @@ pub(super) struct InPlaceFile {
 }
 
 impl InPlaceFile {
-    /// Writes `content` and its checksum. A failure is only logged, with `loss` as the description of its consequence.
-    pub(super) fn put(&mut self, disk: &dyn Disk, path: &Path, content: &[u8], loss: &str) {
-        let put = self.try_put(disk, path, content);
-        if let Err(error) = &put
+    /// Overwrites the file with `content` and its checksum, without a sync. Only the first of consecutive failures is logged, with its `consequence`.
+    pub(super) fn put(&mut self, disk: &dyn Disk, path: &Path, content: &[u8], consequence: &str) {
+        let result = self.try_put(disk, path, content);
+        if let Err(error) = &result
             && !self.failed
         {
-            tracing::warn!(file = %path.display(), %error, "cannot write this file; {loss}");
+            tracing::warn!(file = %path.display(), %error, "cannot write this file; {consequence}");
         }
-        self.failed = put.is_err();
+        self.failed = result.is_err();
     }
 
     fn try_put(&mut self, disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<()> {
@@ -55,14 +55,14 @@ pub(super) fn read<const LEN: usize>(
     let mut bytes = [0; LEN];
     let file = disk.open(path, OpenMode::Read).map_err(FileError::io(path))?;
     match file.read_exact_at(&mut bytes, 0) {
-        Ok(()) => Ok(is_valid(&bytes).then_some(bytes)),
+        Ok(()) => Ok(has_valid_checksum(&bytes).then_some(bytes)),
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
         Err(error) => Err(FileError::io(path)(error)),
     }
 }
 
 /// Whether the last four bytes are the checksum of those before them.
-pub(super) fn is_valid(bytes: &[u8]) -> bool {
-    let parts = bytes.len().checked_sub(4).and_then(|cut| bytes.split_at_checked(cut));
+pub(super) fn has_valid_checksum(bytes: &[u8]) -> bool {
+    let parts = bytes.len().checked_sub(4).and_then(|crc_start| bytes.split_at_checked(crc_start));
     parts.is_some_and(|(covered, crc)| crc32c(covered).to_be_bytes() == crc)
 }

@@ -28,6 +28,7 @@ const SLOT_BYTES: usize = 8_192;
 
 /// How far a node can rely on its metadata directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:2574221:Trust:DirectoryTrust"]
 pub enum Trust {
     /// There is no sign that the directory is a copy or has lost data.
     #[default]
@@ -50,12 +51,12 @@ pub(crate) struct IncarnationState {
     /// The node has registered in a cluster, and has not shut down cleanly since.
     pub(crate) is_in_use: bool,
     /// The directory was copied while it was in use, and the node has not told the controller yet.
-    pub(crate) is_unsure: bool,
+    pub(crate) was_copied_in_use: bool,
     /// The broker epoch in which each of the node's other log directories was last used.
     pub(crate) directories: BTreeMap<Uuid, i64>,
     /// The creation time of the file to which this slot was written. A copy keeps the original's time until its node has
     /// registered.
-    pub(crate) born_ns: Option<i128>,
+    pub(crate) created_ns: Option<i128>,
 }
 
 /// The open file.
@@ -74,23 +75,26 @@ fn path(dir: &Path) -> PathBuf {
 }
 
 impl IncarnationFile {
-    /// Opens the file and reads its newer valid slot. A missing or damaged file yields `None`, and so claims no more than an
-    /// empty directory.
+    /// Opens the file that records the data directory's incarnation, a counter that exposes old copies of the directory. It has two slots that are written in turn; this reads the newer valid one.
+    ///
+    /// A missing or damaged file yields `None`, like an empty directory.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
     ) -> Result<(IncarnationFile, Option<IncarnationState>), FileError> {
-        let mut opened = IncarnationFile { disk, dir: dir.to_owned(), file: None, sequence: 0 };
+        let mut incarnation_file =
+            IncarnationFile { disk, dir: dir.to_owned(), file: None, sequence: 0 };
         let path = path(dir);
-        if !opened.disk.exists(&path) {
-            return Ok((opened, None));
+        if !incarnation_file.disk.exists(&path) {
+            return Ok((incarnation_file, None));
         }
 
-        let file = opened.disk.open(&path, OpenMode::Write).map_err(FileError::io(&path))?;
+        let file =
+            incarnation_file.disk.open(&path, OpenMode::Write).map_err(FileError::io(&path))?;
         let mut bytes = vec![0; 2 * SLOT_BYTES];
         match file.read_exact_at(&mut bytes, 0) {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                return Ok((opened, None));
+                return Ok((incarnation_file, None));
             }
             read => read.map_err(FileError::io(&path))?,
         }
@@ -99,30 +103,32 @@ impl IncarnationFile {
         file.sync_data().map_err(FileError::io(&path))?;
         let newest =
             bytes.chunks(SLOT_BYTES).filter_map(decode).max_by_key(|(sequence, _)| *sequence);
-        opened.file = Some(file);
-        opened.sequence = newest.as_ref().map_or(0, |(sequence, _)| *sequence);
-        Ok((opened, newest.map(|(_, stored)| stored)))
+        incarnation_file.file = Some(file);
+        incarnation_file.sequence = newest.as_ref().map_or(0, |(sequence, _)| *sequence);
+        Ok((incarnation_file, newest.map(|(_, state)| state)))
     }
 
     /// When the file was created, if it exists and the file system knows.
-    pub(crate) fn born_ns(&self) -> Option<i128> {
+    pub(crate) fn created_ns(&self) -> Option<i128> {
         self.file.as_ref()?.born_ns()
     }
 
-    /// Makes `stored` durable.
-    pub(crate) fn write(&mut self, stored: &IncarnationState) -> io::Result<()> {
+    /// Writes `state` durably to the older of the file's two slots, so that a crash leaves the old state or the new one.
+    pub(crate) fn write(&mut self, state: &IncarnationState) -> io::Result<()> {
         let file = match &self.file {
             Some(file) => file.clone(),
             None => self.disk.open(&path(&self.dir), OpenMode::Create)?,
         };
         let sequence = self.sequence.saturating_add(1);
-        let born_ns = stored.born_ns.or_else(|| file.born_ns());
-        let mut bytes = encode(sequence, &IncarnationState { born_ns, ..stored.clone() });
+        let born_ns = state.created_ns.or_else(|| file.born_ns());
+        let mut bytes =
+            encode(sequence, &IncarnationState { created_ns: born_ns, ..state.clone() });
         if bytes.len() > SLOT_BYTES {
             return Err(io::Error::other("too many nodes for the file"));
         }
 
         let mut position = (sequence % 2) * SLOT_BYTES as u64;
+        // A new file gets both slots at once, so that later writes need no more disk space.
         if self.file.is_none() {
             bytes.resize(SLOT_BYTES, 0);
             bytes = bytes.repeat(2);
@@ -141,10 +147,10 @@ impl IncarnationFile {
     }
 }
 
-pub(crate) fn encode(sequence: u64, stored: &IncarnationState) -> Vec<u8> {
+pub(crate) fn encode(sequence: u64, state: &IncarnationState) -> Vec<u8> {
     let mut bytes = [&MAGIC[..], &VERSION.to_be_bytes(), &sequence.to_be_bytes()].concat();
     // Encoding to memory cannot fail for these types.
-    put_sized(&mut bytes, |bytes| bytes.extend(postcard::to_stdvec(stored).unwrap_or_default()));
+    put_sized(&mut bytes, |bytes| bytes.extend(postcard::to_stdvec(state).unwrap_or_default()));
     bytes.extend(crc32c(&bytes).to_be_bytes());
     bytes
 }

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 
 use super::entry::records_len;
 use super::recovery::RecoveredLog;
-use super::segment::{self, Origin};
+use super::segment::{self, RollReason};
 use super::writer::{Frame, Job, Writer};
 use crate::ids::NodeId;
 use crate::limits::MESSAGE_BYTES;
@@ -28,31 +28,31 @@ use crate::record::MetadataRecord;
 #[derive(Clone, Debug)]
 pub(crate) struct LogStore {
     writer: Writer,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<MemoryLog>>,
     vote: Option<Vote>,
     /// The newest entry that was known to be committed when the node started.
     committed: Option<LogId>,
     /// Bytes appended since the counter was last reset.
-    grown: Arc<AtomicU64>,
+    bytes_since_snapshot: Arc<AtomicU64>,
     /// Whether no other node is or was a member.
-    alone: Arc<AtomicBool>,
+    is_alone: Arc<AtomicBool>,
 }
 
 /// The in-memory log. Its lock is held only briefly, never during I/O.
 #[derive(Debug)]
-struct State {
+struct MemoryLog {
     purged: Option<LogId>,
     /// Entries with consecutive indexes.
     entries: VecDeque<Entry>,
 }
 
-impl State {
-    fn last(&self) -> Option<LogId> {
+impl MemoryLog {
+    fn last_log_id(&self) -> Option<LogId> {
         self.entries.back().map(|entry| entry.log_id).or(self.purged)
     }
 
     /// The number of entries before `index`.
-    fn before(&self, index: u64) -> usize {
+    fn count_before(&self, index: u64) -> usize {
         let first = self.entries.front().map_or(index, |entry| entry.log_id.index);
         usize::try_from(index.saturating_sub(first)).unwrap_or(usize::MAX).min(self.entries.len())
     }
@@ -64,11 +64,18 @@ impl LogStore {
         recovered: RecoveredLog,
         vote: Option<Vote>,
         committed: Option<LogId>,
-        grown: Arc<AtomicU64>,
-        alone: Arc<AtomicBool>,
+        bytes_since_snapshot: Arc<AtomicU64>,
+        is_alone: Arc<AtomicBool>,
     ) -> LogStore {
-        let state = State { purged: recovered.purged, entries: recovered.entries };
-        LogStore { writer, state: Arc::new(Mutex::new(state)), vote, committed, grown, alone }
+        let state = MemoryLog { purged: recovered.purged, entries: recovered.entries };
+        LogStore {
+            writer,
+            state: Arc::new(Mutex::new(state)),
+            vote,
+            committed,
+            bytes_since_snapshot,
+            is_alone,
+        }
     }
 
     /// Keeps openraft from resuming as leader without an election. The directory may be an old copy, and the node would give its
@@ -81,15 +88,17 @@ impl LogStore {
 }
 
 /// Whether every start of a node writes an equivalent entry again.
-fn is_renewed(entry: &Entry) -> bool {
+fn is_rewritten_on_start(entry: &Entry) -> bool {
     match &entry.payload {
         EntryPayload::Blank => true,
-        EntryPayload::Normal(batch) => batch.records.iter().all(MetadataRecord::is_renewed),
+        EntryPayload::Normal(batch) => {
+            batch.records.iter().all(MetadataRecord::is_rewritten_on_start)
+        }
         EntryPayload::Membership(_) => false,
     }
 }
 
-fn failed_logs(error: &io::Error) -> StorageError {
+fn log_write_error(error: &io::Error) -> StorageError {
     StorageIOError::write_logs(error).into()
 }
 
@@ -100,13 +109,13 @@ impl RaftLogReader<Types> for LogStore {
     ) -> Result<Vec<Entry>, StorageError> {
         let state = self.state.lock();
         let start = match range.start_bound() {
-            Bound::Included(index) => state.before(*index),
-            Bound::Excluded(index) => state.before(index.saturating_add(1)),
+            Bound::Included(index) => state.count_before(*index),
+            Bound::Excluded(index) => state.count_before(index.saturating_add(1)),
             Bound::Unbounded => 0,
         };
         let end = match range.end_bound() {
-            Bound::Included(index) => state.before(index.saturating_add(1)),
-            Bound::Excluded(index) => state.before(*index),
+            Bound::Included(index) => state.count_before(index.saturating_add(1)),
+            Bound::Excluded(index) => state.count_before(*index),
             Bound::Unbounded => state.entries.len(),
         };
         Ok(state.entries.iter().take(end).skip(start).cloned().collect())
@@ -120,15 +129,15 @@ impl RaftLogReader<Types> for LogStore {
     ) -> Result<Vec<Entry>, StorageError> {
         let mut entries = self.try_get_log_entries(start..end).await?;
         let mut bytes = 0;
-        let fit = entries.iter().take_while(|entry| {
+        let fitting = entries.iter().take_while(|entry| {
             let fits = bytes < MESSAGE_BYTES;
             if let EntryPayload::Normal(batch) = &entry.payload {
                 bytes += records_len(&batch.records);
             }
             fits
         });
-        let fit = fit.count();
-        entries.truncate(fit);
+        let fitting = fitting.count();
+        entries.truncate(fitting);
         Ok(entries)
     }
 }
@@ -138,7 +147,7 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError> {
         let state = self.state.lock();
-        Ok(LogState { last_purged_log_id: state.purged, last_log_id: state.last() })
+        Ok(LogState { last_purged_log_id: state.purged, last_log_id: state.last_log_id() })
     }
 
     async fn get_log_reader(&mut self) -> LogStore {
@@ -159,13 +168,14 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(self.vote)
     }
 
+    /// Records the commit index, without waiting for the write.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
         self.committed = committed;
-        // A node that is alone commits its whole log at every start.
+        // A single-node cluster commits its whole log at every start.
         if let Some(id) = committed
-            && !self.alone.load(Ordering::Acquire)
+            && !self.is_alone.load(Ordering::Acquire)
         {
-            self.writer.send(Job::Committed { id }).map_err(|error| failed_logs(&error))?;
+            self.writer.send(Job::Committed { id }).map_err(|error| log_write_error(&error))?;
         }
         Ok(())
     }
@@ -174,6 +184,7 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(self.committed)
     }
 
+    /// Adds entries to the in-memory log, and queues them for the writer thread, which runs `callback` once they are durable.
     async fn append<I>(
         &mut self,
         entries: I,
@@ -193,65 +204,76 @@ impl RaftLogStorage<Types> for LogStore {
         for entry in &entries {
             match &entry.payload {
                 EntryPayload::Membership(members) if members.nodes().count() > 1 => {
-                    self.alone.store(false, Ordering::Release);
+                    self.is_alone.store(false, Ordering::Release);
                 }
                 EntryPayload::Normal(batch) => batch.proposed.set(),
                 EntryPayload::Membership(_) | EntryPayload::Blank => {}
             }
         }
 
-        let is_renewed = self.alone.load(Ordering::Acquire) && entries.iter().all(is_renewed);
-        self.grown.fetch_add(u64::try_from(bytes.len()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        // A single node may delay such entries on a full disk, because its next start writes them again.
+        let is_renewed =
+            self.is_alone.load(Ordering::Acquire) && entries.iter().all(is_rewritten_on_start);
+        self.bytes_since_snapshot
+            .fetch_add(u64::try_from(bytes.len()).unwrap_or(u64::MAX), Ordering::Relaxed);
         let previous = {
             let mut state = self.state.lock();
-            let previous = state.last();
+            let previous = state.last_log_id();
             state.entries.extend(entries);
             previous
         };
-        let frame = Frame { bytes, previous, last, is_renewed };
-        self.writer.send(Job::Append { frame, done: callback }).map_err(|error| failed_logs(&error))
+        let frame = Frame { bytes, previous, last, is_rewritten_on_start: is_renewed };
+        self.writer
+            .send(Job::Append { frame, done: callback })
+            .map_err(|error| log_write_error(&error))
     }
 
+    /// Drops the entries from `from` on. On disk this starts a new segment, so that no durable byte is overwritten.
     async fn truncate(&mut self, from: LogId) -> Result<(), StorageError> {
         let previous = {
             let mut state = self.state.lock();
-            let keep = state.before(from.index);
-            if keep == state.entries.len() {
+            let retained_count = state.count_before(from.index);
+            if retained_count == state.entries.len() {
                 return Ok(());
             }
-            state.entries.truncate(keep);
-            state.last()
+            state.entries.truncate(retained_count);
+            state.last_log_id()
         };
         self.writer
-            .run(|done| Job::Begin { origin: Origin::Truncated, previous, done })
+            .run(|done| Job::RollSegment { origin: RollReason::Truncated, previous, done })
             .await
-            .map_err(|error| failed_logs(&error))
+            .map_err(|error| log_write_error(&error))
     }
 
+    /// Drops the entries up to `upto`, which a snapshot covers. If the snapshot reaches past the log's end, the log continues in a new segment.
     async fn purge(&mut self, upto: LogId) -> Result<(), StorageError> {
-        let beyond_the_end = {
+        let needs_new_segment = {
             let mut state = self.state.lock();
             // After a crash while a snapshot was installed, entries of an earlier term can reach past it. They go too.
-            let beyond = state.last().is_none_or(|last| last.index < upto.index || last < upto);
-            let gone = if beyond {
+            let is_past_end =
+                state.last_log_id().is_none_or(|last| last.index < upto.index || last < upto);
+            let purged_count = if is_past_end {
                 state.entries.len()
             } else {
-                state.before(upto.index.saturating_add(1))
+                state.count_before(upto.index.saturating_add(1))
             };
-            state.entries.drain(..gone);
+            state.entries.drain(..purged_count);
             if state.purged.is_some_and(|purged| purged.index >= upto.index) {
                 return Ok(());
             }
             state.purged = Some(upto);
-            beyond
+            is_past_end
         };
-        if beyond_the_end {
+        if needs_new_segment {
             let previous = Some(upto);
             self.writer
-                .run(|done| Job::Begin { origin: Origin::Snapshot, previous, done })
+                .run(|done| Job::RollSegment { origin: RollReason::Snapshot, previous, done })
                 .await
-                .map_err(|error| failed_logs(&error))?;
+                .map_err(|error| log_write_error(&error))?;
         }
-        self.writer.run(|done| Job::Purge { upto, done }).await.map_err(|error| failed_logs(&error))
+        self.writer
+            .run(|done| Job::Purge { upto, done })
+            .await
+            .map_err(|error| log_write_error(&error))
     }
 }

@@ -15,7 +15,7 @@ use openraft::EntryPayload;
 
 use super::durable_end::{self, DurableEnd, DurableEndFile};
 use super::error::FileError;
-use super::segment::{self, HEADER_LEN, Header, Origin};
+use super::segment::{self, HEADER_LEN, Header, RollReason};
 use crate::limits::{FRAME_BYTES_MAX, SEGMENT_BYTES_MAX};
 use crate::quorum::types::{Entry, LogId, StoredMembership};
 
@@ -38,18 +38,18 @@ pub(crate) struct RecoveredLog {
     pub(crate) entries: VecDeque<Entry>,
 }
 
-/// Reads all segments and truncates an unacknowledged tail.
+/// Reads all segments of the metadata log and truncates an unacknowledged tail. A missing segment is an error.
 pub(crate) fn recover(disk: &dyn Disk, dir: &Path) -> Result<RecoveredLog, FileError> {
     let mut sequences: Vec<u64> = disk
         .read_dir(dir)
         .map_err(FileError::io(dir))?
         .iter()
-        .filter_map(|entry| segment::sequence(&entry.name))
+        .filter_map(|entry| segment::parse_sequence(&entry.name))
         .collect();
 
     sequences.sort_unstable();
-    let durable = durable_end::read(disk, dir)?;
-    if let Some(end) = durable.filter(|end| sequences.last() < Some(&end.sequence)) {
+    let synced_end = durable_end::read(disk, dir)?;
+    if let Some(end) = synced_end.filter(|end| sequences.last() < Some(&end.sequence)) {
         let path = segment::path(dir, end.sequence);
         return Err(FileError::damaged(&path, 0, "the segment is missing"));
     }
@@ -60,25 +60,26 @@ pub(crate) fn recover(disk: &dyn Disk, dir: &Path) -> Result<RecoveredLog, FileE
         if index > 0 && sequences.get(index - 1) != sequence.checked_sub(1).as_ref() {
             return Err(FileError::damaged(&path, 0, "the segment before it is missing"));
         }
-        let durable = durable.filter(|end| end.sequence == *sequence);
-        log.read(disk, dir, *sequence, index + 1 == sequences.len(), durable)?;
+        let synced_end = synced_end.filter(|end| end.sequence == *sequence);
+        log.read_segment(disk, dir, *sequence, index + 1 == sequences.len(), synced_end)?;
     }
     Ok(log)
 }
 
 /// Whether the directory has neither a snapshot nor a log entry. A file that cannot be read counts as having one.
 pub(crate) fn is_empty(disk: &dyn Disk, dir: &Path) -> bool {
-    let has_entry = |name: &str| match segment::sequence(name) {
+    let has_entry = |name: &str| match segment::parse_sequence(name) {
+        // The first segment can exist with nothing but its header.
         Some(1) => disk.read(&dir.join(name), SEGMENT_BYTES_MAX).map_or(true, |bytes| {
             let is_durable = durable_end::read(disk, dir)
                 .is_ok_and(|end| end.is_some_and(|end| end.len > HEADER_LEN as u64));
-            is_durable || bytes.get(HEADER_LEN..).and_then(segment::frame).is_some()
+            is_durable || bytes.get(HEADER_LEN..).and_then(segment::read_frame).is_some()
         }),
         Some(_) => true,
         None => name.ends_with(".snapshot"),
     };
     !disk.exists(dir)
-        || disk.read_dir(dir).is_ok_and(|names| !names.iter().any(|it| has_entry(&it.name)))
+        || disk.read_dir(dir).is_ok_and(|names| !names.iter().any(|entry| has_entry(&entry.name)))
 }
 
 /// Syncs what recovery has read. A killed process may have left bytes and file names in the page
@@ -101,7 +102,7 @@ pub(crate) fn sync_recovered(
 
     disk.sync_dir(dir).map_err(FileError::io(dir))?;
     // Sync the directory's own name too. Once the log has an entry, that has been done.
-    if log.last().is_none()
+    if log.last_log_id().is_none()
         && let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty())
     {
         disk.sync_dir(parent).map_err(FileError::io(parent))?;
@@ -116,7 +117,7 @@ pub(crate) fn sync_recovered(
 }
 
 impl RecoveredLog {
-    pub(crate) fn last(&self) -> Option<LogId> {
+    pub(crate) fn last_log_id(&self) -> Option<LogId> {
         self.entries.back().map(|entry| entry.log_id).or(self.purged)
     }
 
@@ -130,8 +131,8 @@ impl RecoveredLog {
             .is_some_and(|entry| entry.log_id == *id)
     }
 
-    /// The newest members of the quorum, if the log has an entry about them.
-    pub(crate) fn members(&self) -> Option<StoredMembership> {
+    /// The newest Raft membership in the log, if it has one.
+    pub(crate) fn last_membership(&self) -> Option<StoredMembership> {
         self.entries.iter().rev().find_map(|entry| match &entry.payload {
             EntryPayload::Membership(members) => {
                 Some(StoredMembership::new(Some(entry.log_id), members.clone()))
@@ -140,21 +141,22 @@ impl RecoveredLog {
         })
     }
 
-    /// Reads one segment and appends its entries. An unfinished header or tail is removed only in the `newest` segment, and only
-    /// past its `durable` end. Anywhere else it is damage.
-    fn read(
+    /// Reads one segment of the metadata log and appends its entries. A frame holds the entries of one append.
+    ///
+    /// An unfinished header or tail is removed only in the newest segment, and only past `synced_end`. Anywhere else it is damage.
+    fn read_segment(
         &mut self,
         disk: &dyn Disk,
         dir: &Path,
         sequence: u64,
-        newest: bool,
-        durable: Option<DurableEnd>,
+        is_newest: bool,
+        synced_end: Option<DurableEnd>,
     ) -> Result<(), FileError> {
         let path = segment::path(dir, sequence);
         let bytes_max = SEGMENT_BYTES_MAX + u64::try_from(FRAME_BYTES_MAX).unwrap_or(u64::MAX);
         let bytes = disk.read(&path, bytes_max).map_err(FileError::io(&path))?;
         let Some(header) = Header::decode(&path, &bytes)? else {
-            if newest && durable.is_none() && !segment::any_frame(&bytes) {
+            if is_newest && synced_end.is_none() && !segment::contains_frame(&bytes) {
                 // The process died while creating it. Its sequence number can be used again.
                 tracing::info!(file = %path.display(), "removed an unfinished segment of the metadata log");
                 disk.remove_file(&path).map_err(FileError::io(&path))?;
@@ -172,10 +174,10 @@ impl RecoveredLog {
         let mut position = HEADER_LEN;
         let mut last_index = None;
         while let Some(rest) = bytes.get(position..).filter(|rest| !rest.is_empty()) {
-            let Some((body, len)) = segment::frame(rest) else {
-                check_reaches(durable, &path, position)?;
+            let Some((body, len)) = segment::read_frame(rest) else {
+                check_reaches_durable_end(synced_end, &path, position)?;
                 let following = rest.get(1..).unwrap_or_default();
-                if !newest || segment::any_frame(following) {
+                if !is_newest || segment::contains_frame(following) {
                     let reason =
                         "a frame's checksum does not match, and acknowledged frames follow it";
                     return Err(FileError::damaged(&path, position, reason));
@@ -187,16 +189,16 @@ impl RecoveredLog {
                     bytes = rest.len(),
                     "truncated the unacknowledged tail of the metadata log"
                 );
-                cut(disk, &path, position)?;
+                truncate_file(disk, &path, position)?;
                 break;
             };
 
-            let entries = segment::entries(body)
+            let entries = segment::decode_entries(body)
                 .map_err(|reason| FileError::damaged(&path, position, reason))?;
             for entry in entries {
                 let index = entry.log_id.index;
-                if self.last().is_some_and(|last| last.index.checked_add(1) != Some(index)) {
-                    let reason = format!("entry {index} does not follow {:?}", self.last());
+                if self.last_log_id().is_some_and(|last| last.index.checked_add(1) != Some(index)) {
+                    let reason = format!("entry {index} does not follow {:?}", self.last_log_id());
                     return Err(FileError::damaged(&path, position, reason));
                 }
                 last_index = Some(index);
@@ -205,7 +207,7 @@ impl RecoveredLog {
             position += len;
         }
 
-        check_reaches(durable, &path, position)?;
+        check_reaches_durable_end(synced_end, &path, position)?;
         self.segments.push_back(Segment {
             sequence,
             last_index,
@@ -214,36 +216,40 @@ impl RecoveredLog {
         Ok(())
     }
 
-    /// Applies a segment's header: truncates the entries that the new segment supersedes.
+    /// Applies a segment's header, which names the entry that the segment follows: drops the entries after that one, and fails if the log does not fit.
     fn apply_header(&mut self, header: &Header, path: &Path) -> Result<(), FileError> {
-        let ours = self.last();
-        let theirs = header.previous;
-        if self.segments.is_empty() || header.origin == Origin::Snapshot {
+        let log_end = self.last_log_id();
+        let previous = header.previous;
+        if self.segments.is_empty() || header.roll_reason == RollReason::Snapshot {
             self.entries.clear();
-            self.purged = theirs;
+            self.purged = previous;
             return Ok(());
         }
 
-        let fits = match header.origin {
-            Origin::Full | Origin::Snapshot => ours == theirs,
-            Origin::Truncated => theirs.map(|id| id.index) < ours.map(|id| id.index),
+        let fits = match header.roll_reason {
+            RollReason::Full | RollReason::Snapshot => log_end == previous,
+            RollReason::Truncated => previous.map(|id| id.index) < log_end.map(|id| id.index),
         };
         if !fits {
-            let reason = format!("the segment follows {theirs:?}, the log ends at {ours:?}");
+            let reason = format!("the segment follows {previous:?}, the log ends at {log_end:?}");
             return Err(FileError::damaged(path, 0, reason));
         }
 
-        let keep = theirs.map(|id| id.index);
-        while self.entries.back().is_some_and(|entry| Some(entry.log_id.index) > keep) {
+        let last_retained_index = previous.map(|id| id.index);
+        while self
+            .entries
+            .back()
+            .is_some_and(|entry| Some(entry.log_id.index) > last_retained_index)
+        {
             self.entries.pop_back();
         }
 
-        if self.last() != theirs {
+        if self.last_log_id() != previous {
             if self.entries.is_empty() {
                 // None of the entries left by older segments is still valid.
-                self.purged = theirs;
+                self.purged = previous;
             } else {
-                let reason = format!("the segment follows {theirs:?}, which is not in the log");
+                let reason = format!("the segment follows {previous:?}, which is not in the log");
                 return Err(FileError::damaged(path, 0, reason));
             }
         }
@@ -252,12 +258,12 @@ impl RecoveredLog {
 }
 
 /// Returns an error if the valid part of a segment ends before its recorded durable end.
-fn check_reaches(
-    durable: Option<DurableEnd>,
+fn check_reaches_durable_end(
+    synced_end: Option<DurableEnd>,
     path: &Path,
     position: usize,
 ) -> Result<(), FileError> {
-    match durable {
+    match synced_end {
         Some(end) if u64::try_from(position).is_ok_and(|position| position < end.len) => {
             let reason =
                 format!("the file durable-end says that the first {} bytes were durable", end.len);
@@ -268,7 +274,7 @@ fn check_reaches(
 }
 
 /// Truncates a file at `position`, and syncs it.
-fn cut(disk: &dyn Disk, path: &Path, position: usize) -> Result<(), FileError> {
+fn truncate_file(disk: &dyn Disk, path: &Path, position: usize) -> Result<(), FileError> {
     let file = disk.open(path, OpenMode::Write).map_err(FileError::io(path))?;
     let len = u64::try_from(position).unwrap_or(u64::MAX);
     file.set_len(len).and_then(|()| file.sync_data()).map_err(FileError::io(path))

@@ -29,7 +29,7 @@ const FRAME_HEADER_LEN: usize = 4 + 4 + 4;
 
 /// Why a segment was created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Origin {
+pub(crate) enum RollReason {
     /// The previous segment was full, or this is the first.
     Full,
     /// The log was truncated after `previous`.
@@ -41,7 +41,7 @@ pub(crate) enum Origin {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     pub(crate) sequence: u64,
-    pub(crate) origin: Origin,
+    pub(crate) roll_reason: RollReason,
     /// The entry before the first one in this segment.
     pub(crate) previous: Option<LogId>,
 }
@@ -51,7 +51,7 @@ pub(crate) fn path(dir: &Path, sequence: u64) -> PathBuf {
 }
 
 /// Parses the sequence number from a segment's file name.
-pub(crate) fn sequence(name: &str) -> Option<u64> {
+pub(crate) fn parse_sequence(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".log")?;
     (digits.len() == 20).then(|| digits.parse().ok())?
 }
@@ -62,10 +62,10 @@ impl Header {
         let mut bytes = Vec::with_capacity(HEADER_LEN);
         bytes.extend(MAGIC);
         bytes.extend(VERSION.to_be_bytes());
-        bytes.push(match self.origin {
-            Origin::Full => 0,
-            Origin::Truncated => 1,
-            Origin::Snapshot => 2,
+        bytes.push(match self.roll_reason {
+            RollReason::Full => 0,
+            RollReason::Truncated => 1,
+            RollReason::Snapshot => 2,
         });
         bytes.extend(self.sequence.to_be_bytes());
         put_log_id(self.previous.as_ref(), &mut bytes);
@@ -74,8 +74,7 @@ impl Header {
         bytes
     }
 
-    /// Returns `None` if the header is incomplete or its checksum does not match, and an error if
-    /// the checksum matches but this version cannot read the header.
+    /// Decodes the header of a metadata log segment. Returns `None` if it is incomplete or its checksum does not match, and an error if the checksum matches but this version cannot read it.
     pub(crate) fn decode(path: &Path, bytes: &[u8]) -> Result<Option<Header>, FileError> {
         let Some((covered, crc)) =
             bytes.get(..HEADER_LEN).and_then(|header| header.split_at_checked(HEADER_LEN - 4))
@@ -100,13 +99,13 @@ impl Header {
 
         let fields = (|| {
             let origin = match cursor.u8()? {
-                0 => Origin::Full,
-                1 => Origin::Truncated,
-                2 => Origin::Snapshot,
+                0 => RollReason::Full,
+                1 => RollReason::Truncated,
+                2 => RollReason::Snapshot,
                 _ => return None,
             };
             let sequence = cursor.u64()?;
-            Some(Header { sequence, origin, previous: take_log_id(&mut cursor)? })
+            Some(Header { sequence, roll_reason: origin, previous: take_log_id(&mut cursor)? })
         })();
 
         match fields {
@@ -116,7 +115,7 @@ impl Header {
     }
 }
 
-/// Encodes the entries of one append. Their indexes are consecutive.
+/// Encodes the Raft entries of one append as a checksummed frame. Their indexes are consecutive.
 pub(crate) fn encode_frame(entries: &[Entry]) -> Vec<u8> {
     let mut bytes = vec![0; FRAME_HEADER_LEN];
     let first = entries.first().map_or(0, |entry| entry.log_id.index);
@@ -135,43 +134,43 @@ pub(crate) fn encode_frame(entries: &[Entry]) -> Vec<u8> {
 }
 
 /// Returns the body and the total length of the frame at the start of `bytes`, if it is valid.
-pub(crate) fn frame(bytes: &[u8]) -> Option<(&[u8], usize)> {
+pub(crate) fn read_frame(bytes: &[u8]) -> Option<(&[u8], usize)> {
     let mut cursor = Cursor(bytes);
     if cursor.take(4)? != FRAME_MAGIC {
         return None;
     }
 
-    let len = cursor.take(4)?;
+    let len_bytes = cursor.take(4)?;
     let crc = cursor.u32()?;
-    let count = usize::try_from(Cursor(len).u32()?).ok()?;
-    if count > FRAME_BYTES_MAX {
+    let body_len = usize::try_from(Cursor(len_bytes).u32()?).ok()?;
+    if body_len > FRAME_BYTES_MAX {
         return None;
     }
 
-    let body = cursor.take(count)?;
-    (crc32c_parts(&[len, body]) == crc).then_some((body, FRAME_HEADER_LEN + count))
+    let body = cursor.take(body_len)?;
+    (crc32c_parts(&[len_bytes, body]) == crc).then_some((body, FRAME_HEADER_LEN + body_len))
 }
 
 /// Whether a valid frame starts anywhere in `bytes`.
-pub(crate) fn any_frame(bytes: &[u8]) -> bool {
+pub(crate) fn contains_frame(bytes: &[u8]) -> bool {
     let magic_at = |position: &usize| {
         bytes.get(*position..).is_some_and(|rest| rest.starts_with(&FRAME_MAGIC))
     };
     (0..bytes.len())
         .filter(magic_at)
-        .any(|position| bytes.get(position..).is_some_and(|rest| frame(rest).is_some()))
+        .any(|position| bytes.get(position..).is_some_and(|rest| read_frame(rest).is_some()))
 }
 
-/// Decodes the entries in a frame's body.
-pub(crate) fn entries(body: &[u8]) -> Result<Vec<Entry>, String> {
+/// Decodes the Raft entries in the body of a frame, which holds one append.
+pub(crate) fn decode_entries(body: &[u8]) -> Result<Vec<Entry>, String> {
     let mut cursor = Cursor(body);
-    let short = || "frame is truncated".to_owned();
-    let first = cursor.u64().ok_or_else(short)?;
-    let count = cursor.u32().ok_or_else(short)?;
+    let truncated = || "frame is truncated".to_owned();
+    let first_index = cursor.u64().ok_or_else(truncated)?;
+    let count = cursor.u32().ok_or_else(truncated)?;
     let mut entries = Vec::new();
     for delta in 0..u64::from(count) {
-        let bytes = cursor.sized().ok_or_else(short)?;
-        let index = first.checked_add(delta).ok_or("entry index overflows")?;
+        let bytes = cursor.sized().ok_or_else(truncated)?;
+        let index = first_index.checked_add(delta).ok_or("entry index overflows")?;
         entries.push(entry::decode(bytes, index)?);
     }
     if cursor.0.is_empty() { Ok(entries) } else { Err("frame has extra bytes".to_owned()) }

@@ -19,6 +19,7 @@ fn path(dir: &Path) -> PathBuf {
     dir.join("vote")
 }
 
+/// Replaces the file with the Raft vote atomically.
 pub(crate) fn write(disk: &dyn Disk, dir: &Path, vote: &Vote) -> Result<(), FileError> {
     let mut bytes = Vec::with_capacity(LEN);
     bytes.extend(MAGIC);
@@ -32,7 +33,7 @@ pub(crate) fn write(disk: &dyn Disk, dir: &Path, vote: &Vote) -> Result<(), File
     disk.replace(&path, &bytes).map_err(FileError::io(&path))
 }
 
-/// Returns `None` if this node has never voted.
+/// Reads the stored Raft vote. Returns `None` if this node has never voted.
 pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Vote>, FileError> {
     let path = path(dir);
     if !disk.exists(&path) {

@@ -6,7 +6,7 @@
 //! fsync may drop dirty pages). Every later job fails with the reason of the first failure.
 //!
 //! A full disk is not a failure. Space for entries is allocated before they are proposed
-//! ([`super::ahead`]). If that was impossible, a job waits until there is space. On a node that is
+//! ([`super::preallocation`]). If that was impossible, a job waits until there is space. On a node that is
 //! alone, entries that every start writes again must not wait, because otherwise it could not start on
 //! a full disk. They complete at once, stay in memory, and are written before anything else. A crash
 //! before that loses them, and the next start creates them again. With other nodes, which would keep
@@ -25,12 +25,12 @@ use env::thread::{Receiver, Sender, Thread, channel};
 use openraft::storage::LogFlushed;
 use tokio::sync::oneshot;
 
-use super::ahead::{AHEAD_BYTES, Preallocator, ReservedSpace};
 use super::committed::CommittedFile;
 use super::durable_end::{DurableEnd, DurableEndFile};
-use super::error::{FileError, is_full};
+use super::error::{FileError, is_disk_full};
+use super::preallocation::{PREALLOCATED_BYTES, Preallocator, ReservedSpace};
 use super::recovery::Segment;
-use super::segment::{self, Header, Origin};
+use super::segment::{self, Header, RollReason};
 use super::vote;
 use crate::quorum::types::{LogId, Types, Vote};
 
@@ -41,9 +41,9 @@ pub(crate) enum Job {
     /// Write one frame.
     Append { frame: Frame, done: LogFlushed<Types> },
     /// Allocate this much space for future entries, or as much as there is.
-    SetAside { bytes: u64, done: Done },
+    Preallocate { bytes: u64, done: Done },
     /// Start a new segment that continues after `previous`.
-    Begin { origin: Origin, previous: Option<LogId>, done: Done },
+    RollSegment { origin: RollReason, previous: Option<LogId>, done: Done },
     /// A snapshot covers the log up to this entry, so that older segments may go.
     Purge { upto: LogId, done: Done },
     /// Store the vote.
@@ -63,7 +63,7 @@ pub(crate) struct Frame {
     /// Its last entry.
     pub(crate) last: LogId,
     /// Whether the next start writes all of these entries again, and no other node has them.
-    pub(crate) is_renewed: bool,
+    pub(crate) is_rewritten_on_start: bool,
 }
 
 /// A handle that sends jobs to the thread.
@@ -71,7 +71,7 @@ pub(crate) struct Frame {
 pub(crate) struct Writer {
     jobs: Sender<Job>,
     /// The space allocated for future entries.
-    pub(crate) ahead: ReservedSpace,
+    pub(crate) reserved_space: ReservedSpace,
     stopping: Arc<AtomicBool>,
 }
 
@@ -81,15 +81,15 @@ impl Writer {
     }
 
     /// Makes jobs that wait for disk space fail from now on.
-    pub(crate) fn end_waiting(&self) {
+    pub(crate) fn stop_waiting_for_space(&self) {
         self.stopping.store(true, Ordering::Release);
     }
 
     /// Sends a job and waits for its result.
     pub(crate) async fn run(&self, job: impl FnOnce(Done) -> Job) -> io::Result<()> {
-        let (done, answer) = oneshot::channel();
+        let (done, result) = oneshot::channel();
         self.send(job(done))?;
-        answer.await.unwrap_or_else(|_| Err(stopped()))
+        result.await.unwrap_or_else(|_| Err(stopped()))
     }
 }
 
@@ -111,25 +111,26 @@ pub(crate) struct Files {
 /// The value of `keep_from` while the whole log must be kept.
 pub(crate) const KEEP_ALL: u64 = u64::MAX;
 
-/// Starts the writer thread.
+/// Starts the thread that writes the metadata log and the Raft vote. Returns the handle that sends it jobs, and the thread.
 pub(crate) fn start(supervisor: &env::Supervisor, files: Files) -> io::Result<(Writer, Thread)> {
     let (jobs, queue) = channel();
-    let ahead = ReservedSpace::default();
+    let reserved_space = ReservedSpace::default();
     let stopping = Arc::new(AtomicBool::new(false));
-    let writer = Writer { jobs, ahead: ahead.clone(), stopping: stopping.clone() };
+    let writer =
+        Writer { jobs, reserved_space: reserved_space.clone(), stopping: stopping.clone() };
     let thread = supervisor.spawn_thread("metadata-log".to_owned(), move || {
-        let work = WriterThread {
+        let writer_thread = WriterThread {
             files,
-            open: None,
+            active_file: None,
             durable_end: DurableEndFile::default(),
             committed: CommittedFile::default(),
-            allocated: Preallocator::new(ahead),
+            preallocator: Preallocator::new(reserved_space),
             has_partial_frame: false,
-            held: VecDeque::new(),
+            deferred_frames: VecDeque::new(),
             stopping,
-            failed: None,
+            failure: None,
         };
-        work.run(&queue);
+        writer_thread.run(&queue);
     })?;
     Ok((writer, thread))
 }
@@ -138,35 +139,35 @@ pub(crate) fn start(supervisor: &env::Supervisor, files: Files) -> io::Result<(W
 struct WriterThread {
     files: Files,
     /// The newest segment; opened by the first write to it.
-    open: Option<Arc<dyn File>>,
+    active_file: Option<Arc<dyn File>>,
     durable_end: DurableEndFile,
     committed: CommittedFile,
-    allocated: Preallocator,
+    preallocator: Preallocator,
     /// Whether a write that found the disk full may have left bytes after the newest segment's end.
     has_partial_frame: bool,
     /// Frames that were acknowledged but not written, because the disk is full.
-    held: VecDeque<Frame>,
+    deferred_frames: VecDeque<Frame>,
     /// Whether the quorum is stopping, so that jobs no longer wait for disk space.
     stopping: Arc<AtomicBool>,
     /// The reason of the first failure. Once it is set, nothing more is written.
-    failed: Option<String>,
+    failure: Option<String>,
 }
 
 /// How often a job that waits for disk space is tried again.
-const ROOM_WAIT: Duration = Duration::from_millis(100);
-/// How often writing the held frames is tried again.
-const HELD_WAIT: Duration = Duration::from_secs(1);
+const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// How often writing the deferred frames is tried again.
+const DEFERRED_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl WriterThread {
-    /// Waits for the next job. Meanwhile, keeps trying to write held frames.
-    fn next(&mut self, queue: &Receiver<Job>) -> Option<Job> {
-        while !self.held.is_empty() && self.failed.is_none() {
-            match queue.recv_timeout(HELD_WAIT) {
+    /// Waits for the next job; `None` once all senders are gone. Meanwhile, keeps trying to write the frames that were deferred on a full disk.
+    fn next_job(&mut self, queue: &Receiver<Job>) -> Option<Job> {
+        while !self.deferred_frames.is_empty() && self.failure.is_none() {
+            match queue.recv_timeout(DEFERRED_RETRY_INTERVAL) {
                 Ok(job) => return Some(job),
                 Err(RecvTimeoutError::Disconnected) => return None,
                 Err(RecvTimeoutError::Timeout) => {
-                    // `unless_failed` logs a failure, and the next job reports it.
-                    let _ = self.unless_failed(|work| work.set_aside(0));
+                    // `run_unless_failed` logs a failure, and the next job reports it.
+                    let _ = self.run_unless_failed(|writer| writer.flush_and_preallocate(0));
                 }
             }
         }
@@ -175,44 +176,47 @@ impl WriterThread {
 
     /// The loop of the writer thread: carries out the jobs in order and reports each result, until it is stopped.
     fn run(mut self, queue: &Receiver<Job>) {
-        while let Some(job) = self.next(queue) {
+        while let Some(job) = self.next_job(queue) {
             match job {
                 Job::Append { frame, done } => {
-                    done.log_io_completed(self.unless_failed(|work| work.write_or_hold(frame)));
+                    done.log_io_completed(
+                        self.run_unless_failed(|writer| writer.write_or_defer(frame)),
+                    );
                 }
-                Job::SetAside { bytes, done } => {
-                    let _ = done.send(self.unless_failed(|work| work.set_aside(bytes)));
+                Job::Preallocate { bytes, done } => {
+                    let _ = done
+                        .send(self.run_unless_failed(|writer| writer.flush_and_preallocate(bytes)));
                 }
-                Job::Begin { origin, previous, done } => {
-                    let result = self.unless_failed(|work| {
-                        work.wait_for_room(|work| {
-                            work.write_held()?;
-                            work.begin(origin, previous)
+                Job::RollSegment { origin: reason, previous, done } => {
+                    let result = self.run_unless_failed(|writer| {
+                        writer.retry_while_disk_full(|writer| {
+                            writer.write_deferred()?;
+                            writer.roll_segment(reason, previous)
                         })
                     });
                     let _ = done.send(result);
                 }
                 Job::Purge { upto, done } => {
-                    let _ = done.send(self.unless_failed(|work| work.purge(upto)));
+                    let _ = done.send(self.run_unless_failed(|writer| writer.purge(upto)));
                 }
                 Job::Vote { vote, done } => {
-                    let result = self.unless_failed(|work| {
-                        work.wait_for_room(|work| {
-                            vote::write(&*work.files.disk, &work.files.dir, &vote)
+                    let result = self.run_unless_failed(|writer| {
+                        writer.retry_while_disk_full(|writer| {
+                            vote::write(&*writer.files.disk, &writer.files.dir, &vote)
                                 .map_err(FileError::into_io)
                         })
                     });
                     let _ = done.send(result);
                 }
                 Job::Committed { id } => {
-                    if self.failed.is_none() {
+                    if self.failure.is_none() {
                         self.committed.put(&*self.files.disk, &self.files.dir, &id);
                     }
                 }
                 Job::Stop { done } => {
                     // The next start writes these frames again if they cannot be written now.
-                    if self.failed.is_none() {
-                        let _ = self.write_held();
+                    if self.failure.is_none() {
+                        let _ = self.write_deferred();
                     }
                     let _ = done.send(Ok(()));
                     return;
@@ -222,119 +226,118 @@ impl WriterThread {
     }
 
     /// Runs `work`, unless an earlier job has failed. If `work` fails, all later jobs fail too.
-    fn unless_failed(
+    fn run_unless_failed(
         &mut self,
         work: impl FnOnce(&mut WriterThread) -> io::Result<()>,
     ) -> io::Result<()> {
-        if let Some(reason) = &self.failed {
+        if let Some(reason) = &self.failure {
             return Err(io::Error::other(reason.clone()));
         }
         work(self).inspect_err(|error| {
-            if is_full(error) && self.stopping.load(Ordering::Acquire) {
+            if is_disk_full(error) && self.stopping.load(Ordering::Acquire) {
                 // The disk is fine, but the quorum is stopping. Refuse further jobs without an ERROR line.
-                self.failed = Some(error.to_string());
+                self.failure = Some(error.to_string());
                 return;
             }
             let dir = self.files.dir.display();
             tracing::error!(dir = %dir, %error, "metadata log fenced after a failed write");
-            self.failed = Some(format!("{dir} is fenced after a failed write: {error}"));
+            self.failure = Some(format!("{dir} is fenced after a failed write: {error}"));
         })
     }
 
-    /// Writes a frame after all held ones. On a full disk, a frame that the next start would write again is held too, and any
-    /// other waits for space.
-    fn write_or_hold(&mut self, frame: Frame) -> io::Result<()> {
-        let written = self.write_held().and_then(|()| self.append(&frame));
-        match written {
-            Err(error) if is_full(&error) && frame.is_renewed => {
-                if self.held.is_empty() {
+    /// Writes the entries of one append, after all deferred ones. On a full disk, entries that the next start would write again are deferred and count as written. Any others wait for space.
+    fn write_or_defer(&mut self, frame: Frame) -> io::Result<()> {
+        let result = self.write_deferred().and_then(|()| self.append(&frame));
+        match result {
+            Err(error) if is_disk_full(&error) && frame.is_rewritten_on_start => {
+                if self.deferred_frames.is_empty() {
                     tracing::error!(
                         dir = %self.files.dir.display(), %error,
                         "the disk is full: the metadata log cannot record this start yet; delete topics or \
                          records, shorten retention, or enlarge the disk"
                     );
                 }
-                self.allocated.block();
-                self.held.push_back(frame);
+                self.preallocator.report_no_space();
+                self.deferred_frames.push_back(frame);
                 Ok(())
             }
-            Err(error) if is_full(&error) => self.wait_for_room(|work| {
-                work.write_held()?;
-                work.append(&frame)
+            Err(error) if is_disk_full(&error) => self.retry_while_disk_full(|writer| {
+                writer.write_deferred()?;
+                writer.append(&frame)
             }),
-            written => written,
+            result => result,
         }
     }
 
-    /// Writes the frames that were held back on a full disk, in order. Those that cannot be written stay held.
-    fn write_held(&mut self) -> io::Result<()> {
-        while let Some(frame) = self.held.pop_front() {
+    /// Writes the frames that were deferred on a full disk, in order. Those that cannot be written stay deferred.
+    fn write_deferred(&mut self) -> io::Result<()> {
+        while let Some(frame) = self.deferred_frames.pop_front() {
             if let Err(error) = self.append(&frame) {
-                self.held.push_front(frame);
+                self.deferred_frames.push_front(frame);
                 return Err(error);
             }
         }
         Ok(())
     }
 
-    /// Repeats `work` until it no longer fails for lack of disk space.
-    fn wait_for_room(
+    /// Repeats `work` until it no longer fails for lack of disk space, or the node stops.
+    fn retry_while_disk_full(
         &mut self,
         mut work: impl FnMut(&mut WriterThread) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut is_logged = false;
         loop {
             match work(self) {
-                Err(error) if is_full(&error) && !self.stopping.load(Ordering::Acquire) => {
-                    if !std::mem::replace(&mut is_logged, true) {
+                Err(error) if is_disk_full(&error) && !self.stopping.load(Ordering::Acquire) => {
+                    if !is_logged {
+                        is_logged = true;
                         tracing::error!(
                             dir = %self.files.dir.display(), %error,
                             "the disk is full: the metadata log waits for free space"
                         );
                     }
-                    env::thread::rest(ROOM_WAIT);
+                    env::thread::rest(DISK_FULL_RETRY_INTERVAL);
                 }
-                done => return done,
+                result => return result,
             }
         }
     }
 
-    /// Writes the held frames, then preallocates `bytes` for future entries. A full disk is not an error here.
-    fn set_aside(&mut self, bytes: u64) -> io::Result<()> {
-        match self.write_held() {
-            Err(error) if is_full(&error) => return Ok(()),
-            written => written?,
+    /// Writes the deferred frames, then preallocates `bytes` for future entries. A full disk is not an error here.
+    fn flush_and_preallocate(&mut self, bytes: u64) -> io::Result<()> {
+        match self.write_deferred() {
+            Err(error) if is_disk_full(&error) => return Ok(()),
+            result => result?,
         }
-        self.top_up(bytes)
+        self.preallocate(bytes)
     }
 
     /// Preallocates at least `bytes` past the end of the newest segment, as far as the disk has space.
-    fn top_up(&mut self, bytes: u64) -> io::Result<()> {
+    fn preallocate(&mut self, bytes: u64) -> io::Result<()> {
         if let Some(len) = self.files.segments.back().map(|newest| newest.len) {
-            let file = self.newest()?;
-            self.allocated.top_up(&*file, len, bytes);
+            let file = self.active_segment_file()?;
+            self.preallocator.preallocate(&*file, len, bytes);
         }
         Ok(())
     }
 
-    /// Writes and syncs a frame, in a new segment if the newest one is full.
+    /// Writes and syncs the entries of one append, in a new segment if the newest one is full. Then renews the preallocated space.
     fn append(&mut self, frame: &Frame) -> io::Result<()> {
-        let added = u64::try_from(frame.bytes.len()).unwrap_or(u64::MAX);
-        let full = self
-            .files
-            .segments
-            .back()
-            .is_none_or(|newest| newest.len.saturating_add(added) > self.files.segment_bytes);
+        let frame_len = u64::try_from(frame.bytes.len()).unwrap_or(u64::MAX);
+        let is_segment_full =
+            self.files.segments.back().is_none_or(|newest| {
+                newest.len.saturating_add(frame_len) > self.files.segment_bytes
+            });
 
-        if full {
-            match self.begin(Origin::Full, frame.previous) {
+        if is_segment_full {
+            match self.roll_segment(RollReason::Full, frame.previous) {
                 // The current segment may still have allocated space.
-                Err(error) if is_full(&error) && !self.files.segments.is_empty() => {}
-                begun => begun?,
+                Err(error) if is_disk_full(&error) && !self.files.segments.is_empty() => {}
+                result => result?,
             }
         }
 
-        let file = self.newest()?;
+        let file = self.active_segment_file()?;
         let Some(newest) = self.files.segments.back_mut() else {
             return Err(io::Error::other("no segment to append to"));
         };
@@ -342,11 +345,12 @@ impl WriterThread {
         let written = file.write_all_at(&[IoSlice::new(&frame.bytes)], newest.len);
         self.has_partial_frame |= written.is_err();
         written?;
+        // The error kind is hidden, so that a failed sync is never retried as a full disk.
         file.sync_data().map_err(io::Error::other)?;
-        newest.len += added;
+        newest.len += frame_len;
         newest.last_index = Some(frame.last.index);
         self.record_durable_end();
-        self.top_up(0)
+        self.preallocate(0)
     }
 
     /// Records that everything in the segments is durable.
@@ -358,34 +362,36 @@ impl WriterThread {
     }
 
     /// The file of the newest segment, which is opened on first use.
-    fn newest(&mut self) -> io::Result<Arc<dyn File>> {
-        if let Some(file) = &self.open {
+    fn active_segment_file(&mut self) -> io::Result<Arc<dyn File>> {
+        if let Some(file) = &self.active_file {
             return Ok(file.clone());
         }
         let sequence = self.files.segments.back().map_or(1, |newest| newest.sequence);
         let path = segment::path(&self.files.dir, sequence);
         let file = self.files.disk.open(&path, OpenMode::Write)?;
-        self.open = Some(file.clone());
+        self.active_file = Some(file.clone());
         Ok(file)
     }
 
     /// Creates the next segment durably, with a header that says it continues after the entry `previous`.
-    fn begin(&mut self, origin: Origin, previous: Option<LogId>) -> io::Result<()> {
+    fn roll_segment(&mut self, reason: RollReason, previous: Option<LogId>) -> io::Result<()> {
         self.remove_partial_frame()?;
         let sequence = self.files.segments.back().map_or(1, |newest| newest.sequence + 1);
-        let header = Header { sequence, origin, previous }.encode();
+        let header = Header { sequence, roll_reason: reason, previous }.encode();
         let path = segment::path(&self.files.dir, sequence);
         let file = self.files.disk.open(&path, OpenMode::CreateSecret)?;
 
         // The previous segment keeps its allocated space until this one has as much.
-        let set_aside = match origin {
-            Origin::Full if !self.files.segments.is_empty() => file.allocate(0, AHEAD_BYTES),
-            Origin::Full | Origin::Truncated | Origin::Snapshot => Ok(()),
+        let allocation = match reason {
+            RollReason::Full if !self.files.segments.is_empty() => {
+                file.allocate(0, PREALLOCATED_BYTES)
+            }
+            RollReason::Full | RollReason::Truncated | RollReason::Snapshot => Ok(()),
         };
-        let written = set_aside.and_then(|()| file.write_all_at(&[IoSlice::new(&header)], 0));
+        let written = allocation.and_then(|()| file.write_all_at(&[IoSlice::new(&header)], 0));
 
         if let Err(error) = written {
-            if is_full(&error) {
+            if is_disk_full(&error) {
                 self.files.disk.remove_file(&path).map_err(io::Error::other)?;
             }
             return Err(error);
@@ -394,7 +400,7 @@ impl WriterThread {
         file.sync_data().map_err(io::Error::other)?;
         self.files.disk.sync_dir(&self.files.dir).map_err(io::Error::other)?;
         self.release_preallocated();
-        self.open = Some(file);
+        self.active_file = Some(file);
 
         let len = u64::try_from(header.len()).unwrap_or(u64::MAX);
         self.files.segments.push_back(Segment { sequence, last_index: None, len });
@@ -407,9 +413,9 @@ impl WriterThread {
         if self.has_partial_frame
             && let Some(len) = self.files.segments.back().map(|newest| newest.len)
         {
-            let file = self.newest()?;
+            let file = self.active_segment_file()?;
             file.set_len(len)?;
-            self.allocated.begin();
+            self.preallocator.reset();
             file.sync_data().map_err(io::Error::other)?;
             self.has_partial_frame = false;
         }
@@ -418,15 +424,14 @@ impl WriterThread {
 
     /// Frees the space allocated past the end of a segment that is no longer the newest.
     fn release_preallocated(&mut self) {
-        self.allocated.begin();
-        if let (Some(file), Some(newest)) = (self.open.take(), self.files.segments.back()) {
+        self.preallocator.reset();
+        if let (Some(file), Some(newest)) = (self.active_file.take(), self.files.segments.back()) {
             // If this fails, the space is freed when the segment is deleted.
             let _ = file.set_len(newest.len);
         }
     }
 
-    /// Deletes the oldest segments one at a time, and syncs each deletion before the next, so that
-    /// a crash never leaves a gap.
+    /// Deletes the oldest log segments that the retained snapshots cover, up to the entry `upto`. Syncs each deletion before the next, so that a crash never leaves a gap.
     fn purge(&mut self, upto: LogId) -> io::Result<()> {
         let keep_from = match self.files.keep_from.load(Ordering::Acquire) {
             KEEP_ALL => return Ok(()),
@@ -436,9 +441,10 @@ impl WriterThread {
         let keep_from = keep_from.min(upto.index.saturating_add(1));
 
         while self.files.segments.len() > 1 {
-            let needed = |oldest: &Segment| oldest.last_index.is_some_and(|last| last >= keep_from);
+            let is_needed =
+                |oldest: &Segment| oldest.last_index.is_some_and(|last| last >= keep_from);
             match self.files.segments.front() {
-                Some(oldest) if !needed(oldest) => {
+                Some(oldest) if !is_needed(oldest) => {
                     let path = segment::path(&self.files.dir, oldest.sequence);
                     self.files.disk.remove_file(&path)?;
                     self.files.disk.sync_dir(&self.files.dir)?;

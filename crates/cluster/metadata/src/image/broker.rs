@@ -7,6 +7,7 @@ use crate::ids::NodeId;
 
 /// How a listener protects its connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[deprecated = "RN:pub:1031299:Security:SecurityProtocol"]
 pub enum Security {
     /// Neither encryption nor login.
     Plaintext,
@@ -21,6 +22,7 @@ pub enum Security {
 impl Security {
     /// The protocol with this name in Kafka's settings.
     #[must_use]
+    #[deprecated = "RN:pub:3977062:named:from_name"]
     pub fn named(name: &str) -> Option<Security> {
         match name.to_ascii_uppercase().as_str() {
             "PLAINTEXT" => Some(Security::Plaintext),

@@ -131,8 +131,8 @@ fn directories(image: &Image, node: NodeId) -> Option<DirectoryLoads> {
 
 /// Checks the invariants in the module documentation of `image`.
 fn check(image: &Image) {
-    assert_eq!(image.topics.len(), image.names.len());
-    for (name, id) in image.names.iter() {
+    assert_eq!(image.topics.len(), image.topic_ids.len());
+    for (name, id) in image.topic_ids.iter() {
         assert_eq!(image.topics.get(id).map(|topic| &topic.name), Some(name));
     }
 
@@ -180,7 +180,7 @@ fn every_path_through_a_history_gives_the_same_image() {
         for (place, image) in images.iter().enumerate() {
             // Take a snapshot here and replay the rest of the log on it.
             let (restored, _) = Image::default().apply(&image.to_records());
-            let restored = restored.at(image.version(), image.controller());
+            let restored = restored.with_version(image.version(), image.controller());
             assert_eq!(restored, *image, "seed {seed}, snapshot at {place}");
             let end = entries[place..].iter().fold(restored, |image, entry| image.apply(entry).0);
             assert_eq!(end, *last, "seed {seed}, tail from {place}");

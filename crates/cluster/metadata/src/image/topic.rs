@@ -10,9 +10,9 @@ use uuid::Uuid;
 use crate::ids::{NodeId, TopicId};
 use crate::mirrors::{MirroredPartition, MirroredTopic};
 use crate::node_list::NodeList;
+use crate::placement_control::Placing;
 use crate::safety::Safety;
 use crate::shared_list::SharedList;
-use crate::steering::Placing;
 use crate::tiers::Remote;
 
 /// A topic.
@@ -28,23 +28,28 @@ pub struct TopicImage {
     pub partitions: SharedList<PartitionImage>,
     /// Whether its creator chose the number of replicas. If not, [`crate::Operation::Tend`] adds
     /// replicas when brokers join.
+    #[deprecated = "RN:pub:4498229:fixed_factor:has_fixed_replication_factor"]
     pub fixed_factor: bool,
     /// Whether the cluster or an operator assigns the topic's replicas.
+    #[deprecated = "RN:pub:4959215:placing:placement_mode"]
     pub placing: Placing,
     /// The log directory of each replica that is not in its node's home directory.
     pub directories: BTreeMap<(i32, NodeId), Uuid>,
     /// The partitions that are moving to other brokers.
     pub reassignments: BTreeMap<i32, Reassignment>,
     /// The number of its [`crate::Generation`] in the bucket.
+    #[deprecated = "RN:pub:6123784:generation:tier_generation"]
     pub generation: u32,
     /// Set if a mirror copies it, or has copied it.
     pub mirror: Option<Arc<MirroredTopic>>,
     /// Each time that a user has added partitions, the earliest first.
+    #[deprecated = "RN:pub:1336656:growths:partition_increases"]
     pub growths: Vec<Growth>,
 }
 
 /// An addition of partitions, after which keys belong to other partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:7506866:Growth:PartitionIncrease"]
 pub struct Growth {
     /// How many partitions the topic had until then.
     pub partitions_before: usize,
@@ -64,23 +69,24 @@ pub struct Reassignment {
 impl TopicImage {
     /// One partition by number.
     #[must_use]
-    pub fn partition(&self, number: i32) -> Option<&PartitionImage> {
-        self.partitions.get(usize::try_from(number).ok()?)
+    pub fn partition(&self, partition_index: i32) -> Option<&PartitionImage> {
+        self.partitions.get(usize::try_from(partition_index).ok()?)
     }
 
     /// The number of a partition's replicas, without those that a move is adding.
     #[must_use]
-    pub fn factor(&self, number: i32) -> usize {
-        match self.reassignments.get(&number) {
-            Some(moving) => moving.origin.len(),
-            None => self.partition(number).map_or(0, |partition| partition.replicas.len()),
+    #[deprecated = "RN:pub:6820741:factor:replication_factor"]
+    pub fn factor(&self, partition_index: i32) -> usize {
+        match self.reassignments.get(&partition_index) {
+            Some(reassignment) => reassignment.origin.len(),
+            None => self.partition(partition_index).map_or(0, |partition| partition.replicas.len()),
         }
     }
 
     /// The log directory of a node's replica; `None` means the node's home directory.
     #[must_use]
-    pub fn directory(&self, number: i32, node: NodeId) -> Option<Uuid> {
-        self.directories.get(&(number, node)).copied()
+    pub fn directory(&self, partition_index: i32, node: NodeId) -> Option<Uuid> {
+        self.directories.get(&(partition_index, node)).copied()
     }
 }
 
@@ -112,22 +118,25 @@ pub struct PartitionImage {
 impl PartitionImage {
     /// The range of its records that is in the bucket, if any.
     #[must_use]
+    #[deprecated = "RN:pub:970275:in_bucket:remote_range"]
     pub fn in_bucket(&self) -> Option<&Remote> {
         self.remote.as_deref()
     }
 
     /// Whether every replica is in sync.
     #[must_use]
+    #[deprecated = "RN:pub:3266554:is_whole:is_fully_in_sync"]
     pub fn is_whole(&self) -> bool {
         self.isr.len() == self.replicas.len()
     }
 
     /// Whether it gets a leader only after the logs of its replicas were compared.
-    pub(crate) fn awaits_comparison(&self) -> bool {
+    pub(crate) fn awaits_log_comparison(&self) -> bool {
         self.leader.is_none() && self.safety.awaits_longest
     }
 
     /// The replicas that hold all committed records: those in sync, and the eligible ones.
+    #[deprecated = "RN:pub:9519811:complete:isr_and_elr"]
     pub fn complete(&self) -> impl Iterator<Item = NodeId> {
         self.isr.iter().chain(self.safety.eligible.iter()).copied()
     }

@@ -24,7 +24,8 @@ fn cluster(brokers: &[(i32, &str, bool)]) -> Image {
 }
 
 fn check_error(image: &Image, factor: i16, expected: &str) {
-    let error = spread(image, 1, factor, &mut Loads::default(), &SimRandom::new(1)).unwrap_err();
+    let error = assign_replicas(image, 1, factor, &mut BrokerLoads::default(), &SimRandom::new(1))
+        .unwrap_err();
     assert!(matches!(error, Refusal::InvalidReplicationFactor { .. }), "{error:?}");
     assert_eq!(error.to_string(), expected);
 }
@@ -67,9 +68,14 @@ fn replicas_are_spread_evenly_without_duplicates() {
         for factor in 1..=i16::try_from(brokers).unwrap() {
             let count = 6 * usize::try_from(brokers).unwrap();
             for seed in 0..5 {
-                let lists =
-                    spread(&image, count, factor, &mut Loads::default(), &SimRandom::new(seed))
-                        .unwrap();
+                let lists = assign_replicas(
+                    &image,
+                    count,
+                    factor,
+                    &mut BrokerLoads::default(),
+                    &SimRandom::new(seed),
+                )
+                .unwrap();
                 assert_eq!(lists.len(), count);
 
                 let mut leaders = BTreeMap::new();
@@ -87,7 +93,8 @@ fn replicas_are_spread_evenly_without_duplicates() {
 #[test]
 fn followers_of_one_leader_differ() {
     let image = cluster(&[(1, "", false), (2, "", false), (3, "", false), (4, "", false)]);
-    let lists = spread(&image, 12, 2, &mut Loads::default(), &SimRandom::new(3)).unwrap();
+    let lists =
+        assign_replicas(&image, 12, 2, &mut BrokerLoads::default(), &SimRandom::new(3)).unwrap();
     let pairs: BTreeSet<_> = lists.iter().map(|list| list.to_vec()).collect();
     assert_eq!(pairs.len(), 12, "every pair of leader and follower occurs once");
 }
@@ -104,12 +111,18 @@ fn replicas_are_spread_over_racks() {
     ]);
     let rack = |node: &NodeId| image.broker(*node).unwrap().rack.clone().unwrap();
     for seed in 0..20 {
-        for list in spread(&image, 10, 3, &mut Loads::default(), &SimRandom::new(seed)).unwrap() {
+        for list in
+            assign_replicas(&image, 10, 3, &mut BrokerLoads::default(), &SimRandom::new(seed))
+                .unwrap()
+        {
             let racks: BTreeSet<_> = list.iter().map(rack).collect();
             assert_eq!(racks.len(), 3, "{list:?} shares a rack");
             assert!(!list.contains(&NodeId(6)), "{list:?} has a fenced broker");
         }
-        for list in spread(&image, 10, 5, &mut Loads::default(), &SimRandom::new(seed)).unwrap() {
+        for list in
+            assign_replicas(&image, 10, 5, &mut BrokerLoads::default(), &SimRandom::new(seed))
+                .unwrap()
+        {
             let first: BTreeSet<_> = list.iter().take(3).map(rack).collect();
             assert_eq!(first.len(), 3, "{list:?} reuses a rack too early");
         }
@@ -121,7 +134,8 @@ fn brokers_that_are_down_get_replicas_only_if_live_ones_are_too_few() {
     let image = cluster(&[(1, "", false), (2, "", true), (3, "", false), (4, "", true)]);
     for seed in 0..20 {
         let lists = |factor| {
-            spread(&image, 4, factor, &mut Loads::default(), &SimRandom::new(seed)).unwrap()
+            assign_replicas(&image, 4, factor, &mut BrokerLoads::default(), &SimRandom::new(seed))
+                .unwrap()
         };
         for list in lists(2) {
             assert!(list.iter().all(|node| image.is_alive(*node)), "{list:?}");

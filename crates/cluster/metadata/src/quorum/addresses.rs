@@ -13,7 +13,7 @@ use crate::image::broker::Endpoint;
 
 /// What every message says of this node.
 #[derive(Clone, Debug)]
-pub(super) struct Sender {
+pub(super) struct LocalIdentity {
     pub(super) node: Option<NodeId>,
     pub(super) address: String,
     /// The cluster's id, as long as the image does not have it.
@@ -23,17 +23,17 @@ pub(super) struct Sender {
 /// The addresses of the nodes. Its locks are held for a look-up.
 #[derive(Debug)]
 pub(super) struct Addresses {
-    pub(super) sender: Sender,
+    pub(super) local: LocalIdentity,
     published: Arc<PublishedImage>,
     node_listener: String,
     /// Where each node last said it is.
-    heard: Mutex<BTreeMap<NodeId, String>>,
+    advertised: Mutex<BTreeMap<NodeId, String>>,
     /// Where each node was when it joined.
-    joined: Mutex<BTreeMap<NodeId, String>>,
+    at_join: Mutex<BTreeMap<NodeId, String>>,
 }
 
 /// Formats `host:port`, with brackets around an IPv6 address.
-pub(super) fn join(host: &str, port: u16) -> String {
+pub(super) fn format_address(host: &str, port: u16) -> String {
     if host.contains(':') && !host.starts_with('[') {
         format!("[{host}]:{port}")
     } else {
@@ -42,38 +42,39 @@ pub(super) fn join(host: &str, port: u16) -> String {
 }
 
 /// Splits `host:port`.
-pub(super) fn voter(address: &str) -> Voter {
+pub(super) fn parse_voter(address: &str) -> Voter {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     Voter { host: host.to_owned(), port: port.parse().unwrap_or(0) }
 }
 
 /// The address for other nodes among the endpoints of a registration.
-pub(super) fn for_nodes(endpoints: &[Endpoint], node_listener: &str) -> Option<String> {
+pub(super) fn inter_node_address(endpoints: &[Endpoint], node_listener: &str) -> Option<String> {
     let named = endpoints.iter().find(|endpoint| endpoint.name == node_listener);
-    named.or(endpoints.first()).map(|endpoint| join(&endpoint.host, endpoint.port))
+    named.or(endpoints.first()).map(|endpoint| format_address(&endpoint.host, endpoint.port))
 }
 
 impl Addresses {
     pub(super) fn new(
-        sender: Sender,
+        local: LocalIdentity,
         published: Arc<PublishedImage>,
         node_listener: String,
     ) -> Addresses {
         Addresses {
-            sender,
+            local,
             published,
             node_listener,
-            heard: Mutex::default(),
-            joined: Mutex::default(),
+            advertised: Mutex::default(),
+            at_join: Mutex::default(),
         }
     }
 
-    /// Records the address that a node gives itself. Returns whether that is news.
-    pub(super) fn hear(&self, node: NodeId, address: &str) -> bool {
-        let mut heard = self.heard.lock();
-        let is_new = !address.is_empty() && heard.get(&node).is_none_or(|known| known != address);
+    /// Records the address that a node advertises in its messages. Returns whether it is new or has changed.
+    pub(super) fn record_advertised(&self, node: NodeId, address: &str) -> bool {
+        let mut advertised = self.advertised.lock();
+        let is_new =
+            !address.is_empty() && advertised.get(&node).is_none_or(|current| current != address);
         if is_new {
-            heard.insert(node, address.to_owned());
+            advertised.insert(node, address.to_owned());
         }
         is_new
     }
@@ -81,38 +82,39 @@ impl Addresses {
     /// Records where the members of the quorum were when they joined.
     pub(super) fn set_joined(&self, members: &StoredMembership) {
         let listening = members.nodes().filter(|(_, voter)| voter.port != 0);
-        self.joined
-            .lock()
-            .extend(listening.map(|(node, voter)| (*node, join(&voter.host, voter.port))));
+        self.at_join.lock().extend(
+            listening.map(|(node, voter)| (*node, format_address(&voter.host, voter.port))),
+        );
     }
 
-    /// Where the quorum reaches a node. A node that has moved needs the quorum before it can
-    /// register, so its own word comes first.
-    pub(super) fn of(&self, node: NodeId) -> Option<String> {
-        if Some(node) == self.sender.node {
-            return Some(self.sender.address.clone());
+    /// The address at which the quorum reaches a node. A node that has moved needs the quorum before it can register, so the address in its own messages comes before its registration.
+    pub(super) fn address_of(&self, node: NodeId) -> Option<String> {
+        if Some(node) == self.local.node {
+            return Some(self.local.address.clone());
         }
-        let heard = self.heard.lock().get(&node).cloned();
-        heard.or_else(|| self.registered(node)).or_else(|| self.joined.lock().get(&node).cloned())
+        let advertised = self.advertised.lock().get(&node).cloned();
+        advertised
+            .or_else(|| self.registered_address(node))
+            .or_else(|| self.at_join.lock().get(&node).cloned())
     }
 
-    fn registered(&self, node: NodeId) -> Option<String> {
-        for_nodes(&self.published.image().broker(node)?.endpoints, &self.node_listener)
+    fn registered_address(&self, node: NodeId) -> Option<String> {
+        inter_node_address(&self.published.image().broker(node)?.endpoints, &self.node_listener)
     }
 }
 
 impl Members for Addresses {
     fn cluster_id(&self) -> String {
         let image = self.published.image();
-        let known = Some(image.cluster_id()).filter(|id| !id.is_empty());
-        known.unwrap_or(&self.sender.cluster_id).to_owned()
+        let stored_id = Some(image.cluster_id()).filter(|id| !id.is_empty());
+        stored_id.unwrap_or(&self.local.cluster_id).to_owned()
     }
 
     fn address(&self, node: NodeId, class: TrafficClass) -> Option<String> {
         match class {
             // A node without a vote may never hear from another one that has moved.
-            TrafficClass::Data => self.registered(node),
-            _ => self.of(node),
+            TrafficClass::Data => self.registered_address(node),
+            _ => self.address_of(node),
         }
     }
 

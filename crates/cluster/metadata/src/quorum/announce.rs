@@ -3,7 +3,7 @@
 //! The old coordinator's node may store the change of leader late, if its disk is slow or full. So each node notes an announced
 //! version in memory, and its coordinators answer no read until it has that version.
 //!
-//! Pings carry a version too. So after [`SESSION_SILENCE`], a node that missed the announcement has either heard of the version, or
+//! Pings carry a version too. So after [`SESSION_TIMEOUT`], a node that missed the announcement has either heard of the version, or
 //! has lost its [contact](super::contact).
 
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use std::time::Duration;
 use env::JoinSet;
 use env::clock::{sleep, timeout};
 
-use super::contact::SESSION_SILENCE;
+use super::contact::SESSION_TIMEOUT;
 use super::messages::Message;
 use super::node::Node;
-use super::peers::AskError;
+use super::peers::PeerError;
 use super::{BoxFuture, Quorum};
 use crate::ids::NodeId;
 use crate::image::Image;
@@ -24,23 +24,26 @@ use crate::image::Image;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 impl Quorum {
-    /// Returns when each other node has heard of this node's version of the metadata, or is cut off. That takes a round trip, or
-    /// 1.5 s if a node that is not fenced does not answer.
+    /// Tells all live nodes this node's metadata version, so that an old coordinator stops serving before a new one starts.
+    ///
+    /// Returns when each has heard of it, or must have lost contact with the quorum. That takes a round trip, or 1.5 s if an unfenced node does not respond.
     pub fn announce_version(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let node = &self.inner.node;
             let image = self.image();
 
-            let mut notices = JoinSet::new();
-            for other in node.others().into_iter().filter(|other| image.is_alive(*other)) {
-                notices.spawn(announce(node.clone(), other, image.version()));
+            let mut requests = JoinSet::new();
+            for other in node.other_nodes().into_iter().filter(|other| image.is_alive(*other)) {
+                requests.spawn(announce(node.clone(), other, image.version()));
             }
             // A node that was removed while it ran gets no announcement, and has to lose its contact.
-            if let Some(elapsed) = node.removals.elapsed().filter(|it| *it < SESSION_SILENCE) {
-                notices.spawn(sleep(SESSION_SILENCE.saturating_sub(elapsed)));
+            if let Some(elapsed) =
+                node.removals.elapsed().filter(|elapsed| *elapsed < SESSION_TIMEOUT)
+            {
+                requests.spawn(sleep(SESSION_TIMEOUT.saturating_sub(elapsed)));
             }
-            let all = async { while notices.join_next().await.is_some() {} };
-            let _ = timeout(SESSION_SILENCE, all).await;
+            let all_done = async { while requests.join_next().await.is_some() {} };
+            let _ = timeout(SESSION_TIMEOUT, all_done).await;
         })
     }
 
@@ -48,26 +51,28 @@ impl Quorum {
     #[must_use]
     pub fn current_image(&self) -> Option<Arc<Image>> {
         let node = &self.inner.node;
-        drop(node.announcements.own_fence.try_read().ok()?);
-        let announced = node.announcements.newest(node.contact.now());
+        drop(node.announcements.shutdown_lock.try_read().ok()?);
+        let announced = node.announcements.newest_version(node.contact.now());
         Some(self.image()).filter(|image| image.version() >= announced)
     }
 
     /// Returns the newest image, once it has all changes that this node has heard of.
     pub async fn announced_image(&self) -> Arc<Image> {
         let node = &self.inner.node;
-        drop(node.announcements.own_fence.read().await);
-        node.published.replayed(node.announcements.newest(node.contact.now())).await;
+        drop(node.announcements.shutdown_lock.read().await);
+        node.published
+            .wait_for_version(node.announcements.newest_version(node.contact.now()))
+            .await;
         self.image()
     }
 }
 
-/// Repeats an announcement until `other` has it, or its process has ended.
+/// Sends a metadata `version` to the node `other`, and retries until it has responded or its process has ended.
 async fn announce(node: Arc<Node>, other: NodeId, version: u64) {
     loop {
         let message = Message::Announce { version };
-        match node.peers.ask(other, message, SESSION_SILENCE).await {
-            Ok(_) | Err(AskError::Absent(_)) => return,
+        match node.peers.call(other, message, SESSION_TIMEOUT).await {
+            Ok(_) | Err(PeerError::NoListener(_)) => return,
             Err(_) => sleep(RETRY_PAUSE).await,
         }
     }

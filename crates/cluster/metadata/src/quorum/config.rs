@@ -10,7 +10,7 @@ use std::sync::Arc;
 use openraft::SnapshotPolicy;
 
 use super::clocks::ClusterClock;
-use super::contact::LEASE;
+use super::contact::LEADER_LEASE;
 use super::error::QuorumError;
 use crate::decide::defaults::Defaults;
 use crate::limits::{
@@ -79,7 +79,7 @@ const NEVER_MS: u64 = 3_600_000;
 
 /// Builds openraft's configuration. Its own timers are off, because the quorum triggers heartbeats and elections itself.
 pub(super) fn raft_config(config: &QuorumConfig) -> Result<openraft::Config, QuorumError> {
-    let checked = openraft::Config {
+    let validated = openraft::Config {
         cluster_name: "metadata".to_owned(),
         heartbeat_interval: NEVER_MS,
         election_timeout_min: 2 * NEVER_MS,
@@ -94,6 +94,10 @@ pub(super) fn raft_config(config: &QuorumConfig) -> Result<openraft::Config, Quo
     .validate()
     .map_err(|error| QuorumError::Open { reason: error.to_string() })?;
     // The check demands an election timeout above the heartbeat interval, which only matters to the tick.
-    let lease = u64::try_from(LEASE.as_millis()).unwrap_or(NEVER_MS);
-    Ok(openraft::Config { election_timeout_min: lease - 1, election_timeout_max: lease, ..checked })
+    let lease_ms = u64::try_from(LEADER_LEASE.as_millis()).unwrap_or(NEVER_MS);
+    Ok(openraft::Config {
+        election_timeout_min: lease_ms - 1,
+        election_timeout_max: lease_ms,
+        ..validated
+    })
 }

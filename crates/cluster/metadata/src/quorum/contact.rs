@@ -10,8 +10,8 @@
 //!
 //! The times below belong together:
 //!
-//! - [`CONTACT`] < [`SESSION_SILENCE`], for the reason above.
-//! - After an election, a voter that supported it had not heard from the old leader for [`VOTER_SILENCE`],
+//! - [`CONTACT_DURATION`] < [`SESSION_TIMEOUT`], for the reason above.
+//! - After an election, a voter that supported it had not heard from the old leader for [`PRE_VOTE_TIMEOUT`],
 //!   or had found it gone. So the new leader may count that time as silence of the old one.
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,46 +26,46 @@ use super::messages::{Echo, WireVote};
 use crate::ids::NodeId;
 
 /// How often the leader pings each node.
-pub(super) const PING_EVERY: Duration = Duration::from_millis(200);
+pub(super) const PING_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long contact lasts after an answer that the leader has seen.
-const CONTACT: Duration = Duration::from_millis(1_400);
+const CONTACT_DURATION: Duration = Duration::from_millis(1_400);
 
 /// The silence after which the leader fences a node.
-pub(super) const SESSION_SILENCE: Duration = Duration::from_millis(1_500);
+pub(super) const SESSION_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// The silence of the leader after which a voter wants to replace it: several pings, so that a busy
 /// machine causes no election.
-pub(super) const LEADER_SILENCE: Duration = Duration::from_millis(1_000);
+pub(super) const LEADER_TIMEOUT: Duration = Duration::from_millis(1_000);
 
 /// The silence of the leader after which a voter supports another one.
-pub(super) const VOTER_SILENCE: Duration = Duration::from_millis(700);
+pub(super) const PRE_VOTE_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// openraft's voters refuse other candidates for this long after the last message with entries. Whether an
 /// election is due has been settled with them before, so this can be short. It is also how long openraft
 /// waits for the answer to a vote request, which the voter has stored by then ([`super::follow`]).
-pub(super) const LEASE: Duration = Duration::from_millis(120);
+pub(super) const LEADER_LEASE: Duration = Duration::from_millis(120);
 
 /// The time without contact after which a node sends its clients away. An election is over long before.
 pub(super) const ISOLATED_AFTER: Duration = Duration::from_secs(8);
 
-/// `until` of a node that needs nobody else.
-const ALWAYS: u64 = u64::MAX;
+/// `expires_ms` of a node that is the only voter.
+const NEVER_EXPIRES: u64 = u64::MAX;
 
 /// This node's contact. Its lock is held for a comparison.
 #[derive(Debug)]
 pub(super) struct Contact {
     clock: Arc<dyn Clock>,
     /// The contact's end in milliseconds of the monotonic clock.
-    until: AtomicU64,
+    expires_ms: AtomicU64,
     leader: Mutex<LeaderSighting>,
     /// Wakes the task that watches the leader when that is gone.
-    gone: Notify,
+    leader_exited: Notify,
     /// When the leader last sent entries or what is committed, in milliseconds.
-    appended: AtomicU64,
+    last_append_ms: AtomicU64,
     pinging: Mutex<Option<PingingLeader>>,
     /// The version of the metadata from which the partitions of this node have their roles.
-    pub(super) applied: OnceLock<watch::Receiver<u64>>,
+    pub(super) applied_version: OnceLock<watch::Receiver<u64>>,
 }
 
 /// The leader that pings this process.
@@ -82,13 +82,13 @@ struct PingingLeader {
 /// What this node has seen of its leader.
 #[derive(Clone, Copy, Debug, Default)]
 struct LeaderSighting {
-    heard: Duration,
+    heard_at: Duration,
     /// Whether no process listens at its address any more.
-    gone: bool,
+    has_exited: bool,
     /// See [`Contact::leader_version`].
     version: Option<u64>,
     /// The leader's version in the first fresh ping since contact was lost.
-    missed: Option<u64>,
+    catch_up_version: Option<u64>,
 }
 
 fn ms(time: Duration) -> u64 {
@@ -96,19 +96,19 @@ fn ms(time: Duration) -> u64 {
 }
 
 impl Contact {
-    /// Starts without contact to a leader. A node that `needs_nobody`, because it leads alone, always counts as in contact.
-    pub(super) fn new(clock: Arc<dyn Clock>, needs_nobody: bool) -> Contact {
+    /// Starts without *contact*: the lease, renewed by the quorum leader's pings, during which a node knows that it is not fenced. A node that leads alone always has it.
+    pub(super) fn new(clock: Arc<dyn Clock>, leads_alone: bool) -> Contact {
         let leader =
-            Mutex::new(LeaderSighting { heard: clock.monotonic(), ..LeaderSighting::default() });
-        let until = AtomicU64::new(if needs_nobody { ALWAYS } else { 0 });
+            Mutex::new(LeaderSighting { heard_at: clock.monotonic(), ..LeaderSighting::default() });
+        let expires_ms = AtomicU64::new(if leads_alone { NEVER_EXPIRES } else { 0 });
         Contact {
             clock,
-            until,
+            expires_ms,
             leader,
-            gone: Notify::new(),
-            appended: AtomicU64::new(0),
+            leader_exited: Notify::new(),
+            last_append_ms: AtomicU64::new(0),
             pinging: Mutex::default(),
-            applied: OnceLock::new(),
+            applied_version: OnceLock::new(),
         }
     }
 
@@ -126,111 +126,132 @@ impl Contact {
 
     /// Whether contact was lost at least this long ago.
     pub(super) fn is_lost_for(&self, time: Duration) -> bool {
-        let until = self.until.load(Ordering::Relaxed);
-        until != ALWAYS && self.now_ms() > until.saturating_add(ms(time))
+        let until = self.expires_ms.load(Ordering::Relaxed);
+        until != NEVER_EXPIRES && self.now_ms() > until.saturating_add(ms(time))
     }
 
     /// Makes the contact last for ever, because this node is the only voter.
-    pub(super) fn needs_nobody(&self) {
-        self.until.store(ALWAYS, Ordering::Relaxed);
+    pub(super) fn never_expire(&self) {
+        self.expires_ms.store(NEVER_EXPIRES, Ordering::Relaxed);
     }
 
     /// Extends the contact of this node as the leader, because a majority followed it at `time`.
-    pub(super) fn led_at(&self, time: Option<Duration>) {
-        self.extend(time.map_or(0, |time| ms(time + CONTACT)));
+    pub(super) fn extend_as_leader(&self, time: Option<Duration>) {
+        self.extend(time.map_or(0, |time| ms(time + CONTACT_DURATION)));
     }
 
     /// Extends the contact to `end`, in monotonic milliseconds. It does not shorten it, because contact with an earlier leader
     /// lasts as long as it was granted. Only the unlimited contact of a sole voter is replaced.
     fn extend(&self, end: u64) {
-        let old = self.until.load(Ordering::Relaxed);
-        self.until.store(if old == ALWAYS { end } else { end.max(old) }, Ordering::Relaxed);
+        let old = self.expires_ms.load(Ordering::Relaxed);
+        self.expires_ms
+            .store(if old == NEVER_EXPIRES { end } else { end.max(old) }, Ordering::Relaxed);
     }
 
-    /// Handles a ping of the leader, whose image has `version`; this node's has `own_version`. Extends the contact from the time
-    /// in `echo`. A node that was cut off regains it only after applying the metadata that it has missed.
-    pub(super) fn heard(&self, echo: Option<Echo>, version: u64, own_version: u64) {
-        let was_cut_off = self.is_lost() && self.until.load(Ordering::Relaxed) > 0;
-        let end = |echo: Echo| (echo.clock_ms + ms(CONTACT)).saturating_sub(echo.lag_ms);
+    /// Handles a ping of the quorum's leader, whose metadata has `version`. Extends this node's *contact*, the lease during which it knows that it is not fenced. The lease counts from `echo`: this node's clock in the last response that the leader has seen.
+    ///
+    /// A node that was cut off regains contact only after applying the metadata that it has missed.
+    pub(super) fn record_ping(&self, echo: Option<Echo>, version: u64, local_version: u64) {
+        let was_cut_off = self.is_lost() && self.expires_ms.load(Ordering::Relaxed) > 0;
+        let end_from_echo =
+            |echo: Echo| (echo.clock_ms + ms(CONTACT_DURATION)).saturating_sub(echo.lag_ms);
         // A time that has not come yet is from the clock of this node's last process.
-        let end = echo.filter(|echo| echo.clock_ms <= self.now_ms()).map_or(0, end);
-        let mut seen = self.leader.lock();
-        let is_returning = was_cut_off && end >= self.now_ms();
-        let missed = if is_returning { seen.missed.or(Some(version)) } else { None };
-        *seen = LeaderSighting { heard: self.now(), gone: false, version: Some(version), missed };
-        drop(seen);
+        let lease_end = echo.filter(|echo| echo.clock_ms <= self.now_ms()).map_or(0, end_from_echo);
+        let mut sighting = self.leader.lock();
+        let is_returning = was_cut_off && lease_end >= self.now_ms();
+        let catch_up_version =
+            if is_returning { sighting.catch_up_version.or(Some(version)) } else { None };
+        *sighting = LeaderSighting {
+            heard_at: self.now(),
+            has_exited: false,
+            version: Some(version),
+            catch_up_version,
+        };
+        drop(sighting);
 
         // A node that starts has applied nothing, and has no role to lose.
-        let applied = self.applied.get().map(|it| *it.borrow()).filter(|it| *it > 0);
-        if missed.is_none_or(|missed| applied.unwrap_or(own_version) >= missed) {
-            self.extend(end);
+        let applied = self
+            .applied_version
+            .get()
+            .map(|receiver| *receiver.borrow())
+            .filter(|applied_version| *applied_version > 0);
+        if catch_up_version
+            .is_none_or(|catch_up_version| applied.unwrap_or(local_version) >= catch_up_version)
+        {
+            self.extend(lease_end);
         }
     }
 
-    /// Notes who sent a ping, and whether a majority has followed that leader since it first called.
-    pub(super) fn pinged_by(&self, leader: (u64, NodeId), echo: Option<Echo>) {
+    /// Records which leader (term and id) sent a ping, and whether a majority has followed it since its first ping. Pings of older leaders are ignored.
+    ///
+    /// `echo` has this node's clock in its last response, and how long before that the leader last had a majority.
+    pub(super) fn record_pinging_leader(&self, leader: (u64, NodeId), echo: Option<Echo>) {
         let now = self.now_ms();
         match &mut *self.pinging.lock() {
-            Some(known) if known.leader == leader => {
-                let followed = echo
-                    .filter(|it| it.clock_ms <= now)
-                    .and_then(|it| it.clock_ms.checked_sub(it.lag_ms));
-                known.is_confirmed |= followed.is_some_and(|at| at >= known.since_ms);
+            Some(current) if current.leader == leader => {
+                let majority_ms = echo
+                    .filter(|echo| echo.clock_ms <= now)
+                    .and_then(|echo| echo.clock_ms.checked_sub(echo.lag_ms));
+                current.is_confirmed |=
+                    majority_ms.is_some_and(|time_ms| time_ms >= current.since_ms);
             }
-            Some(known) if known.leader > leader => {}
+            Some(current) if current.leader > leader => {}
             other => *other = Some(PingingLeader { leader, since_ms: now, is_confirmed: false }),
         }
     }
 
     /// Whether a majority has followed a leader since this process began.
     pub(super) fn is_confirmed(&self, vote: WireVote) -> bool {
-        self.pinging.lock().is_some_and(|it| it.is_confirmed && it.leader == (vote.term, vote.node))
+        self.pinging
+            .lock()
+            .is_some_and(|pinging| pinging.is_confirmed && pinging.leader == (vote.term, vote.node))
     }
 
     /// Gives a new leader time to send its first ping.
-    pub(super) fn new_leader(&self) {
-        *self.leader.lock() = LeaderSighting { heard: self.now(), ..LeaderSighting::default() };
+    pub(super) fn reset_leader_timer(&self) {
+        *self.leader.lock() = LeaderSighting { heard_at: self.now(), ..LeaderSighting::default() };
     }
 
-    /// Notes the time at which the leader sent entries or its commit index, which starts a [`LEASE`].
-    pub(super) fn appended(&self) {
-        self.appended.store(self.now_ms(), Ordering::Relaxed);
+    /// Notes the time at which the leader sent entries or its commit index, which starts a [`LEADER_LEASE`].
+    pub(super) fn record_append(&self) {
+        self.last_append_ms.store(self.now_ms(), Ordering::Relaxed);
     }
 
-    /// How long voters still refuse other candidates, see [`LEASE`].
-    pub(super) fn lease(&self) -> Duration {
-        let end = self.appended.load(Ordering::Relaxed) + ms(LEASE);
+    /// How long voters still refuse other candidates, see [`LEADER_LEASE`].
+    pub(super) fn remaining_leader_lease(&self) -> Duration {
+        let end = self.last_append_ms.load(Ordering::Relaxed) + ms(LEADER_LEASE);
         Duration::from_millis((end + 2).saturating_sub(self.now_ms()))
     }
 
     /// Notes that the leader's process has ended, and wakes the task that watches it.
-    pub(super) fn leader_gone(&self) {
-        self.leader.lock().gone = true;
-        self.gone.notify_one();
+    pub(super) fn record_leader_exit(&self) {
+        self.leader.lock().has_exited = true;
+        self.leader_exited.notify_one();
     }
 
-    /// Returns when the leader is gone or has been silent for [`LEADER_SILENCE`].
-    pub(super) async fn until_lost(&self) {
-        while !self.leader_lost(LEADER_SILENCE) {
+    /// Returns when the leader is gone or has been silent for [`LEADER_TIMEOUT`].
+    pub(super) async fn wait_for_leader_loss(&self) {
+        while !self.is_leader_lost(LEADER_TIMEOUT) {
             // Pings postpone the deadline meanwhile, so the loop checks again.
-            let deadline = env::clock::sleep(self.silence_left() + Duration::from_millis(1));
+            let deadline =
+                env::clock::sleep(self.time_until_leader_timeout() + Duration::from_millis(1));
             tokio::select! {
                 () = deadline => {}
-                () = self.gone.notified() => {}
+                () = self.leader_exited.notified() => {}
             }
         }
     }
 
     /// Whether the leader is gone or has been silent for this long.
-    pub(super) fn leader_lost(&self, silence: Duration) -> bool {
-        let seen = *self.leader.lock();
-        seen.gone || self.now().saturating_sub(seen.heard) >= silence
+    pub(super) fn is_leader_lost(&self, timeout: Duration) -> bool {
+        let sighting = *self.leader.lock();
+        sighting.has_exited || self.now().saturating_sub(sighting.heard_at) >= timeout
     }
 
     /// How much longer the leader may stay silent until it counts as lost.
-    fn silence_left(&self) -> Duration {
-        let heard = self.leader.lock().heard;
-        (heard + LEADER_SILENCE).saturating_sub(self.now())
+    fn time_until_leader_timeout(&self) -> Duration {
+        let heard_at = self.leader.lock().heard_at;
+        (heard_at + LEADER_TIMEOUT).saturating_sub(self.now())
     }
 
     /// The version in the last ping: that of the leader's image, or the end of the log that a new leader still replays.
@@ -253,7 +274,8 @@ mod tests {
         let vote = WireVote { term: 4, node: NodeId(1), committed: true };
         let check = |lag_ms: u64, is_confirmed: bool| {
             sim.clock.advance(Duration::from_secs(1));
-            contact.pinged_by(leader, Some(Echo { clock_ms: contact.now_ms(), lag_ms }));
+            contact
+                .record_pinging_leader(leader, Some(Echo { clock_ms: contact.now_ms(), lag_ms }));
             assert_eq!(contact.is_confirmed(vote), is_confirmed, "at {} ms", contact.now_ms());
         };
         check(0, false);
@@ -267,20 +289,20 @@ mod tests {
         let sim = Sim::new(1);
         let contact = Contact::new(sim.clock.clone(), false);
         let applied = watch::Sender::new(1);
-        contact.applied.set(applied.subscribe()).unwrap();
+        contact.applied_version.set(applied.subscribe()).unwrap();
 
         let fresh = || Some(Echo { clock_ms: contact.now_ms(), lag_ms: 0 });
         let before = fresh();
-        contact.heard(before, 1, 1);
+        contact.record_ping(before, 1, 1);
         sim.clock.advance(Duration::from_secs(9));
-        contact.heard(before, 1, 1);
-        contact.heard(fresh(), 7, 1);
+        contact.record_ping(before, 1, 1);
+        contact.record_ping(fresh(), 7, 1);
         assert!(contact.is_lost(), "it believes the version of a ping that waited in its socket");
 
-        contact.heard(fresh(), 7, 7);
+        contact.record_ping(fresh(), 7, 7);
         assert!(contact.is_lost(), "its partitions still have their old roles");
         applied.send_replace(7);
-        contact.heard(fresh(), 8, 7);
+        contact.record_ping(fresh(), 8, 7);
         assert!(!contact.is_lost());
     }
 
@@ -293,40 +315,40 @@ mod tests {
             assert_eq!(contact.is_lost(), is_lost, "at {} ms", contact.now_ms());
         };
         sim.clock.advance(Duration::from_secs(10));
-        contact.heard(None, 1, 1);
+        contact.record_ping(None, 1, 1);
         check(0, true);
 
         // The node answered at 10 s, and the leader had its majority then.
         let answer = Echo { clock_ms: 10_000, lag_ms: 0 };
         check(200, true);
-        contact.heard(Some(answer), 1, 1);
+        contact.record_ping(Some(answer), 1, 1);
         check(1_200, false);
         check(1, true);
 
         // The process was frozen, and reads an old ping now.
         sim.clock.advance(Duration::from_secs(5));
-        contact.heard(Some(Echo { clock_ms: 11_000, lag_ms: 0 }), 1, 1);
+        contact.record_ping(Some(Echo { clock_ms: 11_000, lag_ms: 0 }), 1, 1);
         check(0, true);
 
         // The leader itself lost its majority a second before the answer.
         let now = contact.now_ms();
-        contact.heard(Some(Echo { clock_ms: now, lag_ms: 1_000 }), 1, 1);
+        contact.record_ping(Some(Echo { clock_ms: now, lag_ms: 1_000 }), 1, 1);
         check(400, false);
         check(1, true);
 
         // The leader repeats an answer of this node's last process, whose clock was further.
-        contact.heard(Some(Echo { clock_ms: 3_600_000, lag_ms: 0 }), 1, 1);
+        contact.record_ping(Some(Echo { clock_ms: 3_600_000, lag_ms: 0 }), 1, 1);
         check(0, true);
         // A new leader has no echo yet, which takes nothing away.
-        contact.heard(Some(Echo { clock_ms: contact.now_ms(), lag_ms: 0 }), 1, 1);
-        contact.heard(None, 1, 1);
+        contact.record_ping(Some(Echo { clock_ms: contact.now_ms(), lag_ms: 0 }), 1, 1);
+        contact.record_ping(None, 1, 1);
         check(0, false);
 
         // The node was cut off, and has yet to learn that it was fenced.
         check(5_000, true);
-        contact.heard(Some(Echo { clock_ms: contact.now_ms(), lag_ms: 0 }), 7, 1);
+        contact.record_ping(Some(Echo { clock_ms: contact.now_ms(), lag_ms: 0 }), 7, 1);
         check(200, true);
-        contact.heard(Some(Echo { clock_ms: contact.now_ms(), lag_ms: 0 }), 9, 7);
+        contact.record_ping(Some(Echo { clock_ms: contact.now_ms(), lag_ms: 0 }), 9, 7);
         check(0, false);
     }
 }

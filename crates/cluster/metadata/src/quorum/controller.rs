@@ -23,13 +23,13 @@ use std::time::Duration;
 use openraft::error::{ClientWriteError, Fatal, RaftError};
 use tokio::sync::mpsc;
 
-use super::contact::LEADER_SILENCE;
+use super::contact::LEADER_TIMEOUT;
 use super::error::QuorumError;
 use super::node::{Node, Submission};
 use super::types::{Applied, Batch};
 use crate::decide::decide;
 use crate::files::writer::{Job, Writer};
-use crate::files::{ahead, entry};
+use crate::files::{entry, preallocation};
 use crate::ids::NodeId;
 use crate::image::Image;
 use crate::limits::{ENTRY_BYTES_MAX, OPERATIONS_PER_ENTRY_MAX, RECORDS_PER_ENTRY_SOFT_MAX};
@@ -42,90 +42,91 @@ pub(super) struct Controller {
 }
 
 /// How often a controller without a leader looks for one.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long an entry may stay undecided after its leader lost the majority.
-const GIVE_UP_AFTER: Duration = Duration::from_millis(500);
+const MAJORITY_LOSS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Why operations were not carried out.
-pub(super) enum Failure {
+pub(super) enum AttemptError {
     /// Nothing was changed, and another attempt may succeed.
-    NotTaken(String),
+    Retriable(String),
     /// The callers get this error.
     Final(QuorumError),
 }
 
 impl Controller {
-    /// Runs until every sender has been dropped.
+    /// The controller's loop: processes the queued operations in batches, until every sender has been dropped.
     pub(super) async fn run(self, mut queue: mpsc::Receiver<Submission>) {
         while let Some(first) = queue.recv().await {
-            let mut waiting = vec![first];
-            while waiting.len() < OPERATIONS_PER_ENTRY_MAX {
+            let mut pending = vec![first];
+            while pending.len() < OPERATIONS_PER_ENTRY_MAX {
                 match queue.try_recv() {
-                    Ok(next) => waiting.push(next),
+                    Ok(next) => pending.push(next),
                     Err(_) => break,
                 }
             }
-            self.process(waiting).await;
+            self.process(pending).await;
             self.node.snapshot_if_due().await;
         }
     }
 
-    /// Carries out or forwards the `waiting` operations, and retries until each has an outcome or has expired.
-    async fn process(&self, mut waiting: Vec<Submission>) {
-        while !waiting.is_empty() {
-            let tried = match self.leader() {
-                Ok(leader) if leader == self.node.id => self.carry_out(&mut waiting).await,
-                Ok(leader) => self.node.forward(leader, &mut waiting).await,
+    /// Commits the `pending` operations if this node leads the quorum, or else forwards them. Retries until each has an outcome or has expired.
+    async fn process(&self, mut pending: Vec<Submission>) {
+        while !pending.is_empty() {
+            let attempt = match self.leader() {
+                Ok(leader) if leader == self.node.id => self.decide_and_commit(&mut pending).await,
+                Ok(leader) => self.node.forward(leader, &mut pending).await,
                 Err(failure) => Err(failure),
             };
-            match tried {
+            match attempt {
                 Ok(()) => {}
-                Err(Failure::Final(error)) => {
-                    for submission in waiting.drain(..) {
+                Err(AttemptError::Final(error)) => {
+                    for submission in pending.drain(..) {
                         submission.complete(Err(error.clone()));
                     }
                 }
-                Err(Failure::NotTaken(reason)) => {
-                    self.expire(&mut waiting, &reason);
-                    if !waiting.is_empty() {
-                        env::clock::sleep(LOOK_EVERY).await;
+                Err(AttemptError::Retriable(reason)) => {
+                    self.expire(&mut pending, &reason);
+                    if !pending.is_empty() {
+                        env::clock::sleep(LEADER_POLL_INTERVAL).await;
                     }
                 }
             }
         }
     }
 
-    /// The node that can carry out operations.
-    fn leader(&self) -> Result<NodeId, Failure> {
+    /// The quorum's leader, which can carry out operations. Fails with a retriable error if there is none, or if it lacks a majority or does not respond.
+    fn leader(&self) -> Result<NodeId, AttemptError> {
         let node = &self.node;
-        node.check_running().map_err(Failure::Final)?;
+        node.check_running().map_err(AttemptError::Final)?;
         let leadership = node.leadership();
-        let none = |reason: &str| Err(Failure::NotTaken(reason.to_owned()));
+        let no_leader = |reason: &str| Err(AttemptError::Retriable(reason.to_owned()));
         match leadership.leader {
-            Some(_) if leadership.leads && node.contact.is_lost() => {
-                none("this node leads, but no majority answers it")
+            Some(_) if leadership.is_leader && node.contact.is_lost() => {
+                no_leader("this node leads, but no majority answers it")
             }
-            Some(leader) if leadership.leads || !node.contact.leader_lost(LEADER_SILENCE) => {
+            Some(leader)
+                if leadership.is_leader || !node.contact.is_leader_lost(LEADER_TIMEOUT) =>
+            {
                 Ok(leader)
             }
-            Some(leader) => {
-                Err(Failure::NotTaken(format!("node {leader}, which led it last, does not answer")))
-            }
-            None => none("no node was elected"),
+            Some(leader) => Err(AttemptError::Retriable(format!(
+                "node {leader}, which led it last, does not answer"
+            ))),
+            None => no_leader("no node was elected"),
         }
     }
 
-    /// Refuses the operations that may not wait for a leader any longer: expired ones, forwarded ones, and all if the node is
-    /// stopping.
-    fn expire(&self, waiting: &mut Vec<Submission>, reason: &str) {
+    /// Fails the operations that may not wait for a leader any longer: expired ones, forwarded ones, and all if the node is stopping.
+    fn expire(&self, pending: &mut Vec<Submission>, reason: &str) {
         let now = self.node.contact.now();
         let is_stopping = self.node.is_stopping.load(Ordering::Acquire);
-        let is_over = |submission: &mut Submission| {
+        let is_expired = |submission: &mut Submission| {
             is_stopping || submission.is_forwarded || submission.deadline <= now
         };
 
-        for submission in waiting.extract_if(.., is_over) {
+        for submission in pending.extract_if(.., is_expired) {
             let error = if is_stopping {
                 QuorumError::Stopped
             } else {
@@ -135,28 +136,29 @@ impl Controller {
         }
     }
 
-    /// Decides and commits the first operations, as many as fit into one entry.
-    async fn carry_out(&self, waiting: &mut Vec<Submission>) -> Result<(), Failure> {
+    /// Decides and commits the first `pending` operations, as many as fit into one log entry. Those that have to be retried stay in `pending`.
+    async fn decide_and_commit(&self, pending: &mut Vec<Submission>) -> Result<(), AttemptError> {
         if let Some(upgrade) = self.legacy_upgrade() {
             return self.commit_upgrade(upgrade).await;
         }
 
-        let (mut batch, mut outcomes) = self.decide(waiting);
-        let mut has_room = self.has_room(&batch).await;
-        if !has_room && outcomes.len() > 1 {
-            let first = waiting.get(..1).unwrap_or_default();
-            (batch, outcomes) = self.decide(first);
-            has_room = self.has_room(&batch).await;
+        let (mut batch, mut outcomes) = self.decide_batch(pending);
+        let mut has_space = self.has_disk_space(&batch).await;
+        // On a nearly full disk, decide one at a time, so that an operation that frees space is not rejected with the others.
+        if !has_space && outcomes.len() > 1 {
+            let first = pending.get(..1).unwrap_or_default();
+            (batch, outcomes) = self.decide_batch(first);
+            has_space = self.has_disk_space(&batch).await;
         }
 
-        if !has_room {
-            let refused = waiting.drain(..outcomes.len());
-            refused.for_each(|refused| refused.complete(Err(QuorumError::Full)));
+        if !has_space {
+            let rejected = pending.drain(..outcomes.len());
+            rejected.for_each(|rejected| rejected.complete(Err(QuorumError::Full)));
             return Ok(());
         }
 
         let applied = if batch.records.is_empty() {
-            self.confirm(batch.base).await
+            self.confirm_read(batch.base_version).await
         } else {
             self.commit(batch).await
         };
@@ -166,99 +168,100 @@ impl Controller {
             Ok(Applied::Outdated) => Ok(()),
             Ok(Applied::Replayed | Applied::Nothing) => {
                 let version = self.node.published.image().version();
-                for (submission, outcome) in waiting.drain(..outcomes.len()).zip(outcomes) {
+                for (submission, outcome) in pending.drain(..outcomes.len()).zip(outcomes) {
                     submission.complete(outcome.map(|outcome| (outcome, version)));
                 }
                 Ok(())
             }
-            Err(Failure::Final(error)) => {
+            Err(AttemptError::Final(error)) => {
                 // Only these operations may have been carried out.
-                for submission in waiting.drain(..outcomes.len()) {
+                for submission in pending.drain(..outcomes.len()) {
                     submission.complete(Err(error.clone()));
                 }
                 Ok(())
             }
-            Err(not_taken) => Err(not_taken),
+            Err(retriable) => Err(retriable),
         }
     }
 
-    /// The entry that raises the metadata of an old release. It comes before any decision.
+    /// The log entry that upgrades the metadata of an old release, if one is needed. It comes before any decision.
     fn legacy_upgrade(&self) -> Option<Batch> {
         let image = self.node.published.image();
         if image.cluster_id().is_empty() {
             return None;
         }
-        let records = crate::legacy::upgrade(&image, &*self.node.env.random);
+        let records = crate::legacy::upgrade_records(&image, &*self.node.env.random);
         (!records.is_empty()).then(|| Batch::new(image.version(), Arc::new(records)))
     }
 
     /// Commits the entry of [`Controller::legacy_upgrade`]. It is small, and no node serves without
     /// it, so it may use the space that is reserved for a full disk.
-    async fn commit_upgrade(&self, upgrade: Batch) -> Result<(), Failure> {
+    async fn commit_upgrade(&self, upgrade: Batch) -> Result<(), AttemptError> {
         match self.commit(upgrade).await {
             Ok(_) => Ok(()),
             // None of the waiting operations was part of the entry.
-            Err(Failure::Final(QuorumError::Unconfirmed { reason })) => {
-                Err(Failure::NotTaken(reason))
+            Err(AttemptError::Final(QuorumError::Unconfirmed { reason })) => {
+                Err(AttemptError::Retriable(reason))
             }
             Err(failure) => Err(failure),
         }
     }
 
-    /// Whether the disk has room for an entry with these records. Entries that every start of a node that
-    /// is alone writes are accepted without (see [`crate::files::writer`]).
-    async fn has_room(&self, batch: &Batch) -> bool {
-        let is_alone = self.node.alone.load(Ordering::Acquire);
-        let is_renewed = batch.records.iter().all(MetadataRecord::is_renewed);
-        if batch.records.is_empty() || (is_alone && is_renewed) {
+    /// Whether the disk has space for a metadata log entry with these records; tries to preallocate more if not. A single-node cluster needs none for the records that every start writes, because the writer can defer them.
+    async fn has_disk_space(&self, batch: &Batch) -> bool {
+        let is_alone = self.node.is_alone.load(Ordering::Acquire);
+        let is_rewritten_on_start = batch.records.iter().all(MetadataRecord::is_rewritten_on_start);
+        if batch.records.is_empty() || (is_alone && is_rewritten_on_start) {
             return true;
         }
 
         // Other nodes must be able to take over from a lost one on a full disk too.
-        let frees_space = is_renewed || batch.records.iter().any(MetadataRecord::may_free_space);
+        let frees_space =
+            is_rewritten_on_start || batch.records.iter().any(MetadataRecord::may_free_space);
         let len = u64::try_from(entry::records_len(&batch.records)).unwrap_or(u64::MAX);
-        let ahead = &self.writer.ahead;
-        if !ahead.has_room(len, frees_space) {
-            let bytes = ahead::needed(len, frees_space);
+        let ahead = &self.writer.reserved_space;
+        if !ahead.fits(len, frees_space) {
+            let bytes = preallocation::required_bytes(len, frees_space);
             // If the log has failed, the write that follows reports it.
-            let set_aside = self.writer.run(|done| Job::SetAside { bytes, done }).await;
-            return set_aside.is_err() || ahead.has_room(len, frees_space);
+            let preallocation = self.writer.run(|done| Job::Preallocate { bytes, done }).await;
+            return preallocation.is_err() || ahead.fits(len, frees_space);
         }
         true
     }
 
-    /// Decides as many of the first operations as fit into one entry, and at least one.
-    fn decide(&self, waiting: &[Submission]) -> (Batch, Vec<Result<Outcome, QuorumError>>) {
-        let newest = self.node.published.image();
-        let mut image = (*newest).clone();
+    /// Decides as many of the first operations as fit into one log entry, and at least one. Each sees the effects of those before it. Returns their records, and one outcome for each.
+    fn decide_batch(&self, pending: &[Submission]) -> (Batch, Vec<Result<Outcome, QuorumError>>) {
+        let base_image = self.node.published.image();
+        let mut image = (*base_image).clone();
         let mut records = Vec::new();
         let mut bytes = 0;
-        let mut outcomes = Vec::with_capacity(waiting.len());
-        for submission in waiting {
+        let mut outcomes = Vec::with_capacity(pending.len());
+        for submission in pending {
             // Another node stops waiting for a forwarded operation when its caller's time is up.
             let is_abandoned = submission.is_forwarded && submission.reply.is_closed();
-            let checked = submission.validity.check(|node| image.node_epoch(node));
+            let validation = submission.validity.check(|node| image.node_epoch(node));
             if let Some(rejection) =
-                checked.err().or(is_abandoned.then_some(link::Rejection::Expired))
+                validation.err().or(is_abandoned.then_some(link::Rejection::Expired))
             {
                 outcomes.push(Err(QuorumError::Rejected(rejection)));
                 continue;
             }
 
-            let (more, outcome) = self.decide_one(&image, &submission.operation);
-            if let Some(level) = image.missing_level(&more) {
+            let (new_records, outcome) = self.decide_one(&image, &submission.operation);
+            if let Some(level) = image.missing_level(&new_records) {
                 outcomes.push(Err(QuorumError::NotUpgraded { level }));
                 continue;
             }
 
-            let added = entry::records_len(&more);
-            if added > ENTRY_BYTES_MAX {
-                let error = QuorumError::TooLarge { bytes: added, bytes_max: ENTRY_BYTES_MAX };
+            let added_bytes = entry::records_len(&new_records);
+            if added_bytes > ENTRY_BYTES_MAX {
+                let error =
+                    QuorumError::TooLarge { bytes: added_bytes, bytes_max: ENTRY_BYTES_MAX };
                 outcomes.push(Err(error));
                 continue;
             }
 
-            bytes += added;
+            bytes += added_bytes;
             if bytes > ENTRY_BYTES_MAX || records.len() > RECORDS_PER_ENTRY_SOFT_MAX {
                 // This operation is decided again for the next entry. The first operation never
                 // gets here.
@@ -266,24 +269,29 @@ impl Controller {
             }
 
             outcomes.push(Ok(outcome));
-            if !more.is_empty() {
+            if !new_records.is_empty() {
                 // All records end up in one entry, so the version stays the same.
-                image = image.apply(&more).0.at(newest.version(), newest.controller());
-                records.extend(more);
+                image = image
+                    .apply(&new_records)
+                    .0
+                    .with_version(base_image.version(), base_image.controller());
+                records.extend(new_records);
             }
         }
-        (Batch::new(newest.version(), Arc::new(records)), outcomes)
+        (Batch::new(base_image.version(), Arc::new(records)), outcomes)
     }
 
-    /// Decides one operation. A leader that runs from a copied directory also makes the bucket read-only with the first
-    /// registration. So no node of a copied cluster ever serves without that setting, whichever leads later.
+    /// Decides one operation, and adds the records that depend on the time.
+    ///
+    /// A leader that runs from a copied data directory also makes the tiered-storage bucket read-only with the first broker registration. So no node of a copied cluster ever serves without that setting, whichever leads later.
     fn decide_one(&self, image: &Image, operation: &Operation) -> (Vec<MetadataRecord>, Outcome) {
-        let decide =
-            |it: &Operation| decide(image, it, &self.node.defaults, &*self.node.env.random);
+        let decide = |operation: &Operation| {
+            decide(image, operation, &self.node.defaults, &*self.node.env.random)
+        };
         let (mut records, outcome) = decide(operation);
         if matches!(outcome, Outcome::BrokerRegistered(Ok(_)))
             && image.bucket_folder().is_some()
-            && self.node.folder.is_new_copy()
+            && self.node.data_dir.is_new_copy()
         {
             tracing::warn!(
                 "this data directory is a copy, so the cluster only reads its bucket. If the original is gone for good, run 'walser config set remote.storage.read.only=false'"
@@ -292,68 +300,69 @@ impl Controller {
         }
 
         let now_ms = self.node.env.clock.latest_ms();
-        records.extend(crate::decide::topology::keep_ttls(image, &records, now_ms));
-        records.extend(crate::reused_offsets::records_after(image, &records, now_ms));
+        records.extend(crate::decide::topology::earlier_ttl_records(image, &records, now_ms));
+        records.extend(crate::reused_offsets::offset_reuse_records(image, &records, now_ms));
         (records, outcome)
     }
 
-    /// Makes sure that an answer from the image of version `base` is not out of date: another node may
-    /// have been elected since.
-    async fn confirm(&self, base: u64) -> Result<Applied, Failure> {
+    /// Confirms that a decision without records, made on the metadata version `base_version`, is not out of date: another node may have been elected since.
+    async fn confirm_read(&self, base_version: u64) -> Result<Applied, AttemptError> {
         if self.node.is_only_voter() {
             return Ok(Applied::Nothing);
         }
-        let confirmed = tokio::select! {
-            confirmed = self.node.raft.ensure_linearizable() => confirmed,
-            () = self.majority_lost() => {
-                return Err(Failure::NotTaken("no majority answers the leader".to_owned()));
+        let result = tokio::select! {
+            result = self.node.raft.ensure_linearizable() => result,
+            () = self.wait_for_majority_loss() => {
+                return Err(AttemptError::Retriable("no majority answers the leader".to_owned()));
             }
         };
-        match confirmed {
-            Ok(_) if self.node.published.image().version() == base => Ok(Applied::Nothing),
+        match result {
+            Ok(_) if self.node.published.image().version() == base_version => Ok(Applied::Nothing),
             Ok(_) => Ok(Applied::Outdated),
-            Err(RaftError::APIError(error)) => Err(Failure::NotTaken(error.to_string())),
-            Err(RaftError::Fatal(fatal)) => Err(Failure::Final(fatal.into())),
+            Err(RaftError::APIError(error)) => Err(AttemptError::Retriable(error.to_string())),
+            Err(RaftError::Fatal(fatal)) => Err(AttemptError::Final(fatal.into())),
         }
     }
 
-    /// Proposes a batch, and waits until it is committed and replayed. Fails with [`Failure::NotTaken`] only if the batch
-    /// certainly never reached the log.
-    async fn commit(&self, batch: Batch) -> Result<Applied, Failure> {
-        let proposed = batch.proposed.clone();
-        let unconfirmed =
-            |reason: &str| Failure::Final(QuorumError::Unconfirmed { reason: reason.to_owned() });
-        let written = tokio::select! {
-            written = self.node.raft.client_write(batch) => written,
-            () = self.majority_lost() => {
+    /// Proposes a batch of records to Raft, and waits until it is committed and replayed. The error is retriable only if the batch certainly never reached the log.
+    async fn commit(&self, batch: Batch) -> Result<Applied, AttemptError> {
+        let reached_log = batch.proposed.clone();
+        let unconfirmed = |reason: &str| {
+            AttemptError::Final(QuorumError::Unconfirmed { reason: reason.to_owned() })
+        };
+        let result = tokio::select! {
+            result = self.node.raft.client_write(batch) => result,
+            () = self.wait_for_majority_loss() => {
                 return Err(unconfirmed("the leader lost the majority of the voters meanwhile"));
             }
         };
 
-        match written {
+        match result {
             Ok(response) => Ok(response.data),
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) if proposed.is_set() => {
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))
+                if reached_log.is_set() =>
+            {
                 Err(unconfirmed("another leader was elected meanwhile"))
             }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
-                Err(Failure::NotTaken("this node no longer leads".to_owned()))
+                Err(AttemptError::Retriable("this node no longer leads".to_owned()))
             }
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => {
-                Err(Failure::Final(QuorumError::Storage { reason: error.to_string() }))
+                Err(AttemptError::Final(QuorumError::Storage { reason: error.to_string() }))
             }
             Err(RaftError::Fatal(Fatal::Stopped))
-                if proposed.is_set() && !self.node.is_only_voter() =>
+                if reached_log.is_set() && !self.node.is_only_voter() =>
             {
                 Err(unconfirmed("the leader stopped meanwhile"))
             }
-            Err(RaftError::Fatal(fatal)) => Err(Failure::Final(fatal.into())),
+            Err(RaftError::Fatal(fatal)) => Err(AttemptError::Final(fatal.into())),
         }
     }
 
     /// Returns when this node has been without a majority for a while.
-    async fn majority_lost(&self) {
-        while !self.node.contact.is_lost_for(GIVE_UP_AFTER) {
-            env::clock::sleep(GIVE_UP_AFTER / 5).await;
+    async fn wait_for_majority_loss(&self) {
+        while !self.node.contact.is_lost_for(MAJORITY_LOSS_TIMEOUT) {
+            env::clock::sleep(MAJORITY_LOSS_TIMEOUT / 5).await;
         }
     }
 }

@@ -7,35 +7,39 @@ use std::time::Duration;
 
 use env::clock::sleep;
 
-use super::contact::PING_EVERY;
+use super::contact::PING_INTERVAL;
 use super::node::Node;
-use super::outliers::{Outliers, Verdict};
+use super::outliers::{DemotionChange, OutlierDetector};
 use crate::operation::Operation;
-use crate::steering::Steer;
+use crate::placement_control::Steer;
 
 /// A leader that steps aside resumes its pings if nobody has replaced it after this time.
-const SILENT_FOR: Duration = Duration::from_secs(4);
+const STEP_DOWN_DURATION: Duration = Duration::from_secs(4);
 /// The time until it tries to step aside again. That doubles with each failure, because all nodes lose contact meanwhile.
-const TRY_AGAIN_AFTER: Duration = Duration::from_secs(60);
+const STEP_DOWN_BACKOFF: Duration = Duration::from_secs(60);
 
-/// The leader's task that demotes slow nodes, and ends demotions. Runs until dropped.
+/// The quorum leader's task that demotes nodes that are much slower than the others, so that they lose their leaderships, and ends demotions. Runs until dropped.
 pub(super) async fn demote_outliers(node: Arc<Node>) {
-    let mut outliers = Outliers::default();
+    let mut outliers = OutlierDetector::default();
     loop {
-        sleep(PING_EVERY).await;
+        sleep(PING_INTERVAL).await;
+        // Without a majority, this node may be the one that is cut off.
         if node.contact.is_lost() {
             continue;
         }
 
-        if let Some(Verdict { node: slow, symptom }) =
-            outliers.judge(&node.compare(), node.contact.now())
-            && node.decide(Operation::Steer(Steer::Demote(slow, symptom))).await.is_ok()
+        if let Some(DemotionChange { node: slow_node, symptom }) =
+            outliers.next_demotion_change(&node.compare_latencies(), node.contact.now())
+            && node
+                .submit_as_leader(Operation::Steer(Steer::Demote(slow_node, symptom)))
+                .await
+                .is_ok()
         {
             match symptom {
                 Some(cause) => {
-                    tracing::warn!(node = %slow, %cause, "this node is much slower than the others, and is demoted");
+                    tracing::warn!(node = %slow_node, %cause, "this node is much slower than the others, and is demoted");
                 }
-                None => tracing::info!(node = %slow, "this node is no longer demoted"),
+                None => tracing::info!(node = %slow_node, "this node is no longer demoted"),
             }
         }
     }
@@ -43,33 +47,35 @@ pub(super) async fn demote_outliers(node: Arc<Node>) {
 
 /// The leader's task that pauses its pings while it is itself slow, so that the other voters elect a new leader. Runs until
 /// dropped.
-pub(super) async fn make_way_if_unfit(node: Arc<Node>) {
-    let mut pause = TRY_AGAIN_AFTER;
-    let is_due = || node.is_unfit_to_lead() && super::pings::has_majority_without(&node, node.id);
+pub(super) async fn step_down_if_slow(node: Arc<Node>) {
+    let mut backoff = STEP_DOWN_BACKOFF;
+    let should_step_down =
+        || node.is_unfit_to_lead() && super::pings::has_majority_without(&node, node.id);
     loop {
-        sleep(PING_EVERY / 2).await;
-        if !is_due() {
+        sleep(PING_INTERVAL / 2).await;
+        if !should_step_down() {
             continue;
         }
 
         tracing::warn!("this node is slow, so it lets another one lead the cluster metadata");
-        let began = node.contact.now();
+        let started_at = node.contact.now();
         // A leader with a hung disk can decide nothing, so it stays silent.
         while node.is_hung(node.id)
-            || (node.is_unfit_to_lead() && node.contact.now() < began + SILENT_FOR)
+            || (node.is_unfit_to_lead() && node.contact.now() < started_at + STEP_DOWN_DURATION)
         {
-            node.sessions.pause_until(node.contact.now() + PING_EVERY);
-            sleep(PING_EVERY / 2).await;
+            node.sessions.pause_until(node.contact.now() + PING_INTERVAL);
+            sleep(PING_INTERVAL / 2).await;
         }
 
+        // Nobody has taken over. Back off, because all nodes lose contact during each attempt.
         while node.is_unfit_to_lead()
             && !node.is_hung(node.id)
-            && node.contact.now() < began + pause
+            && node.contact.now() < started_at + backoff
         {
-            sleep(PING_EVERY).await;
+            sleep(PING_INTERVAL).await;
         }
-        if node.contact.now() >= began + pause {
-            pause *= 2;
+        if node.contact.now() >= started_at + backoff {
+            backoff *= 2;
         }
     }
 }

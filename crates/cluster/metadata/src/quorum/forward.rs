@@ -9,43 +9,52 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use link::Rejection;
 
-use super::contact::LEADER_SILENCE;
-use super::controller::Failure;
+use super::contact::LEADER_TIMEOUT;
+use super::controller::AttemptError;
 use super::error::QuorumError;
-use super::messages::{Fault, Message, Reply};
+use super::messages::{ForwardError, Message, Reply};
 use super::node::{Node, Submission};
-use super::peers::AskError;
+use super::peers::PeerError;
 use crate::ids::NodeId;
 use crate::operation::Outcome;
 
 /// How long the committed change may take to arrive here.
-const REPLAY_WITHIN: Duration = Duration::from_secs(10);
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a leader may still answer after it counts as lost.
-const LAST_CHANCE: Duration = Duration::from_millis(200);
+const LATE_RESPONSE_GRACE: Duration = Duration::from_millis(200);
 
 impl Node {
-    /// Forwards all waiting operations. Those without an outcome stay in `waiting`, to be tried again.
+    /// Forwards all `pending` operations to the quorum's leader, and waits until their changes are replayed here. Those that may be retried stay in `pending`.
     pub(super) async fn forward(
         &self,
         leader: NodeId,
-        waiting: &mut Vec<Submission>,
-    ) -> Result<(), Failure> {
-        if waiting.iter().any(|submission| submission.is_forwarded) {
-            return Err(Failure::NotTaken(format!("node {} does not lead the quorum", self.id)));
+        pending: &mut Vec<Submission>,
+    ) -> Result<(), AttemptError> {
+        // An operation is forwarded only once. Its sender looks for the leader itself.
+        if pending.iter().any(|submission| submission.is_forwarded) {
+            return Err(AttemptError::Retriable(format!(
+                "node {} does not lead the quorum",
+                self.id
+            )));
         }
 
-        let forwarding = waiting.iter().map(|submission| self.forward_one(leader, submission));
-        let results = join_all(Vec::from_iter(forwarding)).await;
+        let requests = pending.iter().map(|submission| self.forward_one(leader, submission));
+        let results = join_all(Vec::from_iter(requests)).await;
 
-        let newest = results.iter().flatten().map(|(_, version)| *version).max().unwrap_or(0);
+        let newest_version =
+            results.iter().flatten().map(|(_, version)| *version).max().unwrap_or(0);
         let is_replayed =
-            env::clock::timeout(REPLAY_WITHIN, self.published.replayed(newest)).await.is_some();
-        let mut again = None;
-        for (mut submission, result) in std::mem::take(waiting).into_iter().zip(results) {
+            env::clock::timeout(REPLAY_TIMEOUT, self.published.wait_for_version(newest_version))
+                .await
+                .is_some();
+        let mut retry_reason = None;
+        for (mut submission, result) in std::mem::take(pending).into_iter().zip(results) {
             let result = match result {
-                Err(Fault::NotLeader(reason)) => Err(reason),
-                Err(Fault::Unconfirmed(reason)) if submission.operation.effect().may_repeat() => {
+                Err(ForwardError::NotLeader(reason)) => Err(reason),
+                Err(ForwardError::Unconfirmed(reason))
+                    if submission.operation.effect().may_repeat() =>
+                {
                     submission.may_have_effect = !submission.operation.is_validation();
                     Err(reason)
                 }
@@ -58,45 +67,47 @@ impl Node {
             match result {
                 Ok(result) => submission.complete(result),
                 Err(reason) => {
-                    again = Some(reason);
-                    waiting.push(submission);
+                    retry_reason = Some(reason);
+                    pending.push(submission);
                 }
             }
         }
-        again.map_or(Ok(()), |reason| Err(Failure::NotTaken(reason)))
+        retry_reason.map_or(Ok(()), |reason| Err(AttemptError::Retriable(reason)))
     }
 
-    /// Sends one operation. Returns its outcome, and the version of the image that has it.
+    /// Sends one operation to the quorum's leader. Returns its outcome, and the metadata version that includes it.
     async fn forward_one(
         &self,
         leader: NodeId,
         submission: &Submission,
-    ) -> Result<(Outcome, u64), Fault> {
+    ) -> Result<(Outcome, u64), ForwardError> {
         let message = Message::Submit(Box::new(submission.operation.clone()));
         let reply = tokio::select! {
-            reply = self.peers.ask_with(leader, message, submission.validity) => reply,
-            () = self.leader_changed(leader) => {
-                Err(AskError::Unanswered(format!("node {leader} was lost before it answered")))
+            reply = self.peers.call_with(leader, message, submission.validity) => reply,
+            () = self.wait_for_leader_change(leader) => {
+                Err(PeerError::OutcomeUnknown(format!("node {leader} was lost before it answered")))
             }
         };
 
         match reply {
             Ok(Reply::Submitted(result)) => *result,
-            Ok(_) => Err(Fault::Unconfirmed("unexpected answer".to_owned())),
-            Err(AskError::Unanswered(reason)) => Err(Fault::Unconfirmed(reason)),
-            Err(AskError::Rejected(
+            Ok(_) => Err(ForwardError::Unconfirmed("unexpected answer".to_owned())),
+            Err(PeerError::OutcomeUnknown(reason)) => Err(ForwardError::Unconfirmed(reason)),
+            Err(PeerError::Rejected(
                 rejection @ (Rejection::StaleEpoch | Rejection::Unsupported),
-            )) => Err(Fault::Rejected(rejection)),
-            Err(not_taken) => Err(Fault::NotLeader(not_taken.to_string())),
+            )) => Err(ForwardError::Rejected(rejection)),
+            // The operation was certainly not carried out, so it can be retried.
+            Err(error) => Err(ForwardError::NotLeader(error.to_string())),
         }
     }
 
     /// Returns when `leader` is lost or no longer leads.
-    async fn leader_changed(&self, leader: NodeId) {
-        while self.leadership().leader == Some(leader) && !self.contact.leader_lost(LEADER_SILENCE)
+    async fn wait_for_leader_change(&self, leader: NodeId) {
+        while self.leadership().leader == Some(leader)
+            && !self.contact.is_leader_lost(LEADER_TIMEOUT)
         {
-            env::clock::sleep(LAST_CHANCE / 2).await;
+            env::clock::sleep(LATE_RESPONSE_GRACE / 2).await;
         }
-        env::clock::sleep(LAST_CHANCE).await;
+        env::clock::sleep(LATE_RESPONSE_GRACE).await;
     }
 }

@@ -12,11 +12,11 @@ use crate::ids::NodeId;
 const VOTERS_MAX: usize = 5;
 
 /// The silence after which another node takes a voter's place. A restart should not cause it.
-const REPLACED_AFTER: Duration = Duration::from_secs(600);
+const VOTER_REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A member of the quorum, as its leader sees it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Member<'a> {
+pub(super) struct VoterCandidate<'a> {
     pub(super) node: NodeId,
     pub(super) rack: Option<&'a str>,
     /// Whether it is registered, answers, may vote, and has nearly all of the log.
@@ -24,54 +24,60 @@ pub(super) struct Member<'a> {
     /// Whether it is registered, and does not answer.
     pub(super) is_down: bool,
     /// How long it has not answered.
-    pub(super) silence: Duration,
+    pub(super) silent_for: Duration,
 }
 
-/// The voters that the quorum should have, if they are others than now. `members` does not include nodes
-/// that have left the cluster, which the leader may have done too.
-pub(super) fn wanted_voters(
+/// The voters that the Raft quorum should have: an odd number, spread over racks. `None` if they are the current ones, or too few of them are ready to commit.
+///
+/// `members` does not include nodes that have left the cluster, which the leader may have done too.
+pub(super) fn desired_voters(
     leader: NodeId,
     voters: &BTreeSet<NodeId>,
-    members: &[Member<'_>],
+    members: &[VoterCandidate<'_>],
 ) -> Option<BTreeSet<NodeId>> {
-    let votes = |member: &Member<'_>| voters.contains(&member.node);
+    let is_voter = |member: &VoterCandidate<'_>| voters.contains(&member.node);
     // A silent voter does no more harm than a missing one.
-    let mut candidates: Vec<&Member<'_>> =
-        members.iter().filter(|it| it.is_ready || votes(it)).collect();
+    let mut candidates: Vec<&VoterCandidate<'_>> =
+        members.iter().filter(|member| member.is_ready || is_voter(member)).collect();
     // A single voter is a single point of failure, so three members are three voters as soon as two of them run.
     if candidates.len() == 2 {
-        candidates.extend(members.iter().find(|it| it.is_down && !it.is_ready && !votes(it)));
+        candidates.extend(
+            members.iter().find(|member| member.is_down && !member.is_ready && !is_voter(member)),
+        );
     }
+    // The largest odd number of candidates.
     let count = (candidates.len().checked_sub(1)? / 2 * 2 + 1).min(VOTERS_MAX);
     let shrinks = count < voters.len();
 
-    let mut chosen: Vec<&Member<'_>> = Vec::new();
+    let mut chosen: Vec<&VoterCandidate<'_>> = Vec::new();
     while chosen.len() < count {
-        let (best, _) = candidates.iter().enumerate().min_by_key(|(_, it)| {
-            let is_unfit = it.silence >= REPLACED_AFTER || (shrinks && !it.is_ready);
-            let in_same_rack = chosen.iter().filter(|other| other.rack == it.rack).count();
-            (it.node != leader, is_unfit, in_same_rack, !votes(it), it.node)
+        let (best, _) = candidates.iter().enumerate().min_by_key(|(_, candidate)| {
+            let is_unfit = candidate.silent_for >= VOTER_REPLACEMENT_TIMEOUT
+                || (shrinks && !candidate.is_ready);
+            let in_same_rack = chosen.iter().filter(|other| other.rack == candidate.rack).count();
+            // Prefer the leader, then healthy nodes, then emptier racks, then current voters.
+            (candidate.node != leader, is_unfit, in_same_rack, !is_voter(candidate), candidate.node)
         })?;
         chosen.push(candidates.swap_remove(best));
     }
 
-    let wanted: BTreeSet<NodeId> = chosen.iter().map(|member| member.node).collect();
+    let desired: BTreeSet<NodeId> = chosen.iter().map(|member| member.node).collect();
     let can_commit = 2 * chosen.iter().filter(|member| member.is_ready).count() > count;
-    (can_commit && wanted != *voters).then_some(wanted)
+    (can_commit && desired != *voters).then_some(desired)
 }
 
-/// The newest time at which a majority of each set of voters was known to follow, if there is one.
-pub(super) fn majority_at(
-    voters: &[BTreeSet<NodeId>],
+/// The latest time at which a majority of each voter set was known to follow the leader, if there is one. There are two sets during a membership change.
+pub(super) fn last_majority_time(
+    voter_sets: &[BTreeSet<NodeId>],
     followed_at: impl Fn(NodeId) -> Option<Duration>,
 ) -> Option<Duration> {
-    let each = voters.iter().map(|set| {
+    let majority_times = voter_sets.iter().map(|set| {
         let mut times: Vec<Option<Duration>> = set.iter().map(|node| followed_at(*node)).collect();
         times.sort();
         // With the newest last, a majority is at least as new as the one before the middle.
         times.get(times.len().checked_sub(1 + times.len() / 2)?).copied().flatten()
     });
-    each.min().flatten()
+    majority_times.min().flatten()
 }
 
 #[cfg(test)]
@@ -84,18 +90,18 @@ mod tests {
 
     /// Members as `(node, ready, seconds of silence)`.
     fn check(voters: &[i32], members: &[(i32, bool, u64)], expected: Option<&[i32]>) {
-        let members: Vec<Member<'_>> = members
+        let members: Vec<VoterCandidate<'_>> = members
             .iter()
-            .map(|(node, is_ready, silence)| Member {
+            .map(|(node, is_ready, silence)| VoterCandidate {
                 node: NodeId(*node),
                 // Nodes from 10 on are in the rack of their tens.
                 rack: [None, Some("a"), Some("b")][usize::try_from(node / 10).unwrap()],
                 is_ready: *is_ready,
                 is_down: *silence > 1,
-                silence: Duration::from_secs(*silence),
+                silent_for: Duration::from_secs(*silence),
             })
             .collect();
-        let wanted = wanted_voters(NodeId(1), &nodes(voters), &members);
+        let wanted = desired_voters(NodeId(1), &nodes(voters), &members);
         assert_eq!(wanted, expected.map(nodes), "{voters:?}, {members:?}");
     }
 
@@ -164,7 +170,7 @@ mod tests {
         };
         let at = |sets: &[&[i32]]| {
             let sets: Vec<_> = sets.iter().map(|set| nodes(set)).collect();
-            majority_at(&sets, seconds).map(|time| time.as_secs())
+            last_majority_time(&sets, seconds).map(|time| time.as_secs())
         };
         assert_eq!(at(&[&[7]]), Some(7));
         assert_eq!(at(&[&[0, 7]]), None);

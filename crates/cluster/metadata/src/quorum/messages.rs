@@ -8,14 +8,14 @@ use link::{Effect, Rejection, Request, TrafficClass};
 use openraft::CommittedLeaderId;
 use serde::{Deserialize, Serialize};
 
-use super::clocks::{Reading, Timing};
+use super::clocks::{ClockReading, ClockSync};
+use super::data_directory::Stamp;
 use super::error::QuorumError;
-use super::folder::Stamp;
 use super::status::MemberStatus;
 use super::types::{LogId, Vote};
 use crate::ids::NodeId;
 use crate::latencies::Latencies;
-use crate::level::{Level, Levels};
+use crate::level::{Level, LevelRange};
 use crate::operation::{Operation, Outcome};
 use crate::safety::Identity;
 
@@ -40,17 +40,18 @@ pub(super) struct Response {
     pub(super) reply: Reply,
     /// `None` from a node that is no member of the sender's cluster, or stops.
     pub(super) stamp: Option<Stamp>,
-    pub(super) levels: Levels,
+    pub(super) levels: LevelRange,
 }
 
 impl Request for Envelope {
     const NAME: &'static str = "quorum";
     type Response = Response;
 
+    /// Classifies the message for the link between nodes, which decides from that whether a fenced node may send it and whether it may be retried.
     fn effect(&self) -> Effect {
         match &self.message {
             Message::Submit(operation) => operation.effect(),
-            Message::Canvass { .. } | Message::Probe => Effect::Read,
+            Message::PreVote { .. } | Message::Probe => Effect::Read,
             // Terms and incarnations order the others, and a fenced node needs them to return.
             _ => Effect::Conditional,
         }
@@ -74,9 +75,9 @@ pub(super) enum Message {
     /// The sender is about to stop.
     Leaving,
     /// A heartbeat of the leader.
-    Ping(Ping, Timing),
+    Ping(Ping, ClockSync),
     /// Asks whether the voter would elect the sender. Changes nothing.
-    Canvass { last: Option<WireLogId> },
+    PreVote { last: Option<WireLogId> },
     /// Asks for a vote.
     Vote { vote: WireVote, last: Option<WireLogId> },
     /// Entries, as a frame of the log, or no bytes.
@@ -87,12 +88,12 @@ pub(super) enum Message {
         entries: Bytes,
     },
     /// A piece of a snapshot.
-    Snapshot { vote: WireVote, position: u64, is_last: bool, piece: Bytes },
+    Snapshot { vote: WireVote, position: u64, is_last: bool, chunk: Bytes },
     /// An operation of one of the sender's callers.
     Submit(Box<Operation>),
     /// Asks for the cluster's id and a node id, which may be proposed. The sender may found the
     /// cluster if there is none.
-    Seek { node: Option<NodeId>, levels: Levels },
+    JoinRequest { node: Option<NodeId>, levels: LevelRange },
     /// Asks what a node has left of the cluster. Changes nothing.
     Probe,
     /// The sender's latencies, for a voter.
@@ -104,7 +105,7 @@ pub(super) enum Message {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Reply {
     /// The message was not acted on.
-    Refused { reason: String },
+    Rejected { reason: String },
     /// The receiver could not act on the message.
     Failed { reason: String },
     /// The receiver is stopping.
@@ -112,11 +113,11 @@ pub(super) enum Reply {
     /// To `Seek` and `Hello`: the leader is another node, if there is one.
     Leader(Option<(NodeId, String)>),
     /// To `Hello`, `Leaving` and `Announce`.
-    Noted,
+    Ack,
     /// To `Ping`.
-    Pong(Pong, Reading),
+    Pong(Pong, ClockReading),
     /// To `Canvass`.
-    WouldElect(bool),
+    PreVoteGranted(bool),
     /// To `Vote`.
     Voted { vote: WireVote, granted: bool, last: Option<WireLogId> },
     /// To `Append`.
@@ -124,9 +125,9 @@ pub(super) enum Reply {
     /// To `Snapshot`.
     SnapshotTaken { vote: WireVote },
     /// To `Submit`: the outcome, and the version of the image that has it.
-    Submitted(Box<Result<(Outcome, u64), Fault>>),
+    Submitted(Box<Result<(Outcome, u64), ForwardError>>),
     /// To `Seek`: the sender may join.
-    Enrolled { cluster_id: String, node: NodeId, identity: Option<Identity> },
+    Admitted { cluster_id: String, node: NodeId, identity: Option<Identity> },
     /// To `Seek`: the receiver's data directory is empty too. `founder` is the address of the node that it waits for.
     Empty { address: String, process: u128, founder: Option<String> },
     /// To `Probe`.
@@ -198,7 +199,7 @@ pub(super) enum Appended {
 
 /// Why the leader did not carry out a forwarded operation.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Fault {
+pub(super) enum ForwardError {
     /// It does not lead. Nothing was changed.
     NotLeader(String),
     Full,
@@ -220,9 +221,9 @@ impl From<&Vote> for WireVote {
 }
 
 impl From<WireVote> for Vote {
-    fn from(ballot: WireVote) -> Vote {
-        let mut vote = Vote::new(ballot.term, ballot.node);
-        vote.committed = ballot.committed;
+    fn from(wire_vote: WireVote) -> Vote {
+        let mut vote = Vote::new(wire_vote.term, wire_vote.node);
+        vote.committed = wire_vote.committed;
         vote
     }
 }
@@ -234,41 +235,41 @@ impl From<LogId> for WireLogId {
 }
 
 impl From<WireLogId> for LogId {
-    fn from(place: WireLogId) -> LogId {
-        LogId::new(CommittedLeaderId::new(place.term, place.node), place.index)
+    fn from(id: WireLogId) -> LogId {
+        LogId::new(CommittedLeaderId::new(id.term, id.node), id.index)
     }
 }
 
-impl From<QuorumError> for Fault {
-    fn from(error: QuorumError) -> Fault {
-        let count = |bytes: usize| u64::try_from(bytes).unwrap_or(u64::MAX);
+impl From<QuorumError> for ForwardError {
+    fn from(error: QuorumError) -> ForwardError {
+        let to_u64 = |bytes: usize| u64::try_from(bytes).unwrap_or(u64::MAX);
         match error {
-            QuorumError::NoLeader { reason } => Fault::NotLeader(reason),
-            QuorumError::Stopped => Fault::NotLeader("the leader is stopping".to_owned()),
-            QuorumError::Full => Fault::Full,
-            QuorumError::Rejected(rejection) => Fault::Rejected(rejection),
-            QuorumError::NotUpgraded { level } => Fault::NotUpgraded(level),
+            QuorumError::NoLeader { reason } => ForwardError::NotLeader(reason),
+            QuorumError::Stopped => ForwardError::NotLeader("the leader is stopping".to_owned()),
+            QuorumError::Full => ForwardError::Full,
+            QuorumError::Rejected(rejection) => ForwardError::Rejected(rejection),
+            QuorumError::NotUpgraded { level } => ForwardError::NotUpgraded(level),
             QuorumError::TooLarge { bytes, bytes_max } => {
-                Fault::TooLarge { bytes: count(bytes), bytes_max: count(bytes_max) }
+                ForwardError::TooLarge { bytes: to_u64(bytes), bytes_max: to_u64(bytes_max) }
             }
-            QuorumError::Unconfirmed { reason } => Fault::Unconfirmed(reason),
-            other => Fault::Unconfirmed(other.to_string()),
+            QuorumError::Unconfirmed { reason } => ForwardError::Unconfirmed(reason),
+            other => ForwardError::Unconfirmed(other.to_string()),
         }
     }
 }
 
-impl From<Fault> for QuorumError {
-    fn from(fault: Fault) -> QuorumError {
-        let count = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
-        match fault {
-            Fault::NotLeader(reason) => QuorumError::NoLeader { reason },
-            Fault::Full => QuorumError::Full,
-            Fault::Rejected(rejection) => QuorumError::Rejected(rejection),
-            Fault::NotUpgraded(level) => QuorumError::NotUpgraded { level },
-            Fault::TooLarge { bytes, bytes_max } => {
-                QuorumError::TooLarge { bytes: count(bytes), bytes_max: count(bytes_max) }
+impl From<ForwardError> for QuorumError {
+    fn from(error: ForwardError) -> QuorumError {
+        let to_usize = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
+        match error {
+            ForwardError::NotLeader(reason) => QuorumError::NoLeader { reason },
+            ForwardError::Full => QuorumError::Full,
+            ForwardError::Rejected(rejection) => QuorumError::Rejected(rejection),
+            ForwardError::NotUpgraded(level) => QuorumError::NotUpgraded { level },
+            ForwardError::TooLarge { bytes, bytes_max } => {
+                QuorumError::TooLarge { bytes: to_usize(bytes), bytes_max: to_usize(bytes_max) }
             }
-            Fault::Unconfirmed(reason) => QuorumError::Unconfirmed { reason },
+            ForwardError::Unconfirmed(reason) => QuorumError::Unconfirmed { reason },
         }
     }
 }
@@ -288,11 +289,11 @@ impl Envelope {
 }
 
 impl Reply {
-    pub(super) fn stamped(self, stamp: Stamp) -> Response {
-        Response { reply: self, stamp: Some(stamp), levels: Levels::OWN }
+    pub(super) fn with_stamp(self, stamp: Stamp) -> Response {
+        Response { reply: self, stamp: Some(stamp), levels: LevelRange::SUPPORTED }
     }
 
-    pub(super) fn unstamped(self) -> Response {
-        Response { reply: self, stamp: None, levels: Levels::OWN }
+    pub(super) fn without_stamp(self) -> Response {
+        Response { reply: self, stamp: None, levels: LevelRange::SUPPORTED }
     }
 }

@@ -8,42 +8,43 @@ use std::time::Duration;
 use env::JoinSet;
 use env::clock::sleep;
 
+use super::latency_stats::REPORT_TTL;
 use super::messages::{Message, Reply};
 use super::node::Node;
-use super::outliers::{Comparison, Report};
-use super::readings::REPORT_VALID_FOR;
+use super::outliers::{LatencyComparison, NodeReport};
 use crate::ids::NodeId;
 use crate::latencies::Latencies;
-use crate::steering::Service;
+use crate::placement_control::Service;
 
 /// The average time between two reports.
-const REPORT_EVERY: Duration = Duration::from_millis(400);
+const REPORT_INTERVAL: Duration = Duration::from_millis(400);
 
 impl Node {
     /// The latencies of a node: measured if it is this one, and otherwise from its last report. `None` without a recent report.
     pub(super) fn latencies_of(&self, node: NodeId) -> Option<Latencies> {
         let now = self.contact.now();
         if node == self.id {
-            return Some(self.readings.own(now));
+            return Some(self.latencies.local(now));
         }
-        self.readings.of_other(node, now)
+        self.latencies.of_peer(node, now)
     }
 
     /// Returns once another node is or was a member.
     pub(super) async fn until_in_cluster(&self) {
-        while self.alone.load(std::sync::atomic::Ordering::Acquire) {
-            self.published.replayed(self.published.image().version() + 1).await;
+        while self.is_alone.load(std::sync::atomic::Ordering::Acquire) {
+            self.published.wait_for_version(self.published.image().version() + 1).await;
         }
     }
 
     /// Whether a node says that one of its disks hangs.
-    pub(super) fn reports_stall(&self, node: NodeId) -> bool {
-        self.latencies_of(node).is_some_and(|it| it.is_hung(*self.readings.limits.lock()))
+    pub(super) fn reports_hung_disk(&self, node: NodeId) -> bool {
+        self.latencies_of(node)
+            .is_some_and(|latencies| latencies.is_hung(*self.latencies.limits.lock()))
     }
 
-    /// See [`Comparison::is_hung`].
+    /// Whether a disk of `node` hangs, while those of a majority of the voters work.
     pub(super) fn is_hung(&self, node: NodeId) -> bool {
-        self.reports_stall(node) && self.compare().is_hung(node)
+        self.reports_hung_disk(node) && self.compare_latencies().is_hung(node)
     }
 
     /// Whether another voter should lead the quorum.
@@ -52,10 +53,10 @@ impl Node {
     }
 
     /// Collects the latencies and the state of all nodes, to compare them.
-    pub(super) fn compare(&self) -> Comparison {
+    pub(super) fn compare_latencies(&self) -> LatencyComparison {
         let image = self.published.image();
         // The image of a starting node may lack members.
-        let reports = self.others().into_iter().chain([self.id]).map(|node| Report {
+        let reports = self.other_nodes().into_iter().chain([self.id]).map(|node| NodeReport {
             node,
             rack: image.broker(node).and_then(|broker| broker.rack.clone()),
             is_voter: self.is_voter(node),
@@ -65,51 +66,53 @@ impl Node {
             is_demoted: image.demotion(node).is_some(),
             latencies: self.latencies_of(node),
         });
-        let reports = reports.filter(|it| it.is_voter || image.broker(it.node).is_some());
-        Comparison { reports: reports.collect(), limits: *self.readings.limits.lock() }
+        let reports =
+            reports.filter(|report| report.is_voter || image.broker(report.node).is_some());
+        LatencyComparison { reports: reports.collect(), limits: *self.latencies.limits.lock() }
     }
 }
 
 /// Exchanges latencies with each voter periodically, and measures how late the timer fires. Runs until dropped.
 pub(super) async fn run(node: Arc<Node>) {
     let mut exchanges = JoinSet::supervised(&node.env.supervisor);
-    let mut asked = Vec::new();
+    let mut in_flight = Vec::new();
     loop {
         node.until_in_cluster().await;
 
         while let Some(Ok(voter)) = exchanges.try_join_next() {
-            asked.retain(|other| *other != voter);
+            in_flight.retain(|other| *other != voter);
         }
-        for voter in node.others().into_iter().filter(|other| node.is_voter(*other)) {
-            if !asked.contains(&voter) {
-                asked.push(voter);
-                exchanges.spawn(exchange(node.clone(), voter));
+        for voter in node.other_nodes().into_iter().filter(|other| node.is_voter(*other)) {
+            if !in_flight.contains(&voter) {
+                in_flight.push(voter);
+                exchanges.spawn(exchange_latencies(node.clone(), voter));
             }
         }
 
         // With less jitter, the timer could keep step with a CPU quota.
-        let pause = REPORT_EVERY / 2 + node.jitter(REPORT_EVERY);
+        let pause = REPORT_INTERVAL / 2 + node.jitter(REPORT_INTERVAL);
         let due = node.contact.now() + pause;
         sleep(pause).await;
         let now = node.contact.now();
-        node.readings.timer.end(now.saturating_sub(due), now);
+        node.latencies.timer.end(now.saturating_sub(due), now);
     }
 }
 
 /// Exchanges latencies with `voter`, records the round trip, and returns `voter`. A missing answer is not recorded: the voter may
 /// be down, which says nothing about this node.
-async fn exchange(node: Arc<Node>, voter: NodeId) -> NodeId {
-    let sent = node.contact.now();
-    let message = Message::Latencies(node.readings.own(sent));
-    if let Ok(Reply::Latencies(theirs)) = node.peers.ask(voter, message, REPORT_VALID_FOR).await {
+async fn exchange_latencies(node: Arc<Node>, voter: NodeId) -> NodeId {
+    let sent_at = node.contact.now();
+    let message = Message::Latencies(node.latencies.local(sent_at));
+    if let Ok(Reply::Latencies(peer_latencies)) = node.peers.call(voter, message, REPORT_TTL).await
+    {
         let now = node.contact.now();
-        node.readings.heard(voter, theirs, now);
-        node.readings
+        node.latencies.record_report(voter, peer_latencies, now);
+        node.latencies
             .round_trips
             .lock()
             .entry(voter)
             .or_default()
-            .end(now.saturating_sub(sent), now);
+            .end(now.saturating_sub(sent_at), now);
     }
     voter
 }

@@ -19,7 +19,7 @@ use openraft::raft::{
 use openraft::{OptionalSend, Snapshot};
 
 use super::messages::{Appended, Message, Reply, WireLogId, WireVote};
-use super::peers::{AskError, Peers};
+use super::peers::{PeerError, Peers};
 use super::types::{LogId, NOBODY, Types, Vote, Voter};
 use crate::files::segment;
 use crate::ids::NodeId;
@@ -27,16 +27,16 @@ use crate::limits::MESSAGE_BYTES;
 
 /// How long a node may take to store entries or a piece of a snapshot. After that, the connection may be
 /// dead without a sign, and the request is repeated on another one.
-const STORE_WITHIN: Duration = Duration::from_secs(5);
+const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a node may take to install a snapshot.
-const INSTALL_WITHIN: Duration = Duration::from_secs(60);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The pause before the next request to a node that could not be reached.
 const BACKOFF: Duration = Duration::from_millis(100);
-/// The pause after [`BACKOFFS`] failed attempts.
+/// The pause after [`SHORT_BACKOFF_ATTEMPTS`] failed attempts.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
-const BACKOFFS: usize = 100;
+const SHORT_BACKOFF_ATTEMPTS: usize = 100;
 
 /// Creates connections to other members.
 #[derive(Debug)]
@@ -44,84 +44,83 @@ pub(super) struct Network(pub(super) Arc<Peers>);
 
 /// Sends requests to one member.
 #[derive(Debug)]
-pub(super) struct Link {
+pub(super) struct RaftClient {
     peers: Arc<Peers>,
     target: NodeId,
 }
 
 impl RaftNetworkFactory<Types> for Network {
-    type Network = Link;
+    type Network = RaftClient;
 
-    async fn new_client(&mut self, target: NodeId, _: &Voter) -> Link {
-        Link { peers: self.0.clone(), target }
+    async fn new_client(&mut self, target: NodeId, _: &Voter) -> RaftClient {
+        RaftClient { peers: self.0.clone(), target }
     }
 }
 
 type RpcError<E> = RPCError<NodeId, Voter, E>;
 
-impl Link {
-    async fn ask(&self, message: Message, within: Duration) -> Result<Reply, Unreachable> {
-        let asked = self.peers.ask(self.target, message, within).await;
-        asked.map_err(|error| Unreachable::new(&error))
+impl RaftClient {
+    async fn call(&self, message: Message, timeout: Duration) -> Result<Reply, Unreachable> {
+        let result = self.peers.call(self.target, message, timeout).await;
+        result.map_err(|error| Unreachable::new(&error))
     }
 }
 
-fn unexpected() -> Unreachable {
-    Unreachable::new(&AskError::Refused("the answer does not fit the request".to_owned()))
+fn unexpected_reply() -> Unreachable {
+    Unreachable::new(&PeerError::RejectedByPeer("the answer does not fit the request".to_owned()))
 }
 
-/// Converts the vote in a voter's answer, `theirs`, for openraft. A node collects votes before openraft stands, so a voter can
-/// hold a later vote for this very node. openraft would adopt that vote and go on leading without having won its term, so such a
-/// vote is attributed to nobody.
-fn answered_vote(own: WireVote, theirs: WireVote) -> Vote {
-    if theirs.node == own.node && theirs.term > own.term {
-        return Vote::new(theirs.term, NOBODY);
+/// Converts the vote in a voter's response for openraft. A node collects votes before openraft starts an election, so a voter can hold a later vote for this very node. openraft would adopt that vote and go on leading without having won its term, so such a vote is attributed to nobody.
+fn response_vote(local_vote: WireVote, peer_vote: WireVote) -> Vote {
+    if peer_vote.node == local_vote.node && peer_vote.term > local_vote.term {
+        return Vote::new(peer_vote.term, NOBODY);
     }
-    Vote::from(theirs)
+    Vote::from(peer_vote)
 }
 
-impl RaftNetwork<Types> for Link {
+impl RaftNetwork<Types> for RaftClient {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<NodeId>, RpcError<RaftError<NodeId>>> {
-        let own = WireVote::from(&request.vote);
+        let local_vote = WireVote::from(&request.vote);
         let entries = if request.entries.is_empty() {
             Vec::new()
         } else {
             segment::encode_frame(&request.entries)
         };
         let message = Message::Append {
-            vote: own,
+            vote: local_vote,
             previous: request.prev_log_id.map(WireLogId::from),
             committed: request.leader_commit.map(WireLogId::from),
             entries: entries.into(),
         };
 
-        match self.ask(message, STORE_WITHIN).await? {
+        match self.call(message, STORE_TIMEOUT).await? {
             Reply::Appended(appended) => Ok(match appended {
                 Appended::All => AppendEntriesResponse::Success,
                 Appended::UpTo(id) => AppendEntriesResponse::PartialSuccess(id.map(LogId::from)),
                 Appended::Conflict => AppendEntriesResponse::Conflict,
                 Appended::HigherVote(vote) => {
-                    AppendEntriesResponse::HigherVote(answered_vote(own, vote))
+                    AppendEntriesResponse::HigherVote(response_vote(local_vote, vote))
                 }
             }),
-            _ => Err(unexpected().into()),
+            _ => Err(unexpected_reply().into()),
         }
     }
 
-    /// Not used, because [`Link::full_snapshot`] sends the pieces itself.
+    /// Not used, because [`RaftClient::full_snapshot`] sends the pieces itself.
     async fn install_snapshot(
         &mut self,
         _: InstallSnapshotRequest<Types>,
         _: RPCOption,
     ) -> Result<InstallSnapshotResponse<NodeId>, RpcError<RaftError<NodeId, InstallSnapshotError>>>
     {
-        Err(unexpected().into())
+        Err(unexpected_reply().into())
     }
 
+    /// Sends a snapshot in chunks. Stops early if the receiver has a higher vote, because this node then no longer leads.
     async fn full_snapshot(
         &mut self,
         vote: Vote,
@@ -130,31 +129,33 @@ impl RaftNetwork<Types> for Link {
         _: RPCOption,
     ) -> Result<SnapshotResponse<NodeId>, StreamingError<Types, Fatal<NodeId>>> {
         let content = bytes::Bytes::from(snapshot.snapshot.into_inner());
-        let link = &*self;
+        let client = &*self;
         let send = async move {
-            let mut newest = WireVote::from(&vote);
+            let mut last_vote = WireVote::from(&vote);
             let mut position = 0;
-            let mut pieces = content.chunks(MESSAGE_BYTES).peekable();
-            while let Some(piece) = pieces.next() {
-                let is_last = pieces.peek().is_none();
+            let mut chunks = content.chunks(MESSAGE_BYTES).peekable();
+            while let Some(chunk) = chunks.next() {
+                let is_last = chunks.peek().is_none();
                 let message = Message::Snapshot {
                     vote: WireVote::from(&vote),
                     position,
                     is_last,
-                    piece: content.slice_ref(piece),
+                    chunk: content.slice_ref(chunk),
                 };
-                let within = if is_last { INSTALL_WITHIN } else { STORE_WITHIN };
-                let Reply::SnapshotTaken { vote: theirs } = link.ask(message, within).await? else {
-                    return Err(unexpected());
+                let timeout = if is_last { INSTALL_TIMEOUT } else { STORE_TIMEOUT };
+                let Reply::SnapshotTaken { vote: peer_vote } =
+                    client.call(message, timeout).await?
+                else {
+                    return Err(unexpected_reply());
                 };
 
-                newest = theirs;
-                if theirs > WireVote::from(&vote) {
+                last_vote = peer_vote;
+                if peer_vote > WireVote::from(&vote) {
                     break;
                 }
-                position += u64::try_from(piece.len()).unwrap_or(0);
+                position += u64::try_from(chunk.len()).unwrap_or(0);
             }
-            Ok(SnapshotResponse::new(answered_vote(WireVote::from(&vote), newest)))
+            Ok(SnapshotResponse::new(response_vote(WireVote::from(&vote), last_vote)))
         };
 
         tokio::select! {
@@ -170,16 +171,18 @@ impl RaftNetwork<Types> for Link {
     ) -> Result<VoteResponse<NodeId>, RpcError<RaftError<NodeId>>> {
         let vote = WireVote::from(&request.vote);
         let last = request.last_log_id.map(WireLogId::from);
-        match self.ask(Message::Vote { vote, last }, STORE_WITHIN).await? {
-            Reply::Voted { vote: theirs, granted, last } => {
-                Ok(VoteResponse::new(answered_vote(vote, theirs), last.map(LogId::from), granted))
-            }
-            _ => Err(unexpected().into()),
+        match self.call(Message::Vote { vote, last }, STORE_TIMEOUT).await? {
+            Reply::Voted { vote: peer_vote, granted, last } => Ok(VoteResponse::new(
+                response_vote(vote, peer_vote),
+                last.map(LogId::from),
+                granted,
+            )),
+            _ => Err(unexpected_reply().into()),
         }
     }
 
     fn backoff(&self) -> Backoff {
-        let first = std::iter::repeat_n(BACKOFF, BACKOFFS);
+        let first = std::iter::repeat_n(BACKOFF, SHORT_BACKOFF_ATTEMPTS);
         Backoff::new(first.chain(std::iter::repeat(BACKOFF_MAX)))
     }
 }

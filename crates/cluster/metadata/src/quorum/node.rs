@@ -12,13 +12,13 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::announcements::Announcements;
-use super::contact::{Contact, LEADER_SILENCE};
+use super::contact::{Contact, LEADER_TIMEOUT};
+use super::data_directory::DataDirectory;
 use super::error::QuorumError;
-use super::folder::DataDirectory;
+use super::latency_stats::LatencyStats;
 use super::messages::WireLogId;
 use super::peers::Peers;
 use super::published::PublishedImage;
-use super::readings::Readings;
 use super::sessions::Sessions;
 use super::state_machine::Snapshots;
 use super::status::{PeerStatus, QuorumStatus};
@@ -28,17 +28,17 @@ use crate::ids::NodeId;
 use crate::operation::{Operation, Outcome};
 
 /// How long a caller waits for a leader.
-const LEADER_WAIT: Duration = Duration::from_secs(10);
+const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long an operation may take effect after its caller has submitted it. The leader answers
 /// sooner by itself if it loses its majority.
-const OPERATION_TIME_MAX: Duration = Duration::from_secs(60);
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long the removal of a node waits until the node has lost its vote.
-const VOTE_TAKEN_WITHIN: Duration = Duration::from_secs(5);
+const VOTER_REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a call from another cluster is reported.
-const STRANGER_REPORTED_FOR: Duration = Duration::from_secs(10);
+const FOREIGN_CALL_TTL: Duration = Duration::from_secs(10);
 
 /// State that is shared between tasks. No lock here is taken while holding another.
 pub(super) struct Node {
@@ -53,12 +53,12 @@ pub(super) struct Node {
     pub(super) removals: Arc<super::removals::Removals>,
     /// The leader's view of the other nodes; unused on others.
     pub(super) sessions: Sessions,
-    pub(super) readings: Readings,
+    pub(super) latencies: LatencyStats,
     /// Whether no other node is or was a member.
-    pub(super) alone: Arc<AtomicBool>,
+    pub(super) is_alone: Arc<AtomicBool>,
     /// Wakes the node's task when it turns out not to be alone without a change of the members.
-    pub(super) has_company: Notify,
-    pub(super) folder: Arc<DataDirectory>,
+    pub(super) found_members: Notify,
+    pub(super) data_dir: Arc<DataDirectory>,
     pub(super) snapshots: Arc<Snapshots>,
     pub(super) defaults: Defaults,
     /// See [`super::QuorumConfig::expects_others`].
@@ -66,15 +66,15 @@ pub(super) struct Node {
     /// The monotonic time until which this node's cluster counts as new. `None` if it was established before this start.
     pub(super) probation_end: Option<Duration>,
     /// The address of the last node of another cluster that took this one for a member, and when it did.
-    pub(super) stranger: Mutex<Option<(String, Duration)>>,
+    pub(super) foreign_caller: Mutex<Option<(String, Duration)>>,
     /// Members that were unregistered while this node led.
-    pub(super) removed: Mutex<BTreeSet<NodeId>>,
+    pub(super) removed_members: Mutex<BTreeSet<NodeId>>,
     /// Members of a cluster, given by the operator.
-    pub(super) join: Vec<String>,
+    pub(super) join_addresses: Vec<String>,
     /// The highest id that was promised to a new node.
-    pub(super) promised: Mutex<i32>,
+    pub(super) last_promised_id: Mutex<i32>,
     /// The snapshot that is arriving.
-    pub(super) incoming: IncomingSnapshot,
+    pub(super) incoming_snapshot: IncomingSnapshot,
     /// Whether this node is asking for votes.
     pub(super) candidacy: Candidacy,
     /// What the leader last said about the members.
@@ -85,7 +85,7 @@ pub(super) struct Node {
     /// Other nodes get no more answers.
     pub(super) has_left: AtomicBool,
     /// Bytes appended to the log since the last snapshot, and the number at which one is due.
-    pub(super) grown: Arc<AtomicU64>,
+    pub(super) bytes_since_snapshot: Arc<AtomicU64>,
     pub(super) snapshot_bytes: u64,
 }
 
@@ -94,7 +94,7 @@ pub(super) struct Node {
 pub(super) struct Candidacy(AtomicBool);
 
 impl Candidacy {
-    pub(super) fn now(&self) -> bool {
+    pub(super) fn is_active(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 
@@ -117,17 +117,18 @@ pub(super) struct Leadership {
     pub(super) term: u64,
     pub(super) leader: Option<NodeId>,
     /// Whether this node leads.
-    pub(super) leads: bool,
+    pub(super) is_leader: bool,
     pub(super) is_voter: bool,
 }
 
 impl Leadership {
+    /// Reads the term, the leader and this node's role from openraft's metrics. This node counts as the leader only while it is in the leader state.
     pub(super) fn of(metrics: &ServerMetrics) -> Leadership {
-        let leads = metrics.state.is_leader() && metrics.current_leader == Some(metrics.id);
+        let is_leader = metrics.state.is_leader() && metrics.current_leader == Some(metrics.id);
         Leadership {
             term: metrics.vote.leader_id().term,
-            leader: metrics.current_leader.filter(|leader| leads || *leader != metrics.id),
-            leads,
+            leader: metrics.current_leader.filter(|leader| is_leader || *leader != metrics.id),
+            is_leader,
             is_voter: metrics.membership_config.voter_ids().any(|voter| voter == metrics.id),
         }
     }
@@ -142,7 +143,7 @@ impl Node {
     /// that has ever had a second node never does.
     pub(super) fn yields_to_other_cluster(&self) -> bool {
         let is_new = self.probation_end.is_some_and(|end| self.contact.now() < end);
-        self.alone.load(Ordering::Acquire) && (self.expects_others || is_new)
+        self.is_alone.load(Ordering::Acquire) && (self.expects_others || is_new)
     }
 
     /// Whether this node is the only voter.
@@ -154,7 +155,7 @@ impl Node {
     }
 
     /// Members and registered brokers, without this node.
-    pub(super) fn others(&self) -> BTreeSet<NodeId> {
+    pub(super) fn other_nodes(&self) -> BTreeSet<NodeId> {
         let members = self.raft.server_metrics().borrow().membership_config.clone();
         let mut others: BTreeSet<NodeId> = members.nodes().map(|(node, _)| *node).collect();
         others.extend(self.published.image().brokers().map(|broker| broker.id));
@@ -163,18 +164,18 @@ impl Node {
     }
 
     /// Notes that another node may act on this version of the metadata.
-    pub(super) fn note_version(&self, version: u64) {
-        self.announcements.note(version, self.published.image().version(), self.contact.now());
+    pub(super) fn record_peer_version(&self, version: u64) {
+        self.announcements.record(version, self.published.image().version(), self.contact.now());
     }
 
     /// The last entry of this node's log.
-    pub(super) fn last_entry(&self) -> Option<WireLogId> {
+    pub(super) fn last_log_id(&self) -> Option<WireLogId> {
         self.raft.data_metrics().borrow().last_log.map(WireLogId::from)
     }
 
     /// Returns an error if the quorum can no longer write on this node.
     pub(super) fn check_running(&self) -> Result<(), QuorumError> {
-        if let Some(reason) = self.folder.halt.borrow().clone() {
+        if let Some(reason) = self.data_dir.halt_reason.borrow().clone() {
             return Err(QuorumError::Halted { reason });
         }
         let running: Result<(), Fatal<NodeId>> = self.raft.metrics().borrow().running_state.clone();
@@ -182,8 +183,8 @@ impl Node {
     }
 
     /// Whether this node leads and a majority follows it.
-    pub(super) fn leads(&self) -> bool {
-        self.leadership().leads && !self.contact.is_lost() && self.check_running().is_ok()
+    pub(super) fn leads_with_majority(&self) -> bool {
+        self.leadership().is_leader && !self.contact.is_lost() && self.check_running().is_ok()
     }
 
     /// Whether this node is in contact with a leader that a majority follows.
@@ -196,36 +197,37 @@ impl Node {
     }
 
     /// If this node leads, removes a node that has just been unregistered from the voters. Waits for that up to
-    /// [`VOTE_TAKEN_WITHIN`].
-    pub(super) async fn take_vote(&self, removed: NodeId) {
-        if !self.leadership().leads
-            || self.others().is_empty()
+    /// [`VOTER_REMOVAL_TIMEOUT`].
+    pub(super) async fn remove_voter(&self, removed: NodeId) {
+        if !self.leadership().is_leader
+            || self.other_nodes().is_empty()
             || self.published.image().broker(removed).is_some()
         {
             return;
         }
 
-        self.removed.lock().insert(removed);
+        self.removed_members.lock().insert(removed);
         self.sessions.changed.notify_one();
         let mut metrics = self.raft.server_metrics();
-        let is_taken =
-            metrics.wait_for(|now| now.membership_config.voter_ids().all(|voter| voter != removed));
-        env::clock::timeout(VOTE_TAKEN_WITHIN, async { is_taken.await.is_ok() }).await;
+        let removal = metrics.wait_for(|current| {
+            current.membership_config.voter_ids().all(|voter| voter != removed)
+        });
+        env::clock::timeout(VOTER_REMOVAL_TIMEOUT, async { removal.await.is_ok() }).await;
     }
 
     /// Where to find the leader, for a node that asks.
     pub(super) fn known_leader(&self) -> Option<(NodeId, String)> {
         let leader =
-            self.leadership().leader.filter(|_| !self.contact.leader_lost(LEADER_SILENCE))?;
+            self.leadership().leader.filter(|_| !self.contact.is_leader_lost(LEADER_TIMEOUT))?;
         Some((leader, self.peers.address(leader)?))
     }
 
-    /// Queues an operation, and waits for its outcome and the version of the image that has it.
+    /// Queues an operation for the controller, and waits for its outcome and the metadata version that includes it. `validity` limits how late the operation may still take effect.
     async fn enqueue(
         &self,
         operation: Operation,
         validity: Validity,
-        is_forwarded: bool,
+        routing: Routing,
     ) -> Result<(Outcome, u64), QuorumError> {
         let queue = self.queue.lock().clone().ok_or(QuorumError::Stopped)?;
         let (reply, outcome) = oneshot::channel();
@@ -233,8 +235,8 @@ impl Node {
             validity: validity.for_effect(operation.effect()),
             operation,
             reply,
-            deadline: self.contact.now() + LEADER_WAIT,
-            is_forwarded,
+            deadline: self.contact.now() + LEADER_WAIT_TIMEOUT,
+            is_forwarded: routing == Routing::LocalOnly,
             may_have_effect: false,
         };
         queue.send(submission).await.map_err(|_| QuorumError::Stopped)?;
@@ -243,60 +245,62 @@ impl Node {
 
     /// The validity of an operation that is submitted now.
     fn validity(&self) -> Validity {
-        self.peers.link.validity(OPERATION_TIME_MAX)
+        self.peers.link.validity(OPERATION_TIMEOUT)
     }
 
-    /// Queues an operation, and waits for its outcome. After the removal of a node, also waits until that has lost its vote.
+    /// Queues an operation for the controller, and waits for its outcome. After the removal of a node, also waits until that is no voter.
     pub(super) async fn submit(&self, operation: Operation) -> Result<Outcome, QuorumError> {
         let validity = self.validity();
-        let removed = match *operation.unconditional() {
+        let removed = match *operation.without_user() {
             Operation::UnregisterBroker { node }
-            | Operation::Steer(crate::steering::Steer::Dismiss(node)) => Some(node),
+            | Operation::Steer(crate::placement_control::Steer::Dismiss(node)) => Some(node),
             _ => None,
         };
-        let _own_fence = match operation {
+        // A node that is fenced for its shutdown hears of no new metadata versions, so its coordinators must serve no reads meanwhile.
+        let _shutdown_guard = match operation {
             Operation::HandOver { node, .. } if node == self.id => {
-                Some(self.announcements.own_fence.write().await)
+                Some(self.announcements.shutdown_lock.write().await)
             }
             _ => None,
         };
 
-        let is_forwarded = false;
-        let (outcome, _) = self.enqueue(operation, validity, is_forwarded).await?;
+        let (outcome, _) = self.enqueue(operation, validity, Routing::ToLeader).await?;
         if let Some(removed) = removed {
-            self.take_vote(removed).await;
+            self.remove_voter(removed).await;
         }
         Ok(outcome)
     }
 
     /// Submits an operation that this node wants as the leader. It is never forwarded: if another node leads by now, that one has
     /// its own knowledge of the other nodes, so the operation fails.
-    pub(super) async fn decide(&self, operation: Operation) -> Result<Outcome, QuorumError> {
-        Ok(self.decide_with(operation, self.validity()).await?.0)
+    pub(super) async fn submit_as_leader(
+        &self,
+        operation: Operation,
+    ) -> Result<Outcome, QuorumError> {
+        Ok(self.submit_as_leader_with(operation, self.validity()).await?.0)
     }
 
-    /// Like [`Node::decide`], for an operation that has its validity already.
-    pub(super) async fn decide_with(
+    /// Like [`Node::submit_as_leader`], for an operation that has its validity already.
+    pub(super) async fn submit_as_leader_with(
         &self,
         operation: Operation,
         validity: Validity,
     ) -> Result<(Outcome, u64), QuorumError> {
-        let is_forwarded = true;
-        self.enqueue(operation, validity, is_forwarded).await
+        self.enqueue(operation, validity, Routing::LocalOnly).await
     }
 
     /// An id above `used` for a new node. Two nodes that ask at the same time get different ones.
-    pub(super) fn promise_id(&self, used: i32) -> NodeId {
-        let mut promised = self.promised.lock();
-        *promised = used.max(*promised).saturating_add(1);
-        NodeId(*promised)
+    pub(super) fn promise_id(&self, highest_used: i32) -> NodeId {
+        let mut last_promised = self.last_promised_id.lock();
+        *last_promised = highest_used.max(*last_promised).saturating_add(1);
+        NodeId(*last_promised)
     }
 
     /// Takes a snapshot if the log has grown a lot.
     pub(super) async fn snapshot_if_due(&self) {
-        if self.grown.load(Ordering::Relaxed) > self.snapshot_bytes {
+        if self.bytes_since_snapshot.load(Ordering::Relaxed) > self.snapshot_bytes {
             // One request is enough. The counter is also reset when the snapshot has been written.
-            self.grown.store(0, Ordering::Relaxed);
+            self.bytes_since_snapshot.store(0, Ordering::Relaxed);
             if let Err(error) = self.raft.trigger().snapshot().await {
                 tracing::warn!(%error, "cannot request a metadata snapshot");
             }
@@ -313,7 +317,7 @@ impl Node {
     /// Reports the quorum as this node sees it. A follower lists the members that the leader last told it about.
     pub(super) fn status(&self) -> QuorumStatus {
         let leadership = self.leadership();
-        let members = if leadership.leads {
+        let members = if leadership.is_leader {
             self.sessions.members(self)
         } else {
             self.members_from_leader.lock().clone()
@@ -323,20 +327,25 @@ impl Node {
             node,
             address: self.peers.address(node),
             is_voter: self.is_voter(node),
-            reach: self.peers.reach(node),
+            reach: self.peers.reachability(node),
             level: self.peers.level(node),
         };
 
-        let stranger = self
-            .stranger
+        let foreign_caller = self
+            .foreign_caller
             .lock()
             .clone()
-            .filter(|(_, at)| self.contact.now() < *at + STRANGER_REPORTED_FOR);
+            .filter(|(_, called_at)| self.contact.now() < *called_at + FOREIGN_CALL_TTL);
         QuorumStatus {
-            peers: self.others().union(&self.peers.recent()).copied().map(peer).collect(),
-            trust: self.folder.trust(),
-            clocks_far_off: self.clock.far_off(),
-            stranger: stranger.map(|(address, _)| address),
+            peers: self
+                .other_nodes()
+                .union(&self.peers.recently_reachable())
+                .copied()
+                .map(peer)
+                .collect(),
+            trust: self.data_dir.trust(),
+            clocks_far_off: self.clock.skewed_nodes(),
+            stranger: foreign_caller.map(|(address, _)| address),
             leader: leadership.leader,
             term: leadership.term,
             committed: self.published.image().version(),
@@ -344,6 +353,15 @@ impl Node {
             observers,
         }
     }
+}
+
+/// Where a queued operation may be decided.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Routing {
+    /// On whichever node leads the quorum.
+    ToLeader,
+    /// Only here. It fails if this node does not lead.
+    LocalOnly,
 }
 
 /// An operation and the channel for its outcome.

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use link::{CallError, Cause};
 use openraft::EntryPayload;
 
-use super::addresses::{self, Addresses, Sender};
+use super::addresses::{self, Addresses, LocalIdentity};
 use super::config::QuorumConfig;
 use super::error::QuorumError;
 use super::messages::{Envelope, Message};
@@ -22,10 +22,10 @@ use crate::level::Level;
 use crate::record::MetadataRecord;
 
 /// How long a node may take to show its release.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Fails if `files` are of an old release, and another node of the cluster still runs one.
-pub(super) async fn require_stopped(
+/// Fails if the metadata `files` are of release 1.0.0 or older, and another node of the cluster still runs such a release. The two cannot talk to each other.
+pub(super) async fn ensure_no_old_nodes(
     env: &Env,
     node: NodeId,
     files: &StoredFiles,
@@ -34,11 +34,11 @@ pub(super) async fn require_stopped(
     let Some(mut others) = old_members(files, &config.node_listener) else { return Ok(()) };
     others.remove(&node);
 
-    let sender = Sender { node: None, address: String::new(), cluster_id: String::new() };
+    let sender = LocalIdentity { node: None, address: String::new(), cluster_id: String::new() };
     let addresses = Addresses::new(sender, Default::default(), String::new());
     let link = Peers::new(env.clone(), addresses, None).link;
     let probe = Envelope::anonymous(Message::Probe);
-    let probes = others.values().map(|address| link.call_at(address, &probe, ANSWER_WITHIN));
+    let probes = others.values().map(|address| link.call_at(address, &probe, PROBE_TIMEOUT));
 
     for outcome in join_all(Vec::from_iter(probes)).await {
         if let Err(CallError::NotSent(cause @ Cause::OldRelease(_))) = outcome {
@@ -51,7 +51,7 @@ pub(super) async fn require_stopped(
     Ok(())
 }
 
-/// The addresses of all members. `None` if the cluster has reached [`Level::OLDEST`].
+/// The addresses of all brokers in metadata of an old release, from the snapshot and the log. `None` if the metadata has been upgraded to [`Level::OLDEST`].
 fn old_members(files: &StoredFiles, node_listener: &str) -> Option<BTreeMap<NodeId, String>> {
     let mut members = BTreeMap::new();
     if let Some(snapshot) = &files.snapshot {
@@ -59,7 +59,7 @@ fn old_members(files: &StoredFiles, node_listener: &str) -> Option<BTreeMap<Node
             return None;
         }
         for broker in snapshot.image.brokers() {
-            let address = addresses::for_nodes(&broker.endpoints, node_listener);
+            let address = addresses::inter_node_address(&broker.endpoints, node_listener);
             members.extend(address.map(|address| (broker.id, address)));
         }
     }
@@ -70,7 +70,7 @@ fn old_members(files: &StoredFiles, node_listener: &str) -> Option<BTreeMap<Node
             match record {
                 MetadataRecord::Level(level) if *level >= Level::OLDEST => return None,
                 MetadataRecord::RegisterBroker { node, endpoints, .. } => {
-                    let address = addresses::for_nodes(endpoints, node_listener);
+                    let address = addresses::inter_node_address(endpoints, node_listener);
                     members.extend(address.map(|address| (*node, address)));
                 }
                 MetadataRecord::UnregisterBroker { node } => _ = members.remove(node),
@@ -81,15 +81,15 @@ fn old_members(files: &StoredFiles, node_listener: &str) -> Option<BTreeMap<Node
     Some(members)
 }
 
-/// The answer to a message of an old node's quorum, which that node shows as the reason why it has
-/// no majority. `None` if `message` is something else.
+/// The response to a quorum message from a node of release 1.0.0 or older, in that release's format. That node shows it as the reason why it has no majority. `None` if `message` is something else.
 #[must_use]
+#[deprecated = "RN:pub:4650852:refuse_old_node:reject_old_node"]
 pub fn refuse_old_node(message: &[u8]) -> Option<Vec<u8>> {
     const VERSION: u8 = 1;
     const REFUSED: u8 = 0;
     const REASON: &str =
         "it runs release 1.1.0 or later; stop all nodes, and then start each with that release";
 
-    let is_of_quorum = matches!(message.first(), Some(1 | 2));
-    postcard::to_extend(REASON, vec![VERSION, REFUSED]).ok().filter(|_| is_of_quorum)
+    let is_quorum_message = matches!(message.first(), Some(1 | 2));
+    postcard::to_extend(REASON, vec![VERSION, REFUSED]).ok().filter(|_| is_quorum_message)
 }

@@ -27,16 +27,16 @@ pub(super) struct OpenedFiles {
     /// The members of the quorum according to the newest entry about them, committed or not.
     pub(super) members: StoredMembership,
     /// The leader according to the stored vote, if its election succeeded.
-    pub(super) led_by: Option<NodeId>,
+    pub(super) last_leader: Option<NodeId>,
     pub(super) state_machine: StateMachine,
     pub(super) published: Arc<PublishedImage>,
     pub(super) snapshots: Arc<Snapshots>,
     pub(super) writer: Writer,
     pub(super) thread: env::thread::Thread,
     /// The bytes that were appended to the log since the last snapshot.
-    pub(super) grown: Arc<AtomicU64>,
+    pub(super) bytes_since_snapshot: Arc<AtomicU64>,
     /// Whether the cluster has never had another node; see [`super::Quorum::is_alone`].
-    pub(super) alone: Arc<AtomicBool>,
+    pub(super) is_alone: Arc<AtomicBool>,
 }
 
 /// The content of the files, before the quorum writes to them.
@@ -60,7 +60,7 @@ impl StoredFiles {
 }
 
 impl OpenedFiles {
-    /// Makes the files durable as they were read, and starts the writer thread.
+    /// Syncs the metadata files as they were read, starts the writer thread, and builds Raft's log store and state machine on them.
     pub(super) fn open(
         env: &Env,
         dir: &Path,
@@ -68,12 +68,12 @@ impl OpenedFiles {
         config: &QuorumConfig,
     ) -> Result<OpenedFiles, QuorumError> {
         let disk = &*env.disk;
-        let kept_from = snapshot::kept_from(disk, dir)?;
+        let oldest_retained = snapshot::oldest_retained_index(disk, dir)?;
         recovery::sync_recovered(disk, dir, &log)?;
         let committed = committed::read(disk, dir)?.filter(|id| log.contains(id));
 
-        let keep_from = Arc::new(AtomicU64::new(kept_from.unwrap_or(KEEP_ALL)));
-        let grown = Arc::new(AtomicU64::new(0));
+        let keep_from = Arc::new(AtomicU64::new(oldest_retained.unwrap_or(KEEP_ALL)));
+        let bytes_since_snapshot = Arc::new(AtomicU64::new(0));
         let (writer, thread) = writer::start(
             &env.supervisor,
             writer::Files {
@@ -86,9 +86,9 @@ impl OpenedFiles {
         )
         .map_err(FileError::io(dir))?;
 
-        let newest = snapshot.as_ref().map(|snapshot| (snapshot.meta(), None));
+        let newest_snapshot = snapshot.as_ref().map(|snapshot| (snapshot.meta(), None));
         let state = snapshot.unwrap_or_else(|| Snapshot {
-            last: None,
+            last_log_id: None,
             voters: StoredMembership::default(),
             image: Arc::default(),
         });
@@ -96,36 +96,43 @@ impl OpenedFiles {
         let snapshots = Arc::new(Snapshots {
             disk: env.disk.clone(),
             dir: dir.to_owned(),
-            newest: Mutex::new(newest),
+            newest: Mutex::new(newest_snapshot),
             keep_from,
-            grown: grown.clone(),
+            bytes_since_snapshot: bytes_since_snapshot.clone(),
             closed: Mutex::default(),
         });
-        let alone = Arc::new(AtomicBool::new(false));
+        let is_alone = Arc::new(AtomicBool::new(false));
         Ok(OpenedFiles {
-            log_store_is_empty: log.last().is_none() && state.last.is_none(),
-            members: log.members().unwrap_or_else(|| state.voters.clone()),
-            led_by: vote.filter(|vote| vote.committed).map(|vote| vote.leader_id.node_id),
-            log: LogStore::new(writer.clone(), log, vote, committed, grown.clone(), alone.clone()),
+            log_store_is_empty: log.last_log_id().is_none() && state.last_log_id.is_none(),
+            members: log.last_membership().unwrap_or_else(|| state.voters.clone()),
+            last_leader: vote.filter(|vote| vote.committed).map(|vote| vote.leader_id.node_id),
+            log: LogStore::new(
+                writer.clone(),
+                log,
+                vote,
+                committed,
+                bytes_since_snapshot.clone(),
+                is_alone.clone(),
+            ),
             state_machine: StateMachine::new(state, published.clone(), snapshots.clone()),
             published,
             snapshots,
             writer,
             thread,
-            grown,
-            alone,
+            bytes_since_snapshot,
+            is_alone,
         })
     }
 }
 
-/// Checks that the files, each valid on its own, also fit together.
+/// Checks that the Raft vote, the snapshot and the log, each valid on its own, also fit together.
 fn check_consistent(
     dir: &Path,
     vote: Option<&types::Vote>,
     snapshot: Option<&Snapshot>,
     log: &recovery::RecoveredLog,
 ) -> Result<(), FileError> {
-    let snapshot_end = snapshot.and_then(|snapshot| snapshot.last).map(|last| last.index);
+    let snapshot_end = snapshot.and_then(|snapshot| snapshot.last_log_id).map(|last| last.index);
     let log_start = log.purged.map(|purged| purged.index);
     if log_start > snapshot_end {
         let reason = format!(
@@ -136,7 +143,7 @@ fn check_consistent(
     }
 
     // A new log stores its first entry before its first vote.
-    let last_term = log.last().map_or(0, |last| last.leader_id.term);
+    let last_term = log.last_log_id().map_or(0, |last| last.leader_id.term);
     if vote.map_or(0, |vote| vote.leader_id.term) < last_term {
         let reason =
             format!("the log has entries of term {last_term}, but the stored vote is older");

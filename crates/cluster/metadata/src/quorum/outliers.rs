@@ -18,7 +18,7 @@ const PROBATION_MAX: Duration = Duration::from_mins(16);
 
 /// A node, as the quorum's leader sees it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Report {
+pub(super) struct NodeReport {
     pub node: NodeId,
     pub rack: Option<String>,
     pub is_voter: bool,
@@ -31,67 +31,73 @@ pub(super) struct Report {
 
 /// All nodes at one moment.
 #[derive(Debug)]
-pub(super) struct Comparison {
-    pub reports: Vec<Report>,
+pub(super) struct LatencyComparison {
+    pub reports: Vec<NodeReport>,
     pub limits: Latencies,
 }
 
-impl Report {
-    fn is_much_quicker(&self, than: Latencies, symptom: Symptom) -> bool {
-        self.latencies.is_some_and(|own| own.of(symptom) <= than.of(symptom) / TIMES_SLOWER)
+impl NodeReport {
+    fn is_much_faster(&self, than: Latencies, symptom: Symptom) -> bool {
+        self.latencies
+            .is_some_and(|latencies| latencies.of(symptom) <= than.of(symptom) / TIMES_SLOWER)
     }
 }
 
-impl Comparison {
+impl LatencyComparison {
     /// Whether a disk of this node hangs, while those of a majority work.
     pub(super) fn is_hung(&self, node: NodeId) -> bool {
-        let own = self.reports.iter().find(|it| it.node == node).and_then(|it| it.latencies);
-        own.is_some_and(|own| {
-            own.is_hung(self.limits)
-                && self.is_majority(|other| other.is_much_quicker(own, Symptom::HungDisk))
+        let latencies = self
+            .reports
+            .iter()
+            .find(|report| report.node == node)
+            .and_then(|report| report.latencies);
+        latencies.is_some_and(|latencies| {
+            latencies.is_hung(self.limits)
+                && self.is_majority(|other| other.is_much_faster(latencies, Symptom::HungDisk))
         })
     }
 
-    /// The symptom that makes a node an outlier, if it is one. The latencies of a demoted node count double, so it has to do
-    /// twice as well as any other to recover.
-    fn symptom_of(&self, report: &Report) -> Option<Symptom> {
-        let own =
-            report.latencies.map(|own| if report.is_demoted { own.doubled() } else { own })?;
-        own.symptoms(self.limits).find(|symptom| {
-            self.can_spare(report, |other| other.is_much_quicker(own, *symptom))
+    /// The symptom that makes a node much slower than a majority of the others, if it has one. The latencies of a demoted node count double, so it has to do twice as well as any other to recover.
+    fn symptom_of(&self, report: &NodeReport) -> Option<Symptom> {
+        let latencies = report
+            .latencies
+            .map(|latencies| if report.is_demoted { latencies.doubled() } else { latencies })?;
+        latencies.symptoms(self.limits).find(|symptom| {
+            self.can_spare(report, |other| other.is_much_faster(latencies, *symptom))
+                // Two racks may be two sites, which are far apart on purpose.
                 && (*symptom != Symptom::SlowNetwork || !self.is_in_one_of_two_racks(report))
         })
     }
 
     /// Whether the cluster can do without `spared`: the other serving nodes that pass `is_quick` are a majority of all nodes, and
     /// of the voters.
-    fn can_spare(&self, spared: &Report, is_quick: impl Fn(&Report) -> bool) -> bool {
-        let helps = |other: &Report| {
-            other.node != spared.node && other.is_serving && !other.is_demoted && is_quick(other)
+    fn can_spare(&self, spared: &NodeReport, is_fast: impl Fn(&NodeReport) -> bool) -> bool {
+        let can_take_over = |other: &NodeReport| {
+            other.node != spared.node && other.is_serving && !other.is_demoted && is_fast(other)
         };
-        2 * self.reports.iter().filter(|other| helps(other)).count() > self.reports.len()
-            && self.is_majority(helps)
+        2 * self.reports.iter().filter(|other| can_take_over(other)).count() > self.reports.len()
+            && self.is_majority(can_take_over)
     }
 
     /// Whether a majority of the voters passes `counts`.
-    fn is_majority(&self, counts: impl Fn(&Report) -> bool) -> bool {
-        let voters = || self.reports.iter().filter(|it| it.is_voter);
+    fn is_majority(&self, counts: impl Fn(&NodeReport) -> bool) -> bool {
+        let voters = || self.reports.iter().filter(|report| report.is_voter);
         2 * voters().filter(|voter| counts(voter)).count() > voters().count()
     }
 
     /// Whether the node is in a cluster with exactly two racks. Those may be two sites, which are far apart on purpose.
-    fn is_in_one_of_two_racks(&self, report: &Report) -> bool {
+    fn is_in_one_of_two_racks(&self, report: &NodeReport) -> bool {
         report.rack.is_some()
-            && BTreeSet::from_iter(self.reports.iter().map(|it| &it.rack)).len() == 2
+            && BTreeSet::from_iter(self.reports.iter().map(|other| &other.rack)).len() == 2
     }
 }
 
 /// What one leader remembers of the nodes.
 #[derive(Debug, Default)]
-pub(super) struct Outliers(BTreeMap<NodeId, History>);
+pub(super) struct OutlierDetector(BTreeMap<NodeId, NodeHistory>);
 
 #[derive(Debug)]
-struct History {
+struct NodeHistory {
     is_outlier: bool,
     since: Duration,
     is_demoted: bool,
@@ -100,48 +106,55 @@ struct History {
 
 /// A demotion that begins, or ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Verdict {
+pub(super) struct DemotionChange {
     pub node: NodeId,
     pub symptom: Option<Symptom>,
 }
 
-impl Outliers {
-    /// Updates each node's history, and returns one demotion that is due to begin or end. Only one, because the next verdict has
-    /// to see its result.
-    pub(super) fn judge(&mut self, all: &Comparison, now: Duration) -> Option<Verdict> {
+impl OutlierDetector {
+    /// Updates each node's history of slowness, and returns one demotion that is due to begin (with a symptom) or to end (without). Only one, because the next decision has to see its result.
+    ///
+    /// A demotion ends after a *probation* without symptoms, which doubles with each relapse, or once the cluster needs the node.
+    pub(super) fn next_demotion_change(
+        &mut self,
+        comparison: &LatencyComparison,
+        now: Duration,
+    ) -> Option<DemotionChange> {
         let first_probation = env::scheduler::limit(PROBATION, DEMOTE_AFTER);
-        let mut verdict = None;
+        let mut change = None;
 
-        for report in &all.reports {
-            let symptom = all.symptom_of(report);
-            let history = self.0.entry(report.node).or_insert(History {
+        for report in &comparison.reports {
+            let symptom = comparison.symptom_of(report);
+            let history = self.0.entry(report.node).or_insert(NodeHistory {
                 is_outlier: false,
                 since: now,
                 is_demoted: report.is_demoted,
                 probation: first_probation,
             });
-            if std::mem::replace(&mut history.is_outlier, symptom.is_some()) != history.is_outlier {
+            if history.is_outlier != symptom.is_some() {
+                history.is_outlier = symptom.is_some();
                 history.since = now;
             }
 
-            let lasted = now.saturating_sub(history.since);
+            let unchanged_for = now.saturating_sub(history.since);
             let was_demoted = std::mem::replace(&mut history.is_demoted, report.is_demoted);
-            if was_demoted && !report.is_demoted && all.can_spare(report, |_| true) {
+            if was_demoted && !report.is_demoted && comparison.can_spare(report, |_| true) {
                 history.probation = PROBATION_MAX.min(2 * history.probation);
-            } else if !history.is_outlier && lasted > 2 * PROBATION_MAX {
+            } else if !history.is_outlier && unchanged_for > 2 * PROBATION_MAX {
                 history.probation = first_probation;
             }
 
             let is_due = match symptom {
-                Some(_) => !report.is_demoted && lasted >= DEMOTE_AFTER,
+                Some(_) => !report.is_demoted && unchanged_for >= DEMOTE_AFTER,
                 None => {
                     report.is_demoted
-                        && (lasted >= history.probation || !all.can_spare(report, |_| true))
+                        && (unchanged_for >= history.probation
+                            || !comparison.can_spare(report, |_| true))
                 }
             };
-            verdict = verdict.or(is_due.then_some(Verdict { node: report.node, symptom }));
+            change = change.or(is_due.then_some(DemotionChange { node: report.node, symptom }));
         }
-        verdict
+        change
     }
 }
 

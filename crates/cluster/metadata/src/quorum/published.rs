@@ -59,12 +59,12 @@ pub(crate) struct PublishedImage {
     image: ArcSwap<Image>,
     observers: Mutex<Observers>,
     /// The version that all observers have seen.
-    seen: watch::Sender<u64>,
+    observed_version: watch::Sender<u64>,
 }
 
 #[derive(Default)]
 struct Observers {
-    inside: Vec<Arc<dyn Observer>>,
+    synchronous: Vec<Arc<dyn Observer>>,
     watches: Vec<mpsc::UnboundedSender<Change>>,
 }
 
@@ -79,32 +79,37 @@ impl fmt::Debug for PublishedImage {
 impl PublishedImage {
     pub(crate) fn new(image: Arc<Image>) -> PublishedImage {
         let seen = watch::Sender::new(image.version());
-        PublishedImage { image: ArcSwap::new(image), observers: Mutex::default(), seen }
+        PublishedImage {
+            image: ArcSwap::new(image),
+            observers: Mutex::default(),
+            observed_version: seen,
+        }
     }
 
     pub(crate) fn image(&self) -> Arc<Image> {
         self.image.load_full()
     }
 
+    /// Makes the new image current and passes the change to all observers, under one lock so that they see changes in order.
     pub(crate) fn publish(&self, change: &Change) {
         let mut observers = self.observers.lock();
         self.image.store(change.image.clone());
-        for observer in &observers.inside {
+        for observer in &observers.synchronous {
             observer.changed(change);
         }
         observers.watches.retain(|watch| watch.send(change.clone()).is_ok());
-        self.seen.send_replace(change.image.version());
+        self.observed_version.send_replace(change.image.version());
     }
 
     /// Returns when all observers have seen this version.
-    pub(crate) async fn replayed(&self, version: u64) {
-        let _ = self.seen.subscribe().wait_for(|seen| *seen >= version).await;
+    pub(crate) async fn wait_for_version(&self, version: u64) {
+        let _ = self.observed_version.subscribe().wait_for(|observed| *observed >= version).await;
     }
 
     /// Registers an observer and returns the image that its first change applies to.
     pub(crate) fn observe(&self, observer: Arc<dyn Observer>) -> Arc<Image> {
         let mut observers = self.observers.lock();
-        observers.inside.push(observer);
+        observers.synchronous.push(observer);
         self.image()
     }
 

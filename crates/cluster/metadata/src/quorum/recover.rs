@@ -2,7 +2,7 @@
 //!
 //! The survivor with the newest log does it. openraft has no call for that, so the node hands it two appends in the name
 //! of a leader that does not exist. The first commits whatever the log holds. The second has the records of the recovery
-//! ([`crate::decide`]) and the new members in one frame, so that a crash leaves both or neither.
+//! ([`crate::decide_topology_request`]) and the new members in one frame, so that a crash leaves both or neither.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +13,8 @@ use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use uuid::Uuid;
 
-use super::addresses::voter;
+use super::addresses::parse_voter;
+use super::data_directory::Confirmation;
 use super::error::QuorumError;
 use super::messages::{Message, Reply};
 use super::node::Node;
@@ -24,7 +25,7 @@ use crate::limits::ENTRY_BYTES_MAX;
 use crate::node_list::NodeList;
 
 /// How long a node may take to show that it has survived.
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What is left of a cluster without a majority.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,29 +38,31 @@ pub struct Survivors {
     pub newest: NodeId,
 }
 
-fn refuse<T>(reason: impl Into<String>) -> Result<T, QuorumError> {
+fn reject_recovery<T>(reason: impl Into<String>) -> Result<T, QuorumError> {
     Err(QuorumError::NotRecovered { reason: reason.into() })
 }
 
 /// Asks all nodes which of them are left, and which has the newest metadata. Fails if the cluster can go on by itself.
-pub(super) async fn survivors(node: &Arc<Node>) -> Result<Survivors, QuorumError> {
+pub(super) async fn find_survivors(node: &Arc<Node>) -> Result<Survivors, QuorumError> {
     node.check_running()?;
-    let others: BTreeSet<NodeId> = node.others().union(&node.peers.recent()).copied().collect();
-    let mut asked = JoinSet::new();
+    let others: BTreeSet<NodeId> =
+        node.other_nodes().union(&node.peers.recently_reachable()).copied().collect();
+    let mut probes = JoinSet::new();
     for &other in &others {
         let node = node.clone();
-        asked.spawn(
-            async move { (other, node.peers.ask(other, Message::Probe, ANSWER_WITHIN).await) },
-        );
+        probes.spawn(async move {
+            (other, node.peers.call(other, Message::Probe, PROBE_TIMEOUT).await)
+        });
     }
 
-    let replies = asked.join_all().await;
-    let mut found = BTreeMap::from([(node.id, (node.last_entry(), node.folder.may_vote()))]);
-    let mut is_led = node.has_leader();
+    let replies = probes.join_all().await;
+    let mut responders =
+        BTreeMap::from([(node.id, (node.last_log_id(), node.data_dir.may_vote()))]);
+    let mut has_any_leader = node.has_leader();
     for (other, reply) in replies {
-        if let Ok(Reply::Probed { last, has_leader, may_vote }) = reply {
-            found.insert(other, (last, may_vote));
-            is_led |= has_leader;
+        if let Ok(Reply::Probed { last: last_log_id, has_leader, may_vote }) = reply {
+            responders.insert(other, (last_log_id, may_vote));
+            has_any_leader |= has_leader;
         }
     }
 
@@ -67,73 +70,74 @@ pub(super) async fn survivors(node: &Arc<Node>) -> Result<Survivors, QuorumError
     let is_majority = |voters: &BTreeSet<NodeId>| {
         2 * voters
             .iter()
-            .filter(|voter| found.get(voter).is_some_and(|(_, may_vote)| *may_vote))
+            .filter(|voter| responders.get(voter).is_some_and(|(_, may_vote)| *may_vote))
             .count()
             > voters.len()
     };
 
-    let sets = members.membership().get_joint_config();
-    if is_led || (!sets.is_empty() && sets.iter().all(is_majority)) {
-        return refuse(
+    let voter_sets = members.membership().get_joint_config();
+    if has_any_leader || (!voter_sets.is_empty() && voter_sets.iter().all(is_majority)) {
+        return reject_recovery(
             "a majority of the voters runs, so the cluster needs no recovery; 'walser cluster remove' removes a node that \
              is gone",
         );
     }
 
-    match found.iter().max_by_key(|(id, rank)| (**rank, **id)) {
+    match responders.iter().max_by_key(|(id, rank)| (**rank, **id)) {
         Some((&newest, (Some(_), _))) => Ok(Survivors {
-            gone: others.into_iter().filter(|other| !found.contains_key(other)).collect(),
-            nodes: found.into_keys().collect(),
+            gone: others.into_iter().filter(|other| !responders.contains_key(other)).collect(),
+            nodes: responders.into_keys().collect(),
             newest,
         }),
-        _ => refuse(
+        _ => reject_recovery(
             "no node that answers has the cluster's metadata; restore a data directory from a backup first",
         ),
     }
 }
 
-/// Makes this node the only voter of a cluster of `confirmed`, if these are still the survivors.
+/// Recovers a cluster whose Raft majority is gone for good: makes this node the only voter, with the `confirmed` survivors as members. Fails if other nodes respond now than the operator confirmed.
 pub(super) async fn recover(node: &Arc<Node>, confirmed: &[NodeId]) -> Result<(), QuorumError> {
-    let now = survivors(node).await?;
-    if now.nodes != confirmed || now.newest != node.id {
-        return refuse("other nodes answer now than before; run the command again");
+    let current = find_survivors(node).await?;
+    if current.nodes != confirmed || current.newest != node.id {
+        return reject_recovery("other nodes answer now than before; run the command again");
     }
 
-    let term = node.leadership().term.max(node.last_entry().map_or(0, |last| last.term)) + 1;
-    append(node, term, vec![EntryPayload::Blank]).await?;
+    let term = node.leadership().term.max(node.last_log_id().map_or(0, |last| last.term)) + 1;
+    // Commit whatever the log holds, so that the recovery is decided on the newest metadata.
+    force_append(node, term, vec![EntryPayload::Blank]).await?;
     let image = node.published.image();
     let id = Uuid::from_bytes(node.env.random.id());
-    let records = crate::decide::recovery::recover(&image, &NodeList::from(confirmed), id);
+    let records = crate::decide::recovery::recovery_records(&image, &NodeList::from(confirmed), id);
     let bytes = records_len(&records);
     if bytes > ENTRY_BYTES_MAX {
         return Err(QuorumError::TooLarge { bytes, bytes_max: ENTRY_BYTES_MAX });
     }
 
-    let address = |id: &NodeId| (*id, voter(&node.peers.address(*id).unwrap_or_default()));
+    let address = |id: &NodeId| (*id, parse_voter(&node.peers.address(*id).unwrap_or_default()));
     let members: BTreeMap<_, _> = confirmed.iter().map(address).collect();
     let entries = vec![
         EntryPayload::Normal(Batch::new(image.version(), Arc::new(records))),
         EntryPayload::Membership(Membership::new(vec![BTreeSet::from([node.id])], members)),
     ];
-    append(node, term, entries).await?;
-    node.folder
-        .confirm(false)
+    force_append(node, term, entries).await?;
+    node.data_dir
+        .confirm(Confirmation::Recovery)
         .await
         .map_err(|error| QuorumError::Storage { reason: error.to_string() })?;
-    tracing::warn!(survivors = ?confirmed, gone = ?now.gone, "the cluster was recovered without its majority");
+    tracing::warn!(survivors = ?confirmed, gone = ?current.gone, "the cluster was recovered without its majority");
     Ok(node.raft.trigger().elect().await?)
 }
 
-/// Appends and commits entries, and waits until they are replayed.
-async fn append(
+/// Appends and commits Raft entries in the name of a leader that does not exist, and waits until they are replayed. openraft has no other way to commit without a majority.
+async fn force_append(
     node: &Node,
     term: u64,
     payloads: Vec<EntryPayload<Types>>,
 ) -> Result<(), QuorumError> {
-    let previous = node.last_entry().map(LogId::from);
-    let first = previous.map_or(0, |last| last.index + 1);
+    let previous = node.last_log_id().map(LogId::from);
+    let first_index = previous.map_or(0, |last| last.index + 1);
     let entry = |(index, payload)| Entry { log_id: log_id(term, NOBODY, index), payload };
-    let entries: Vec<Entry> = (first..).zip(payloads).map(entry).collect();
+    let entries: Vec<Entry> = (first_index..).zip(payloads).map(entry).collect();
     let last = entries.last().map(|entry| entry.log_id);
     let vote = Vote::new_committed(term, NOBODY);
     let request =
@@ -141,11 +145,15 @@ async fn append(
 
     match node.raft.append_entries(request).await {
         Ok(AppendEntriesResponse::Success) => {}
-        Ok(_) => return refuse("a leader has called meanwhile; look at 'walser cluster status'"),
+        Ok(_) => {
+            return reject_recovery(
+                "a leader has called meanwhile; look at 'walser cluster status'",
+            );
+        }
         Err(error) => return Err(QuorumError::Storage { reason: error.to_string() }),
     }
 
-    let is_replayed = |now: &openraft::RaftMetrics<NodeId, _>| now.last_applied >= last;
+    let is_replayed = |metrics: &openraft::RaftMetrics<NodeId, _>| metrics.last_applied >= last;
     let replayed = node.raft.wait(None).metrics(is_replayed, "the recovery is replayed").await;
     replayed.map(drop).map_err(|error| QuorumError::Storage { reason: error.to_string() })
 }

@@ -1,4 +1,4 @@
-//! Notes when a node was removed while it ran. [`super::announce`] says why.
+//! Notes when a node was removed while it ran. [`super::announce_settings`] says why.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +28,7 @@ impl Removals {
 
     /// The time since the last removal of a live node.
     pub(super) fn elapsed(&self) -> Option<Duration> {
-        self.last_at.lock().map(|at| self.env.clock.monotonic().saturating_sub(at))
+        self.last_at.lock().map(|removed_at| self.env.clock.monotonic().saturating_sub(removed_at))
     }
 }
 

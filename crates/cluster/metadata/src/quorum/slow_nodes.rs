@@ -17,7 +17,7 @@ impl Quorum {
     /// Whether a node says that one of its disks hangs.
     #[must_use]
     pub fn reports_hung_disk(&self, node: NodeId) -> bool {
-        self.inner.node.reports_stall(node)
+        self.inner.node.reports_hung_disk(node)
     }
 
     /// Returns when this node is not alone.
@@ -28,12 +28,12 @@ impl Quorum {
 
     /// Adds a disk to the latencies of this node.
     pub fn monitor_disk(&self, disk: Arc<env::latency::DiskLatency>) {
-        self.inner.node.readings.disks.lock().push(disk);
+        self.inner.node.latencies.disks.lock().push(disk);
     }
 
     /// Sets the latencies from which a node counts as slow.
     pub fn set_latency_limits(&self, limits: Latencies) {
-        *self.inner.node.readings.limits.lock() = limits;
+        *self.inner.node.latencies.limits.lock() = limits;
     }
 
     /// The recent round trip from this node to each voter.
@@ -41,8 +41,11 @@ impl Quorum {
     pub fn round_trips(&self) -> Vec<(NodeId, std::time::Duration)> {
         let node = &self.inner.node;
         let now = node.contact.now();
-        let all = node.readings.round_trips.lock();
-        all.iter().filter_map(|(voter, latency)| Some((*voter, latency.average(now)?))).collect()
+        let round_trips = node.latencies.round_trips.lock();
+        round_trips
+            .iter()
+            .filter_map(|(voter, latency)| Some((*voter, latency.average(now)?)))
+            .collect()
     }
 
     /// The recent latencies of a node. An observer knows only those of the voters and its own.

@@ -9,18 +9,18 @@ const STALLED_AFTER: Duration = Duration::from_secs(5);
 
 /// What a leader has seen of one node.
 #[derive(Debug, Default)]
-pub(super) struct Stall {
+pub(super) struct StallDetector {
     /// The version of the node's image.
     version: u64,
     /// Since when that version is outdated.
     since: Option<Duration>,
 }
 
-impl Stall {
+impl StallDetector {
     /// Notes the node's version and the leader's. Returns whether the node is stalled.
     pub(super) fn observe(&mut self, version: u64, leader_version: u64, now: Duration) -> bool {
         if version != self.version || version >= leader_version {
-            *self = Stall { version, since: None };
+            *self = StallDetector { version, since: None };
         }
         version < leader_version && now >= *self.since.get_or_insert(now) + STALLED_AFTER
     }
@@ -32,7 +32,7 @@ mod tests {
 
     #[test]
     fn only_a_node_that_stays_at_an_outdated_version_is_stalled() {
-        let mut stall = Stall::default();
+        let mut stall = StallDetector::default();
         let mut observe = |seconds, version, leader_version| {
             stall.observe(version, leader_version, Duration::from_secs(seconds))
         };

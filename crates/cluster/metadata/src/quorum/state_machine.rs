@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use super::published::{Change, PublishedImage};
 use super::types::{Applied, Entry, LogId, SnapshotMeta, StorageError, StoredMembership, Types};
 use crate::delta::Delta;
-use crate::files::error::{FileError, is_full};
+use crate::files::error::{FileError, is_disk_full};
 use crate::files::snapshot::{self, Snapshot};
 use crate::limits::SNAPSHOT_BYTES_MAX;
 use crate::replay::ReplayError;
@@ -34,7 +34,7 @@ pub(crate) struct Snapshots {
     pub(crate) newest: Mutex<Option<NewestSnapshot>>,
     pub(crate) keep_from: Arc<AtomicU64>,
     /// Bytes appended to the log since the last snapshot.
-    pub(crate) grown: Arc<AtomicU64>,
+    pub(crate) bytes_since_snapshot: Arc<AtomicU64>,
     /// Whether the files may no longer be touched. The lock is held during any work on them,
     /// because a blocking thread keeps running after everybody who waited for it has gone.
     pub(crate) closed: Mutex<bool>,
@@ -67,17 +67,18 @@ impl Snapshots {
         }
     }
 
-    /// Writes a snapshot that has arrived from the leader, before openraft hears of it. Returns the content.
+    /// Validates and writes a snapshot that has arrived from the leader, before openraft hears of it. Skips the write if a newer one exists. Returns the content.
     pub(super) async fn store(
         self: &Arc<Snapshots>,
-        last: Option<LogId>,
+        last_log_id: Option<LogId>,
         content: Vec<u8>,
     ) -> io::Result<Vec<u8>> {
         self.run(move |snapshots| {
             Snapshot::decode(&content).map_err(io::Error::other)?;
-            let known = snapshots.newest.lock().as_ref().and_then(|(meta, _)| meta.last_log_id);
-            if last > known {
-                snapshots.write(last, &content)?;
+            let newest_log_id =
+                snapshots.newest.lock().as_ref().and_then(|(meta, _)| meta.last_log_id);
+            if last_log_id > newest_log_id {
+                snapshots.write(last_log_id, &content)?;
             }
             Ok(content)
         })
@@ -85,20 +86,20 @@ impl Snapshots {
     }
 
     /// Writes a snapshot file, and updates how much of the log has to stay.
-    fn write(&self, last: Option<LogId>, content: &[u8]) -> io::Result<()> {
-        let kept =
-            snapshot::write(&*self.disk, &self.dir, last, content).map_err(FileError::into_io)?;
-        if let Some(index) = kept {
+    fn write(&self, last_log_id: Option<LogId>, content: &[u8]) -> io::Result<()> {
+        let oldest_retained = snapshot::write(&*self.disk, &self.dir, last_log_id, content)
+            .map_err(FileError::into_io)?;
+        if let Some(index) = oldest_retained {
             self.keep_from.store(index, Ordering::Release);
         }
-        self.grown.store(0, Ordering::Relaxed);
+        self.bytes_since_snapshot.store(0, Ordering::Relaxed);
         Ok(())
     }
 
     /// Offers a snapshot to other nodes from now on, unless a newer one was installed meanwhile.
     fn offer(&self, meta: SnapshotMeta, unwritten: Option<Arc<[u8]>>) {
         let mut newest = self.newest.lock();
-        if newest.as_ref().is_none_or(|(known, _)| known.last_log_id <= meta.last_log_id) {
+        if newest.as_ref().is_none_or(|(current, _)| current.last_log_id <= meta.last_log_id) {
             *newest = Some((meta, unwritten));
         }
     }
@@ -125,7 +126,7 @@ impl StateMachine {
         let id = entry.log_id;
         let before = &self.state.image;
         let next = match &entry.payload {
-            EntryPayload::Normal(batch) if batch.base == before.version() => {
+            EntryPayload::Normal(batch) if batch.base_version == before.version() => {
                 Some(before.try_apply(&batch.records)?)
             }
             EntryPayload::Normal(_) | EntryPayload::Blank => None,
@@ -141,20 +142,20 @@ impl StateMachine {
             (None, _) => Applied::Nothing,
         };
         let (image, mut delta) = next.unwrap_or_else(|| ((**before).clone(), Delta::default()));
-        let image = Arc::new(image.at(id.index, Some(id.leader_id.node_id)));
+        let image = Arc::new(image.with_version(id.index, Some(id.leader_id.node_id)));
         delta.controller_changed = before.controller() != image.controller();
         self.state.image = image.clone();
-        self.state.last = Some(id);
+        self.state.last_log_id = Some(id);
         self.published.publish(&Change { image, delta: Arc::new(delta) });
         Ok(applied)
     }
 }
 
 impl RaftStateMachine<Types> for StateMachine {
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
-        Ok((self.state.last, self.state.voters.clone()))
+        Ok((self.state.last_log_id, self.state.voters.clone()))
     }
 
     async fn apply<I>(&mut self, entries: I) -> Result<Vec<Applied>, StorageError>
@@ -170,50 +171,54 @@ impl RaftStateMachine<Types> for StateMachine {
         Ok(applied)
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder { state: self.state.clone(), snapshots: self.snapshots.clone() }
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        SnapshotBuilder { state: self.state.clone(), snapshots: self.snapshots.clone() }
     }
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError> {
         Ok(Box::default())
     }
 
+    /// Replaces the metadata image with a snapshot from the leader, writes its file unless that exists, and publishes the change.
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMeta,
         received: Box<Cursor<Vec<u8>>>,
     ) -> Result<(), StorageError> {
-        let failed =
+        let storage_error =
             |error: &io::Error| StorageIOError::write_snapshot(Some(meta.signature()), error);
         let write = move |snapshots: &Snapshots| {
             let content = received.into_inner();
             let snapshot = Snapshot::decode(&content).map_err(io::Error::other)?;
-            if !snapshots.disk.exists(&snapshot::path(&snapshots.dir, snapshot.last)) {
-                snapshots.write(snapshot.last, &content)?;
+            if !snapshots.disk.exists(&snapshot::path(&snapshots.dir, snapshot.last_log_id)) {
+                snapshots.write(snapshot.last_log_id, &content)?;
             }
             snapshots.offer(snapshot.meta(), None);
             Ok(snapshot)
         };
 
-        let snapshot = self.snapshots.run(write).await.map_err(|error| failed(&error))?;
+        let snapshot = self.snapshots.run(write).await.map_err(|error| storage_error(&error))?;
         let delta = Arc::new(Delta::between(&self.state.image, &snapshot.image));
         self.published.publish(&Change { image: snapshot.image.clone(), delta });
         self.state = snapshot;
         Ok(())
     }
 
+    /// Returns the newest snapshot for a follower, from its file, or from memory if the disk was too full to write it.
     async fn get_current_snapshot(
         &mut self,
     ) -> Result<Option<openraft::Snapshot<Types>>, StorageError> {
-        let Some((meta, unwritten)) = self.snapshots.newest.lock().clone() else {
+        let Some((meta, in_memory)) = self.snapshots.newest.lock().clone() else {
             return Ok(None);
         };
 
-        let last = meta.last_log_id;
+        let last_log_id = meta.last_log_id;
         // The receiver checks the content, so it is sent as it is.
-        let read = move |snapshots: &Snapshots| match unwritten {
+        let read = move |snapshots: &Snapshots| match in_memory {
             Some(content) => Ok(content.to_vec()),
-            None => snapshots.disk.read(&snapshot::path(&snapshots.dir, last), SNAPSHOT_BYTES_MAX),
+            None => snapshots
+                .disk
+                .read(&snapshot::path(&snapshots.dir, last_log_id), SNAPSHOT_BYTES_MAX),
         };
         let content = self
             .snapshots
@@ -227,29 +232,30 @@ impl RaftStateMachine<Types> for StateMachine {
 
 /// Writes one image as a snapshot while newer entries are replayed.
 #[derive(Debug)]
-pub(crate) struct Builder {
+pub(crate) struct SnapshotBuilder {
     state: Snapshot,
     snapshots: Arc<Snapshots>,
 }
 
-impl RaftSnapshotBuilder<Types> for Builder {
+impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
+    /// Encodes the metadata image and writes it as a snapshot file. On a full disk, keeps the snapshot in memory instead.
     async fn build_snapshot(&mut self) -> Result<openraft::Snapshot<Types>, StorageError> {
         let state = self.state.clone();
         let write = move |snapshots: &Snapshots| {
             let content = state.encode();
-            let unwritten = match snapshots.write(state.last, &content) {
+            let in_memory = match snapshots.write(state.last_log_id, &content) {
                 // The files of the log stay until a snapshot covers them, see `keep_from`. But openraft drops the
                 // entries, and asks for the snapshot when another node needs them.
-                Err(error) if is_full(&error) => {
+                Err(error) if is_disk_full(&error) => {
                     tracing::warn!(
                         dir = %snapshots.dir.display(), %error,
                         "cannot write a snapshot of the cluster metadata: the next start has more to read"
                     );
                     Some(content.as_slice().into())
                 }
-                written => written.map(|()| None)?,
+                result => result.map(|()| None)?,
             };
-            snapshots.offer(state.meta(), unwritten);
+            snapshots.offer(state.meta(), in_memory);
             Ok(content)
         };
 

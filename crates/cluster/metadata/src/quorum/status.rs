@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::folder::Stamp;
+use super::data_directory::Stamp;
 use crate::files::incarnation::Trust;
 use crate::ids::NodeId;
 use crate::level::Level;
@@ -27,8 +27,10 @@ pub struct QuorumStatus {
     /// How far this node can rely on its data directory.
     pub trust: Trust,
     /// The address of a node of another cluster that has lately taken this one for a member.
+    #[deprecated = "RN:pub:2015123:stranger:foreign_caller"]
     pub stranger: Option<String>,
     /// The nodes whose clocks are far from the cluster's time, with the milliseconds that they are ahead.
+    #[deprecated = "RN:pub:1140804:clocks_far_off:clock_skews"]
     pub clocks_far_off: BTreeMap<NodeId, i64>,
 }
 
@@ -42,6 +44,7 @@ pub struct PeerStatus {
     /// Whether it is one of the voters.
     pub is_voter: bool,
     /// Whether and how it has lately answered.
+    #[deprecated = "RN:pub:7775781:reach:reachability"]
     pub reach: Reach,
     /// The highest level that it knew in its last reply.
     pub level: Level,
@@ -49,6 +52,7 @@ pub struct PeerStatus {
 
 /// Whether and how a node has lately answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:7187743:Reach:Reachability"]
 pub enum Reach {
     /// It takes part.
     Answers,

@@ -9,44 +9,45 @@ use std::time::Duration;
 
 use openraft::error::Fatal;
 
-use super::follow::{follow, search};
+use super::data_directory::DirectoryUse;
+use super::follow::{follow, search_leader};
 use super::lead::lead;
 use super::node::{Leadership, Node};
 use super::types::ServerMetrics;
 use crate::ids::NodeId;
 
 /// How often the incarnation rises while the node writes. A snapshot of its disk counts as old after this time.
-const ADVANCE_EVERY: Duration = Duration::from_secs(1);
+const INCARNATION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The pause after the file `incarnation` was written, so that news of several nodes share a write.
 const SAVE_PAUSE: Duration = Duration::from_millis(100);
 
 /// What a node has to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Duty {
+enum Role {
     /// There is nobody else.
-    Nothing,
+    Alone,
     Lead(Leadership),
     Follow(Leadership),
 }
 
-impl Duty {
-    fn of(node: &Node, metrics: &ServerMetrics) -> Duty {
+impl Role {
+    fn of(node: &Node, metrics: &ServerMetrics) -> Role {
         let leadership = Leadership::of(metrics);
-        if node.alone.load(Ordering::Acquire) {
-            Duty::Nothing
-        } else if leadership.leads {
-            Duty::Lead(leadership)
+        if node.is_alone.load(Ordering::Acquire) {
+            Role::Alone
+        } else if leadership.is_leader {
+            Role::Lead(leadership)
         } else {
-            Duty::Follow(leadership)
+            Role::Follow(leadership)
         }
     }
 }
 
-/// Runs until the quorum stops.
+/// Runs the quorum's background tasks until Raft stops. A panic of Raft fails the whole node.
 pub(super) async fn run(node: Arc<Node>) {
     tokio::select! {
-        () = do_duty(node.clone()) => {}
+        () = run_role(node.clone()) => {}
         () = maintain_incarnation(&node) => {}
         () = super::monitor::run(node.clone()) => {}
     }
@@ -56,90 +57,93 @@ pub(super) async fn run(node: Arc<Node>) {
     }
 }
 
-/// Saves the incarnations that this node hears of others, and raises its own while it writes records. Runs until dropped.
+/// Maintains the incarnations, the counters that expose old copies of data directories: saves those that this node hears of others, and raises its own while it writes records. Runs until dropped.
 async fn maintain_incarnation(node: &Node) {
-    let folder = &node.folder;
+    let data_dir = &node.data_dir;
     let mut advanced_at = Duration::ZERO;
     let mut is_logged = false;
-    let mut saved = folder.stored();
+    let mut last_saved = data_dir.incarnation_state();
     loop {
-        let may_advance = || !node.alone.load(Ordering::Acquire) && folder.is_confirmed();
-        let is_due = node.contact.now() >= advanced_at + ADVANCE_EVERY;
-        folder.prune(|| node.others());
-        let mut before = folder.stored();
-        let written =
-            if is_due && may_advance() && folder.has_progressed.swap(false, Ordering::AcqRel) {
+        let may_advance = || !node.is_alone.load(Ordering::Acquire) && data_dir.is_confirmed();
+        let is_due = node.contact.now() >= advanced_at + INCARNATION_INTERVAL;
+        data_dir.prune_incarnations(|| node.other_nodes());
+        let mut current = data_dir.incarnation_state();
+        let result =
+            if is_due && may_advance() && data_dir.has_progressed.swap(false, Ordering::AcqRel) {
                 advanced_at = node.contact.now();
-                *before.incarnations.entry(node.id).or_default() += 1;
-                folder.advance(true).await
-            } else if before != saved && !node.alone.load(Ordering::Acquire) {
-                folder.save(|_| {}).await
+                *current.incarnations.entry(node.id).or_default() += 1;
+                data_dir.bump_incarnation(DirectoryUse::InUse).await
+            } else if current != last_saved && !node.is_alone.load(Ordering::Acquire) {
+                data_dir.save(|_| {}).await
             } else {
-                if !(may_advance() && folder.has_progressed.load(Ordering::Acquire)) {
+                if !(may_advance() && data_dir.has_progressed.load(Ordering::Acquire)) {
                     // Cleared, so that the next write wakes this task again.
-                    folder.has_progressed.fetch_and(may_advance(), Ordering::AcqRel);
-                    folder.changed.notified().await;
+                    data_dir.has_progressed.fetch_and(may_advance(), Ordering::AcqRel);
+                    data_dir.changed.notified().await;
                 } else {
-                    env::clock::timeout(SAVE_PAUSE, folder.changed.notified()).await;
+                    env::clock::timeout(SAVE_PAUSE, data_dir.changed.notified()).await;
                 }
                 continue;
             };
 
-        match written {
+        match result {
             Ok(()) => {
-                saved = before;
+                last_saved = current;
                 is_logged = false;
             }
-            Err(error) if !std::mem::replace(&mut is_logged, true) => tracing::warn!(
-                dir = %folder.path.display(), %error,
-                "cannot write the file incarnation; until this works again, an old copy of a data directory may go unnoticed"
-            ),
+            Err(error) if !is_logged => {
+                is_logged = true;
+                tracing::warn!(
+                    dir = %data_dir.path.display(), %error,
+                    "cannot write the file incarnation; until this works again, an old copy of a data directory may go unnoticed"
+                );
+            }
             Err(_) => {}
         }
         env::clock::sleep(SAVE_PAUSE).await;
     }
 }
 
-/// Leads, follows or idles, and switches whenever the node's [`Duty`] changes. Returns when openraft stops.
-async fn do_duty(node: Arc<Node>) {
-    if !node.alone.load(Ordering::Acquire) {
+/// Runs the leader's loop, the follower's loop or nothing, and switches whenever the node's Raft role changes. Returns when openraft stops.
+async fn run_role(node: Arc<Node>) {
+    if !node.is_alone.load(Ordering::Acquire) {
         // The others may know that this directory is an old copy. A node that needs no vote of theirs would not hear it in time.
-        search(&node).await;
+        search_leader(&node).await;
     }
 
     let mut metrics = node.raft.server_metrics();
     let mut old_leader: Option<NodeId> = None;
     loop {
-        let duty = Duty::of(&node, &metrics.borrow_and_update());
-        let changes = async {
+        let role = Role::of(&node, &metrics.borrow_and_update());
+        let role_change = async {
             loop {
-                node.peers.joined(&metrics.borrow_and_update().membership_config);
-                if Duty::of(&node, &metrics.borrow()) != duty {
+                node.peers.record_membership(&metrics.borrow_and_update().membership_config);
+                if Role::of(&node, &metrics.borrow()) != role {
                     return true;
                 }
                 tokio::select! {
                     changed = metrics.changed() => if changed.is_err() { return false },
-                    () = node.has_company.notified() => {}
+                    () = node.found_members.notified() => {}
                 }
             }
         };
 
         let work = async {
-            match duty {
-                Duty::Nothing => std::future::pending().await,
-                Duty::Lead(leadership) => lead(node.clone(), leadership, old_leader).await,
-                Duty::Follow(leadership) => follow(node.clone(), leadership).await,
+            match role {
+                Role::Alone => std::future::pending().await,
+                Role::Lead(leadership) => lead(node.clone(), leadership, old_leader).await,
+                Role::Follow(leadership) => follow(node.clone(), leadership).await,
             }
         };
 
         let is_running = tokio::select! {
-            is_running = changes => is_running,
+            is_running = role_change => is_running,
             () = work => true,
         };
         if !is_running {
             return;
         }
-        if let Duty::Follow(Leadership { leader: Some(leader), .. }) = duty {
+        if let Role::Follow(Leadership { leader: Some(leader), .. }) = role {
             old_leader = Some(leader);
         }
     }

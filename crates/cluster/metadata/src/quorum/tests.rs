@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use env::disk::OpenMode;
 use uuid::Uuid;
 
-use super::begin::START_WAIT;
+use super::readiness::START_TIMEOUT;
 use super::state_machine::StateMachine;
 use super::*;
 use crate::files::log::LogStore;
@@ -145,7 +145,7 @@ async fn snapshots_done(quorum: &Quorum, config: &QuorumConfig) -> Result<(), im
             && next(purged) + config.entries_behind_snapshot >= next(snapshot)
     };
     let raft = &quorum.inner.raft;
-    raft.wait(Some(START_WAIT))
+    raft.wait(Some(START_TIMEOUT))
         .metrics(|now| done(now.snapshot, now.purged), "no snapshot is due")
         .await
         .map(|_| ())
@@ -153,5 +153,5 @@ async fn snapshots_done(quorum: &Quorum, config: &QuorumConfig) -> Result<(), im
 
 /// The image without its log position, which changes with every start.
 fn content(quorum: &Quorum) -> Image {
-    (*quorum.image()).clone().at(0, None)
+    (*quorum.image()).clone().with_version(0, None)
 }

@@ -38,7 +38,7 @@ pub(crate) type ServerMetrics = openraft::metrics::RaftServerMetrics<NodeId, Vot
 /// replayed on that image or not at all.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Batch {
-    pub(crate) base: u64,
+    pub(crate) base_version: u64,
     pub(crate) records: Arc<Vec<MetadataRecord>>,
     /// Not part of the entry.
     #[serde(skip)]
@@ -47,7 +47,7 @@ pub(crate) struct Batch {
 
 impl Batch {
     pub(crate) fn new(base: u64, records: Arc<Vec<MetadataRecord>>) -> Batch {
-        Batch { base, records, proposed: ProposedFlag::default() }
+        Batch { base_version: base, records, proposed: ProposedFlag::default() }
     }
 }
 

@@ -11,9 +11,9 @@ fn samples() -> Vec<(MetadataRecord, &'static str)> {
     let safety = Safety {
         eligible: [NodeId(2)].into(),
         awaits_longest: false,
-        forced_epoch: 5,
-        settled: 7,
-        compared_epoch: 3,
+        unclean_epoch: 5,
+        replicated_offset: 7,
+        log_comparison_epoch: 3,
         losses: Losses::default(),
     };
 
@@ -222,7 +222,11 @@ fn samples() -> Vec<(MetadataRecord, &'static str)> {
         ),
         (MetadataRecord::AgreedSettings([(text("k"), text(""))].into()), "01 1f 01 016b 00"),
         (
-            MetadataRecord::Losses { topic, partition: 1, losses: Losses::default().and(2).and(5) },
+            MetadataRecord::Losses {
+                topic,
+                partition: 1,
+                losses: Losses::default().with_loss(2).with_loss(5),
+            },
             "01 20 100102030405060708090a0b0c0d0e0f10 02 04 0a",
         ),
     ]

@@ -4,23 +4,24 @@ use std::sync::Arc;
 
 use fields::{Table, TableBuilder, Value};
 
+use super::error::TopologyRefusal;
 use super::model::{Declaration, Exchange, Name, QueueType, table};
-use super::objection::TopologyRefusal;
 use super::stream::{Retention, age_ms};
 
 /// RabbitMQ's limit for times: ten years.
 const MILLISECONDS_MAX: i64 = 315_360_000_000;
 /// The highest priority of a queue without [`ALL_PRIORITIES`]. The format of its stored progress has no room for higher ones.
-const EARLIER_PRIORITY_MAX: u8 = 31;
+const LEGACY_PRIORITY_MAX: u8 = 31;
 /// RabbitMQ's default for quorum queues.
 const QUORUM_DELIVERY_LIMIT: i64 = 20;
 /// The highest priority that is normal in a quorum queue.
 const NORMAL_PRIORITY_MAX: u8 = 4;
 /// The controller adds this argument to a new quorum queue. Those of release 4a70d7a have stored progress for one priority only.
 const PRIORITY_CLASSES: &str = "walser-priority-classes";
-/// The controller adds this one to a new queue with priorities above [`EARLIER_PRIORITY_MAX`].
+/// The controller adds this one to a new queue with priorities above [`LEGACY_PRIORITY_MAX`].
 const ALL_PRIORITIES: &str = "walser-all-priorities";
 /// The arguments that only the controller sets. Clients do not see them.
+#[deprecated = "RN:pub:2456035:MARKS:INTERNAL_ARGUMENTS"]
 pub const MARKS: [&str; 2] = [PRIORITY_CLASSES, ALL_PRIORITIES];
 /// A stream queue refuses these.
 const NOT_FOR_STREAMS: [&str; 11] = [
@@ -37,9 +38,9 @@ const NOT_FOR_STREAMS: [&str; 11] = [
     "x-single-active-consumer",
 ];
 /// The declarations of a stream queue also have to agree on these.
-const COMPARED_IN_STREAMS: [&str; 2] = ["x-max-age", "x-stream-max-segment-size-bytes"];
+const STREAM_EQUIVALENCE_KEYS: [&str; 2] = ["x-max-age", "x-stream-max-segment-size-bytes"];
 /// Declarations have to agree on these. Others are stored, and have no effect.
-const COMPARED: [&str; 11] = [
+const EQUIVALENCE_KEYS: [&str; 11] = [
     "x-dead-letter-exchange",
     "x-dead-letter-routing-key",
     "x-delivery-limit",
@@ -83,6 +84,7 @@ pub struct QueueArguments {
     /// `x-dead-letter-routing-key`.
     pub dead_letter_key: Option<Arc<str>>,
     /// `x-dead-letter-strategy` is `at-least-once`: a dead letter waits until a queue is bound for it.
+    #[deprecated = "RN:pub:7814351:keeps_unroutable_letters:keeps_unroutable_dead_letters"]
     pub keeps_unroutable_letters: bool,
     /// `x-consumer-timeout`.
     pub consumer_timeout_ms: Option<i64>,
@@ -100,15 +102,15 @@ pub struct QueueArguments {
     pub retention: Retention,
 }
 
-struct Arguments<'a>(&'a Declaration);
+struct ArgumentReader<'a>(&'a Declaration);
 
-impl<'a> Arguments<'a> {
+impl<'a> ArgumentReader<'a> {
     fn invalid(&self, key: &str, why: impl std::fmt::Display) -> TopologyRefusal {
         TopologyRefusal::Refused(format!("invalid arg '{key}' for queue {}: {why}", self.0.name))
     }
 
     /// Reads the argument `key` with `convert`. Fails if `convert` rejects its type.
-    fn typed<T>(
+    fn read_as<T>(
         &self,
         key: &str,
         convert: impl Fn(Value<'a>) -> Option<T>,
@@ -118,12 +120,12 @@ impl<'a> Arguments<'a> {
         };
         table(&self.0.arguments)
             .get(key)
-            .map(|it| convert(it).ok_or_else(|| refuse(it)))
+            .map(|value| convert(value).ok_or_else(|| refuse(value)))
             .transpose()
     }
 
-    /// Reads the integer argument `key`. Fails unless it is between `least` and `most`, both included.
-    fn number(&self, key: &str, least: i64, most: i64) -> Result<Option<i64>, TopologyRefusal> {
+    /// Reads the integer argument `key` of an AMQP queue. Fails, with RabbitMQ's wording, unless it is between `min` and `max`, both included.
+    fn read_integer(&self, key: &str, min: i64, max: i64) -> Result<Option<i64>, TopologyRefusal> {
         if let Some(value) = table(&self.0.arguments).get(key)
             && value.as_integer().is_none()
         {
@@ -132,21 +134,23 @@ impl<'a> Arguments<'a> {
             );
         }
 
-        match self.typed(key, Value::as_integer)? {
-            Some(it @ ..0) if it < least => {
-                Err(self.invalid(key, format_args!("{{value_negative,{it}}}")))
+        match self.read_as(key, Value::as_integer)? {
+            Some(integer @ ..0) if integer < min => {
+                Err(self.invalid(key, format_args!("{{value_negative,{integer}}}")))
             }
-            Some(it) if it < least => Err(self.invalid(key, format_args!("{{value_zero,{it}}}"))),
-            Some(it) if it > most => {
-                Err(self.invalid(key, format_args!("{{value_too_large,{it}}}")))
+            Some(integer) if integer < min => {
+                Err(self.invalid(key, format_args!("{{value_zero,{integer}}}")))
             }
-            number => Ok(number),
+            Some(integer) if integer > max => {
+                Err(self.invalid(key, format_args!("{{value_too_large,{integer}}}")))
+            }
+            valid => Ok(valid),
         }
     }
 
     /// Reads the text argument `key`, which may have up to 255 bytes.
-    fn name(&self, key: &str) -> Result<Option<&'a str>, TopologyRefusal> {
-        self.typed(key, |it| it.as_text().filter(|it| it.len() <= u8::MAX.into()))
+    fn read_short_string(&self, key: &str) -> Result<Option<&'a str>, TopologyRefusal> {
+        self.read_as(key, |value| value.as_text().filter(|text| text.len() <= u8::MAX.into()))
     }
 
     fn has(&self, key: &str) -> bool {
@@ -154,7 +158,7 @@ impl<'a> Arguments<'a> {
     }
 
     /// Reads and checks the arguments of a stream queue.
-    fn stream(&self) -> Result<QueueArguments, TopologyRefusal> {
+    fn read_stream_arguments(&self) -> Result<QueueArguments, TopologyRefusal> {
         if let Some(key) = NOT_FOR_STREAMS.into_iter().find(|key| self.has(key)) {
             return Err(TopologyRefusal::Refused(format!(
                 "invalid arg '{key}' for queue {} of queue type rabbit_stream_queue",
@@ -167,95 +171,99 @@ impl<'a> Arguments<'a> {
             age.ok_or_else(|| self.invalid("x-max-age", "invalid_max_age"))
         };
         let retention = Retention {
-            age_ms: self.name("x-max-age")?.map(read_age).transpose()?,
-            bytes: self.number("x-max-length-bytes", 0, i64::MAX)?,
-            segment_bytes: self.number("x-stream-max-segment-size-bytes", 0, i64::MAX)?,
+            age_ms: self.read_short_string("x-max-age")?.map(read_age).transpose()?,
+            bytes: self.read_integer("x-max-length-bytes", 0, i64::MAX)?,
+            segment_bytes: self.read_integer("x-stream-max-segment-size-bytes", 0, i64::MAX)?,
         };
         Ok(QueueArguments {
             kind: QueueType::Stream,
             retention,
-            consumer_timeout_ms: self.number("x-consumer-timeout", 1, MILLISECONDS_MAX)?,
+            consumer_timeout_ms: self.read_integer("x-consumer-timeout", 1, MILLISECONDS_MAX)?,
             ..QueueArguments::default()
         })
     }
 }
 
 impl QueueArguments {
-    /// Reads and checks the arguments of a declaration.
+    /// Reads and checks the `x-` arguments of an AMQP queue declaration. The errors have RabbitMQ's wording.
     pub fn read(queue: &Declaration) -> Result<QueueArguments, TopologyRefusal> {
-        let read = Arguments(queue);
-        let kind = match read.name("x-queue-type")? {
+        let reader = ArgumentReader(queue);
+        let kind = match reader.read_short_string("x-queue-type")? {
             None | Some("classic") => QueueType::Classic,
             Some("quorum") => QueueType::Quorum,
             Some("stream") => QueueType::Stream,
             Some(other) => {
-                return Err(
-                    read.invalid("x-queue-type", format_args!("unsupported queue type '{other}'"))
-                );
+                return Err(reader
+                    .invalid("x-queue-type", format_args!("unsupported queue type '{other}'")));
             }
         };
-        let unfit = [
+        let classic_only = [
             ("exclusive-owner", queue.owner.is_some()),
             ("auto-delete", queue.is_auto_delete),
             ("non-durable", !queue.is_durable),
         ];
-        if let Some((property, _)) = unfit.iter().find(|it| it.1 && kind != QueueType::Classic) {
+        if let Some((property, _)) =
+            classic_only.iter().find(|(_, is_set)| *is_set && kind != QueueType::Classic)
+        {
             return Err(TopologyRefusal::Refused(format!(
                 "invalid property '{property}' for queue {}",
                 queue.name
             )));
         }
         if kind == QueueType::Stream {
-            return read.stream();
+            return reader.read_stream_arguments();
         }
 
-        let highest = if read.has(ALL_PRIORITIES) { u8::MAX } else { EARLIER_PRIORITY_MAX };
-        let priority_max = read.number("x-max-priority", 0, u8::MAX.into())?.unwrap_or(0);
-        let delivery_limit = read.number("x-delivery-limit", i64::MIN, i64::MAX)?;
-        let rules = QueueArguments {
-            message_ttl_ms: read.number("x-message-ttl", 0, MILLISECONDS_MAX)?,
-            expires_ms: read.number("x-expires", 1, MILLISECONDS_MAX)?,
-            length_max: read.number("x-max-length", 0, i64::MAX)?,
-            bytes_max: read.number("x-max-length-bytes", 0, i64::MAX)?,
-            overflow: match read.name("x-overflow")? {
+        let priority_cap = if reader.has(ALL_PRIORITIES) { u8::MAX } else { LEGACY_PRIORITY_MAX };
+        let priority_max = reader.read_integer("x-max-priority", 0, u8::MAX.into())?.unwrap_or(0);
+        let delivery_limit = reader.read_integer("x-delivery-limit", i64::MIN, i64::MAX)?;
+        let arguments = QueueArguments {
+            message_ttl_ms: reader.read_integer("x-message-ttl", 0, MILLISECONDS_MAX)?,
+            expires_ms: reader.read_integer("x-expires", 1, MILLISECONDS_MAX)?,
+            length_max: reader.read_integer("x-max-length", 0, i64::MAX)?,
+            bytes_max: reader.read_integer("x-max-length-bytes", 0, i64::MAX)?,
+            overflow: match reader.read_short_string("x-overflow")? {
                 None | Some("drop-head") => Overflow::DropHead,
                 Some("reject-publish") => Overflow::Reject,
                 Some("reject-publish-dlx") => Overflow::RejectAndDeadLetter,
-                Some(_) => return Err(read.invalid("x-overflow", "invalid_overflow")),
+                Some(_) => return Err(reader.invalid("x-overflow", "invalid_overflow")),
             },
-            dead_letter_exchange: read.name("x-dead-letter-exchange")?.map(Into::into),
-            dead_letter_key: read.name("x-dead-letter-routing-key")?.map(Into::into),
-            keeps_unroutable_letters: match read.name("x-dead-letter-strategy")? {
+            dead_letter_exchange: reader
+                .read_short_string("x-dead-letter-exchange")?
+                .map(Into::into),
+            dead_letter_key: reader.read_short_string("x-dead-letter-routing-key")?.map(Into::into),
+            keeps_unroutable_letters: match reader.read_short_string("x-dead-letter-strategy")? {
                 None | Some("at-most-once") => false,
                 Some("at-least-once") => true,
                 Some(_) => {
-                    return Err(read.invalid("x-dead-letter-strategy", "invalid_dlx_strategy"));
+                    return Err(reader.invalid("x-dead-letter-strategy", "invalid_dlx_strategy"));
                 }
             },
-            consumer_timeout_ms: read.number("x-consumer-timeout", 1, MILLISECONDS_MAX)?,
+            consumer_timeout_ms: reader.read_integer("x-consumer-timeout", 1, MILLISECONDS_MAX)?,
             delivery_limit: delivery_limit
                 .or((kind == QueueType::Quorum).then_some(QUORUM_DELIVERY_LIMIT))
-                .filter(|it| *it >= 0),
-            priority_max: u8::try_from(priority_max).unwrap_or(0).min(highest),
-            has_priority_classes: read.has(PRIORITY_CLASSES),
-            has_single_consumer: read
-                .typed("x-single-active-consumer", |it| {
-                    if let Value::Bool(it) = it { Some(it) } else { None }
+                .filter(|limit| *limit >= 0),
+            priority_max: u8::try_from(priority_max).unwrap_or(0).min(priority_cap),
+            has_priority_classes: reader.has(PRIORITY_CLASSES),
+            has_single_consumer: reader
+                .read_as("x-single-active-consumer", |value| {
+                    if let Value::Bool(value) = value { Some(value) } else { None }
                 })?
                 .unwrap_or(false),
             kind,
             retention: Retention::default(),
         };
-        match (&rules.dead_letter_exchange, &rules.dead_letter_key) {
+        match (&arguments.dead_letter_exchange, &arguments.dead_letter_key) {
             (None, Some(_)) => {
-                Err(read.invalid("x-dead-letter-routing-key", "routing_key_but_no_dlx_defined"))
+                Err(reader.invalid("x-dead-letter-routing-key", "routing_key_but_no_dlx_defined"))
             }
-            _ => Ok(rules),
+            _ => Ok(arguments),
         }
     }
 
     /// The level in which a message with this priority waits. Higher levels go first.
     #[must_use]
+    #[deprecated = "RN:pub:7108895:level_of:priority_level"]
     pub fn level_of(&self, priority: u8) -> u8 {
         if self.has_priority_classes {
             u8::from(priority > NORMAL_PRIORITY_MAX)
@@ -284,17 +292,23 @@ impl QueueArguments {
 }
 
 /// Compares a received declaration with the current one. Its fields, `queue` or `exchange` and the name, are for error messages.
-struct Comparison<'a>(&'static str, &'a Name);
+struct EquivalenceCheck<'a>(&'static str, &'a Name);
 
-impl Comparison<'_> {
-    fn differs(&self, key: &str, received: &str, current: &str) -> Result<(), TopologyRefusal> {
-        let Comparison(what, name) = self;
+impl EquivalenceCheck<'_> {
+    fn mismatch_error(
+        &self,
+        key: &str,
+        received: &str,
+        current: &str,
+    ) -> Result<(), TopologyRefusal> {
+        let EquivalenceCheck(object_kind, name) = self;
         Err(TopologyRefusal::Refused(format!(
-            "inequivalent arg '{key}' for {what} {name}: received {received} but current is {current}"
+            "inequivalent arg '{key}' for {object_kind} {name}: received {received} but current is {current}"
         )))
     }
 
-    fn property<T: PartialEq + std::fmt::Display + Copy>(
+    /// Fails, with RabbitMQ's wording, if the property `key` of a repeated declaration differs from the current one.
+    fn check_property<T: PartialEq + std::fmt::Display + Copy>(
         &self,
         key: &str,
         received: T,
@@ -303,51 +317,60 @@ impl Comparison<'_> {
         if received == current {
             Ok(())
         } else {
-            self.differs(key, &format!("'{received}'"), &format!("'{current}'"))
+            self.mismatch_error(key, &format!("'{received}'"), &format!("'{current}'"))
         }
     }
 
     /// Fails, with RabbitMQ's wording, if the argument `key` of a repeated declaration differs from the current one.
-    fn argument(
+    fn check_argument(
         &self,
         key: &str,
         received: Table<'_>,
         current: Table<'_>,
     ) -> Result<(), TopologyRefusal> {
-        let quoted = |it: Value<'_>| {
-            format!("'{}'", String::from_utf8_lossy(&it.plain().unwrap_or_default()))
+        let quoted = |value: Value<'_>| {
+            format!("'{}'", String::from_utf8_lossy(&value.plain().unwrap_or_default()))
         };
-        let typed = |it: Option<Value<'_>>| {
-            it.map_or_else(
+        let with_type = |value: Option<Value<'_>>| {
+            value.map_or_else(
                 || "none".to_owned(),
-                |it| format!("the value {} of type '{}'", quoted(it), it.type_name()),
+                |value| format!("the value {} of type '{}'", quoted(value), value.type_name()),
             )
         };
         match (received.get(key), current.get(key)) {
-            (one, other) if one == other => Ok(()),
-            (Some(one), Some(other)) if one.type_name() == other.type_name() => {
-                self.differs(key, &quoted(one), &quoted(other))
+            (received_value, current_value) if received_value == current_value => Ok(()),
+            (Some(received_value), Some(current_value))
+                if received_value.type_name() == current_value.type_name() =>
+            {
+                self.mismatch_error(key, &quoted(received_value), &quoted(current_value))
             }
-            (one, other) => self.differs(key, &typed(one), &typed(other)),
+            (received_value, current_value) => {
+                self.mismatch_error(key, &with_type(received_value), &with_type(current_value))
+            }
         }
     }
 }
 
 impl Declaration {
-    /// The declaration as it is stored: without any [`MARKS`] that the client sent, and with the one that the queue needs.
+    /// The queue declaration as it is stored: without any internal arguments that the client sent, and with the one that says which priority format the queue uses.
     pub(crate) fn into_stored(self) -> Declaration {
-        let is_mark = |name: &[u8]| MARKS.iter().any(|mark| mark.as_bytes() == name);
-        let given = table(&self.arguments).filter(|it| !is_mark(it.0));
-        let mut arguments: TableBuilder = given.collect();
+        let is_internal =
+            |name: &[u8]| MARKS.iter().any(|internal_key| internal_key.as_bytes() == name);
+        let client_arguments = table(&self.arguments).filter(|(key, _)| !is_internal(key));
+        let mut arguments: TableBuilder = client_arguments.collect();
 
-        let is_quorum = QueueArguments::read(&self).is_ok_and(|it| it.kind == QueueType::Quorum);
-        let mark = match table(&self.arguments).get("x-max-priority").and_then(Value::as_integer) {
+        let is_quorum =
+            QueueArguments::read(&self).is_ok_and(|parsed| parsed.kind == QueueType::Quorum);
+        let internal_key = match table(&self.arguments)
+            .get("x-max-priority")
+            .and_then(Value::as_integer)
+        {
             None if is_quorum => Some(PRIORITY_CLASSES),
-            Some(highest) if highest > EARLIER_PRIORITY_MAX.into() => Some(ALL_PRIORITIES),
+            Some(priority_max) if priority_max > LEGACY_PRIORITY_MAX.into() => Some(ALL_PRIORITIES),
             _ => None,
         };
-        if let Some(mark) = mark {
-            arguments.put(mark, Value::Bool(true));
+        if let Some(internal_key) = internal_key {
+            arguments.put(internal_key, Value::Bool(true));
         }
         Declaration { arguments: arguments.table().encoded().to_vec(), ..self }
     }
@@ -359,42 +382,47 @@ impl Declaration {
     }
 
     /// Fails unless this declaration is equivalent to the `current` one of the existing queue.
-    pub(super) fn agree_with(&self, current: &Declaration) -> Result<(), TopologyRefusal> {
+    pub(super) fn check_equivalent(&self, current: &Declaration) -> Result<(), TopologyRefusal> {
         if self.owner != current.owner {
             return Err(TopologyRefusal::locked(&self.name));
         }
 
-        let compare = Comparison("queue", &self.name);
+        let check = EquivalenceCheck("queue", &self.name);
         // RabbitMQ makes every exclusive queue transient.
-        compare.property(
+        check.check_property(
             "durable",
             self.is_durable || self.owner.is_some(),
             current.is_durable || self.owner.is_some(),
         )?;
-        compare.property("auto_delete", self.is_auto_delete, current.is_auto_delete)?;
+        check.check_property("auto_delete", self.is_auto_delete, current.is_auto_delete)?;
 
         let received = table(&self.arguments);
         let current = table(&current.arguments);
-        let [one, other] = [received, current]
-            .map(|it| it.get("x-queue-type").and_then(Value::as_text).unwrap_or("classic"));
-        compare.property("x-queue-type", one, other)?;
+        let [received_type, current_type] = [received, current].map(|arguments| {
+            arguments.get("x-queue-type").and_then(Value::as_text).unwrap_or("classic")
+        });
+        check.check_property("x-queue-type", received_type, current_type)?;
 
-        let of_streams = COMPARED_IN_STREAMS.iter().filter(|_| self.is_stream());
-        COMPARED
+        let stream_keys = STREAM_EQUIVALENCE_KEYS.iter().filter(|_| self.is_stream());
+        EQUIVALENCE_KEYS
             .iter()
-            .chain(of_streams)
-            .try_for_each(|key| compare.argument(key, received, current))
+            .chain(stream_keys)
+            .try_for_each(|key| check.check_argument(key, received, current))
     }
 }
 
 impl Exchange {
     /// Fails unless this declaration is equivalent to the `current` one of the existing exchange.
-    pub(super) fn agree_with(&self, current: &Exchange) -> Result<(), TopologyRefusal> {
-        let compare = Comparison("exchange", &self.name);
-        compare.property("type", self.kind.name(), current.kind.name())?;
-        compare.property("durable", self.is_durable, current.is_durable)?;
-        compare.property("auto_delete", self.is_auto_delete, current.is_auto_delete)?;
-        compare.property("internal", self.is_internal, current.is_internal)?;
-        compare.argument("alternate-exchange", table(&self.arguments), table(&current.arguments))
+    pub(super) fn check_equivalent(&self, current: &Exchange) -> Result<(), TopologyRefusal> {
+        let check = EquivalenceCheck("exchange", &self.name);
+        check.check_property("type", self.kind.name(), current.kind.name())?;
+        check.check_property("durable", self.is_durable, current.is_durable)?;
+        check.check_property("auto_delete", self.is_auto_delete, current.is_auto_delete)?;
+        check.check_property("internal", self.is_internal, current.is_internal)?;
+        check.check_argument(
+            "alternate-exchange",
+            table(&self.arguments),
+            table(&current.arguments),
+        )
     }
 }

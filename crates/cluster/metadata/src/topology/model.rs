@@ -11,7 +11,7 @@ use crate::ids::NodeId;
 
 /// The exchange at which MQTT meets AMQP and STOMP.
 pub const SHARED_EXCHANGE: &str = "amq.topic";
-pub(super) const ALTERNATE: &str = "alternate-exchange";
+pub(super) const ALTERNATE_EXCHANGE_KEY: &str = "alternate-exchange";
 /// The virtual host that always exists.
 pub const DEFAULT_HOST: &str = "/";
 
@@ -36,6 +36,7 @@ pub struct Name {
 
 /// How an exchange chooses among its bindings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:6082911:Kind:ExchangeType"]
 pub enum Kind {
     /// Those with the message's key.
     Direct,
@@ -84,6 +85,7 @@ pub struct Owner {
 
 /// A queue as a client declares it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:7107975:Declaration:QueueDeclaration"]
 pub struct Declaration {
     /// Its name.
     pub name: Name,
@@ -164,6 +166,7 @@ pub struct Author {
 impl Author {
     /// The principal and the address, as authorization checks take them.
     #[must_use]
+    #[deprecated = "RN:pub:950639:who:principal_and_address"]
     pub fn who(&self) -> (&str, IpAddr) {
         (&self.principal, self.address)
     }
@@ -189,6 +192,7 @@ impl std::fmt::Display for Name {
 
 /// What a policy is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:240695:Scope:PolicyScope"]
 pub enum Scope {
     /// Queues and exchanges.
     All,
@@ -237,6 +241,7 @@ impl Kind {
 
     /// The kind with this name.
     #[must_use]
+    #[deprecated = "RN:pub:2249218:named:from_name"]
     pub fn named(name: &str) -> Option<Kind> {
         [
             Kind::Direct,
@@ -247,7 +252,7 @@ impl Kind {
             Kind::ConsistentHash,
         ]
         .into_iter()
-        .find(|it| it.name() == name)
+        .find(|kind| kind.name() == name)
     }
 }
 
@@ -256,25 +261,27 @@ impl Exchange {
     #[must_use]
     pub fn alternate(&self) -> Option<&str> {
         table(&self.arguments)
-            .get(ALTERNATE)
-            .or_else(|| self.policy.as_ref()?.keys().get(ALTERNATE))?
+            .get(ALTERNATE_EXCHANGE_KEY)
+            .or_else(|| self.policy.as_ref()?.keys().get(ALTERNATE_EXCHANGE_KEY))?
             .as_text()
     }
 
     /// The kind by which it chooses among its bindings. It stays [`Kind::Delayed`] only for an invalid declaration.
     #[must_use]
+    #[deprecated = "RN:pub:5617008:routing:routing_type"]
     pub fn routing(&self) -> Kind {
         let inner = || Kind::named(table(&self.arguments).get("x-delayed-type")?.as_text()?);
         if self.kind == Kind::Delayed { inner().unwrap_or(self.kind) } else { self.kind }
     }
 
     pub(super) fn is_predeclared(&self) -> bool {
-        PREDECLARED.iter().any(|it| it.0 == &*self.name.local)
+        PREDECLARED.iter().any(|(name, _)| *name == &*self.name.local)
     }
 }
 
 /// Parses stored arguments as an AMQP table. Invalid bytes give an empty one.
 #[must_use]
+#[deprecated = "RN:pub:1366965:table:parse_table"]
 pub fn table(arguments: &[u8]) -> Table<'_> {
     Table::parse(arguments).unwrap_or_default()
 }

@@ -8,9 +8,9 @@ use super::model::DEFAULT_HOST;
 use crate::topic_name::check_topic_name;
 
 /// The topics of queues with escaped names begin with this. No usual prefix ACL covers it.
-const ESCAPED: &str = "_amqp-";
+const ESCAPED_TOPIC_PREFIX: &str = "_amqp-";
 /// A longer escaped name ends with a digest.
-const CHARS_MAX: usize = 200;
+const ESCAPED_CHARS_MAX: usize = 200;
 
 /// Replaces each byte other than an ASCII letter, a digit or `.` with `-` and two hex digits.
 fn escaped(name: &str) -> String {
@@ -30,18 +30,20 @@ pub fn escaped_host(host: &str) -> String {
     if host == DEFAULT_HOST { String::new() } else { escaped(host) }
 }
 
-/// The name of the topic that stores a queue. The ACLs of that topic are the queue's.
+/// The name of the topic that stores an AMQP queue of the virtual host `host`; that topic's ACLs are the queue's. It is the queue's name where possible, and otherwise an escaped name, shortened with a digest if too long.
 #[must_use]
+#[deprecated = "RN:pub:4569225:topic_of:queue_topic_name"]
 pub fn topic_of(host: &str, queue: &str) -> String {
-    let is_reserved = [ESCAPED, "__", "walser-"].iter().any(|it| queue.starts_with(it));
+    let is_reserved =
+        [ESCAPED_TOPIC_PREFIX, "__", "walser-"].iter().any(|prefix| queue.starts_with(prefix));
     if host == DEFAULT_HOST && !is_reserved && check_topic_name(queue).is_ok() {
         return queue.to_owned();
     }
 
-    let mut topic = format!("{ESCAPED}{}--{}", escaped_host(host), escaped(queue));
-    if topic.len() > CHARS_MAX {
-        let digest = Hash::Sha256.sign(&Secret::new(ESCAPED), topic.as_bytes());
-        topic.truncate(CHARS_MAX);
+    let mut topic = format!("{ESCAPED_TOPIC_PREFIX}{}--{}", escaped_host(host), escaped(queue));
+    if topic.len() > ESCAPED_CHARS_MAX {
+        let digest = Hash::Sha256.sign(&Secret::new(ESCAPED_TOPIC_PREFIX), topic.as_bytes());
+        topic.truncate(ESCAPED_CHARS_MAX);
         topic += &hex::encode(&digest.expose()[..16]);
     }
     topic

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use access::{Regex, Secret};
 use serde::{Deserialize, Serialize};
 
+use super::error::TopologyRefusal;
 use super::model::Name;
-use super::objection::TopologyRefusal;
 use crate::limits::{ARGUMENTS_BYTES_MAX, EXCHANGES_MAX};
 use crate::shared_map::SharedMap;
 
@@ -113,7 +113,7 @@ impl Limit {
 }
 
 /// A regular expression that matches a text and nothing else, whatever characters the text has.
-fn literal(text: &str) -> String {
+fn escape_regex(text: &str) -> String {
     let mut pattern = String::new();
     for character in text.chars() {
         if character.is_ascii() && !character.is_ascii_alphanumeric() {
@@ -126,10 +126,10 @@ fn literal(text: &str) -> String {
 }
 
 impl TopicPermission {
-    fn new(of: &TopicUser, patterns: KeyPatterns) -> TopicPermission {
+    fn new(subject: &TopicUser, patterns: KeyPatterns) -> TopicPermission {
         let expand = |pattern: &str| {
-            let pattern = pattern.replace("{username}", &literal(&of.user));
-            Regex::from(pattern.replace("{vhost}", &literal(&of.exchange.host)))
+            let pattern = pattern.replace("{username}", &escape_regex(&subject.user));
+            Regex::from(pattern.replace("{vhost}", &escape_regex(&subject.exchange.host)))
         };
         TopicPermission { write: expand(&patterns.write), read: expand(&patterns.read), patterns }
     }
@@ -137,7 +137,7 @@ impl TopicPermission {
     /// Whether the user may publish with a routing key.
     #[must_use]
     pub fn may_write(&self, key: &str) -> bool {
-        admits(&self.write, key)
+        allows_key(&self.write, key)
     }
 
     /// Whether the user may publish with every routing key.
@@ -149,20 +149,20 @@ impl TopicPermission {
     /// Whether the user may bind with a key.
     #[must_use]
     pub fn may_read(&self, key: &str) -> bool {
-        admits(&self.read, key)
+        allows_key(&self.read, key)
     }
 }
 
 /// Whether `pattern` allows a routing key. Operators write an empty pattern or `^$` to allow nothing, so those do not admit the
 /// empty key either.
-fn admits(pattern: &Regex, key: &str) -> bool {
+fn allows_key(pattern: &Regex, key: &str) -> bool {
     !matches!(pattern.as_str(), "" | "^$") && pattern.is_match(key)
 }
 
 impl Parameter {
     /// The virtual host that has to exist for this parameter. A topic permission needs none, because an import restricts its
     /// users before it creates their virtual hosts.
-    pub(super) fn needed_host(&self) -> Option<&Arc<str>> {
+    pub(super) fn required_host(&self) -> Option<&Arc<str>> {
         match self {
             Parameter::Description(host, _) => Some(host),
             Parameter::Limit(limit, _) => limit.host(),
@@ -171,15 +171,16 @@ impl Parameter {
     }
 
     /// The size of the parameter's texts, which is limited.
-    fn bytes(&self) -> usize {
+    fn text_bytes(&self) -> usize {
         match self {
-            Parameter::Description(_, it) => {
-                it.text.len() + it.tags.iter().map(|tag| tag.len() + 1).sum::<usize>()
+            Parameter::Description(_, description) => {
+                description.text.len()
+                    + description.tags.iter().map(|tag| tag.len() + 1).sum::<usize>()
             }
             Parameter::Limit(limit, _) => limit.user().map_or(0, |user| user.len()),
             Parameter::BccSecret(secret) => secret.expose().len(),
-            Parameter::TopicPermission(of, _) => {
-                of.user.len() + of.exchange.host.len() + of.exchange.local.len()
+            Parameter::TopicPermission(subject, _) => {
+                subject.user.len() + subject.exchange.host.len() + subject.exchange.local.len()
             }
         }
     }
@@ -189,7 +190,7 @@ impl Parameters {
     /// The description of a virtual host, if it has one.
     #[must_use]
     pub fn description(&self, host: &str) -> Option<&Description> {
-        self.descriptions.get(host).map(|it| &**it)
+        self.descriptions.get(host).map(|description| &**description)
     }
 
     /// The value of a limit, if it is set.
@@ -206,15 +207,16 @@ impl Parameters {
     /// The topic permission of a user at an exchange. Without one, all keys are allowed.
     #[must_use]
     pub fn topic_permission(&self, user: &str, exchange: &Name) -> Option<&TopicPermission> {
-        let wanted = (user, exchange);
-        let mut rest = self.topic_permissions.since(&|it| (&*it.user, &it.exchange) < wanted);
-        let (of, permission) = rest.next()?;
-        ((&*of.user, &of.exchange) == wanted).then_some(&**permission)
+        let key = (user, exchange);
+        let mut rest =
+            self.topic_permissions.iter_from(&|subject| (&*subject.user, &subject.exchange) < key);
+        let (subject, permission) = rest.next()?;
+        ((&*subject.user, &subject.exchange) == key).then_some(&**permission)
     }
 
     /// All topic permissions, sorted by user.
     pub fn topic_permissions(&self) -> impl Iterator<Item = (&TopicUser, &KeyPatterns)> {
-        self.topic_permissions.iter().map(|(of, permission)| (of, &permission.patterns))
+        self.topic_permissions.iter().map(|(subject, permission)| (subject, &permission.patterns))
     }
 
     /// The secrets for `BCC` keys, oldest first.
@@ -223,32 +225,32 @@ impl Parameters {
         &self.bcc_secrets
     }
 
-    /// Checks a parameter, and returns whether it would change anything.
+    /// Validates an operator's RabbitMQ parameter, such as a limit or a topic permission, and returns whether it would change anything.
     pub(super) fn is_changed_by(&self, parameter: &Parameter) -> Result<bool, TopologyRefusal> {
-        if parameter.bytes() > ARGUMENTS_BYTES_MAX {
+        if parameter.text_bytes() > ARGUMENTS_BYTES_MAX {
             return Err(TopologyRefusal::Refused(format!(
                 "names, descriptions and tags take at most {ARGUMENTS_BYTES_MAX} bytes"
             )));
         }
 
         let is_new = match parameter {
-            Parameter::Description(host, new) => {
-                return Ok(self.description(host).unwrap_or(&Description::default()) != new);
+            Parameter::Description(host, new_value) => {
+                return Ok(self.description(host).unwrap_or(&Description::default()) != new_value);
             }
             Parameter::BccSecret(secret) => return Ok(!self.bcc_secrets.contains(secret)),
-            Parameter::Limit(limit, new) => match self.limit(limit) {
-                known if known == *new => return Ok(false),
-                known => known.is_none(),
+            Parameter::Limit(limit, new_value) => match self.limit(limit) {
+                current if current == *new_value => return Ok(false),
+                current => current.is_none(),
             },
-            Parameter::TopicPermission(of, new) => {
-                if let Some(new) = new {
-                    let permission = TopicPermission::new(of, new.clone());
+            Parameter::TopicPermission(subject, new_value) => {
+                if let Some(new_value) = new_value {
+                    let permission = TopicPermission::new(subject, new_value.clone());
                     permission.write.check().map_err(TopologyRefusal::Refused)?;
                     permission.read.check().map_err(TopologyRefusal::Refused)?;
                 }
-                match self.topic_permissions.get(of).map(|it| &it.patterns) {
-                    known if known == new.as_ref() => return Ok(false),
-                    known => known.is_none(),
+                match self.topic_permissions.get(subject).map(|permission| &permission.patterns) {
+                    current if current == new_value.as_ref() => return Ok(false),
+                    current => current.is_none(),
                 }
             }
         };
@@ -264,17 +266,21 @@ impl Parameters {
     /// Sets a description, a limit or a topic permission. `None` or an empty description removes it.
     pub(super) fn apply(&mut self, parameter: Parameter) {
         match parameter {
-            Parameter::Description(host, it) if it == Description::default() => {
+            Parameter::Description(host, description) if description == Description::default() => {
                 self.descriptions.remove(&host);
             }
-            Parameter::Description(host, it) => _ = self.descriptions.insert(host, Arc::new(it)),
+            Parameter::Description(host, description) => {
+                _ = self.descriptions.insert(host, Arc::new(description));
+            }
             Parameter::Limit(limit, Some(value)) => _ = self.limits.insert(limit, value),
             Parameter::Limit(limit, None) => _ = self.limits.remove(&limit),
-            Parameter::TopicPermission(of, Some(patterns)) => {
-                let permission = TopicPermission::new(&of, patterns);
-                self.topic_permissions.insert(of, Arc::new(permission));
+            Parameter::TopicPermission(subject, Some(patterns)) => {
+                let permission = TopicPermission::new(&subject, patterns);
+                self.topic_permissions.insert(subject, Arc::new(permission));
             }
-            Parameter::TopicPermission(of, None) => _ = self.topic_permissions.remove(&of),
+            Parameter::TopicPermission(subject, None) => {
+                _ = self.topic_permissions.remove(&subject);
+            }
             Parameter::BccSecret(secret) => {
                 self.bcc_secrets = self.bcc_secrets.iter().cloned().chain([secret]).collect();
             }
@@ -291,12 +297,14 @@ impl Parameters {
     /// All parameters that are set.
     pub(super) fn all(&self) -> impl Iterator<Item = Parameter> {
         let descriptions = self.descriptions.iter();
-        let descriptions =
-            descriptions.map(|(host, it)| Parameter::Description(host.clone(), (**it).clone()));
-        let limits = self.limits().map(|(it, value)| Parameter::Limit(it.clone(), Some(value)));
-        let permissions = self
-            .topic_permissions()
-            .map(|(of, it)| Parameter::TopicPermission(of.clone(), Some(it.clone())));
+        let descriptions = descriptions.map(|(host, description)| {
+            Parameter::Description(host.clone(), (**description).clone())
+        });
+        let limits =
+            self.limits().map(|(limit, value)| Parameter::Limit(limit.clone(), Some(value)));
+        let permissions = self.topic_permissions().map(|(subject, patterns)| {
+            Parameter::TopicPermission(subject.clone(), Some(patterns.clone()))
+        });
 
         let secrets = self.bcc_secrets.iter().cloned().map(Parameter::BccSecret);
         descriptions.chain(limits).chain(permissions).chain(secrets)

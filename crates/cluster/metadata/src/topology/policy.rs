@@ -6,13 +6,13 @@
 use fields::{Table, TableBuilder, Value};
 
 use super::arguments::QueueArguments;
-use super::model::{ALTERNATE, Declaration, Name, Policy, QueueType, Scope, table};
-use super::objection::TopologyRefusal;
+use super::error::TopologyRefusal;
+use super::model::{ALTERNATE_EXCHANGE_KEY, Declaration, Name, Policy, QueueType, Scope, table};
 use super::stream::age_ms;
 
 /// Which value counts if a queue has both an argument and a policy's key.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Winner {
+enum Precedence {
     Argument,
     /// A negative number means no limit.
     Lower,
@@ -22,25 +22,25 @@ enum Winner {
 }
 
 /// The keys for queues. Each stands for the argument with `x-` before it.
-const KEYS: [(&str, Winner); 10] = [
-    ("consumer-timeout", Winner::Lower),
-    ("dead-letter-exchange", Winner::Argument),
-    ("dead-letter-routing-key", Winner::Argument),
-    ("dead-letter-strategy", Winner::Argument),
-    ("delivery-limit", Winner::Lower),
-    ("expires", Winner::Lower),
-    ("max-length", Winner::Lower),
-    ("max-length-bytes", Winner::Lower),
-    ("message-ttl", Winner::Lower),
-    ("overflow", Winner::ByType),
+const QUEUE_KEYS: [(&str, Precedence); 10] = [
+    ("consumer-timeout", Precedence::Lower),
+    ("dead-letter-exchange", Precedence::Argument),
+    ("dead-letter-routing-key", Precedence::Argument),
+    ("dead-letter-strategy", Precedence::Argument),
+    ("delivery-limit", Precedence::Lower),
+    ("expires", Precedence::Lower),
+    ("max-length", Precedence::Lower),
+    ("max-length-bytes", Precedence::Lower),
+    ("message-ttl", Precedence::Lower),
+    ("overflow", Precedence::ByType),
 ];
 
 /// The keys for stream queues.
-const STREAM_KEYS: [(&str, Winner); 4] = [
-    ("consumer-timeout", Winner::Lower),
-    ("max-age", Winner::Policy),
-    ("max-length-bytes", Winner::Policy),
-    ("stream-max-segment-size-bytes", Winner::Policy),
+const STREAM_KEYS: [(&str, Precedence); 4] = [
+    ("consumer-timeout", Precedence::Lower),
+    ("max-age", Precedence::Policy),
+    ("max-length-bytes", Precedence::Policy),
+    ("stream-max-segment-size-bytes", Precedence::Policy),
 ];
 
 /// The prefixes of the keys that an operator policy may have.
@@ -57,7 +57,7 @@ const OPERATOR_KEYS: [&str; 9] = [
 ];
 
 /// The prefixes of keys that say how RabbitMQ stores and places a queue. They are accepted and ignored.
-const NEEDLESS: [&str; 9] = [
+const IGNORED_KEYS: [&str; 9] = [
     "ha-",
     "initial-cluster-size",
     "max-in-memory-",
@@ -69,15 +69,16 @@ const NEEDLESS: [&str; 9] = [
     "target-group-size",
 ];
 /// The prefixes of keys for which Walser has no feature.
-const UNSERVED: [&str; 4] = ["federation-", "max-priority", "shards-per-node", "routing-key"];
+const UNSUPPORTED_KEYS: [&str; 4] =
+    ["federation-", "max-priority", "shards-per-node", "routing-key"];
 
 /// RabbitMQ passes over a policy with a key that the queue's type lacks, and takes the next one.
-const NOT_CLASSIC: [&str; 4] =
+const NON_CLASSIC_KEYS: [&str; 4] =
     ["dead-letter-strategy", "delivery-limit", "max-in-memory-", "target-group-size"];
-const NOT_QUORUM: [&str; 4] = ["ha-", "max-priority", "queue-master-locator", "queue-mode"];
-const ONLY_STREAMS: [&str; 3] =
+const NON_QUORUM_KEYS: [&str; 4] = ["ha-", "max-priority", "queue-master-locator", "queue-mode"];
+const STREAM_ONLY_KEYS: [&str; 3] =
     ["initial-cluster-size", "max-age", "stream-max-segment-size-bytes"];
-const NOT_STREAM: [&str; 11] = [
+const NON_STREAM_KEYS: [&str; 11] = [
     "dead-letter-",
     "delivery-limit",
     "expires",
@@ -109,42 +110,45 @@ impl Scope {
 
     /// The scope with this name.
     #[must_use]
+    #[deprecated = "RN:pub:5115577:named:from_name"]
     pub fn named(name: &str) -> Option<Scope> {
-        Scope::ALL.into_iter().find(|it| it.name() == name)
+        Scope::ALL.into_iter().find(|scope| scope.name() == name)
     }
 }
 
 /// Whether `key` starts with one of the `prefixes`.
-fn is_among(key: &[u8], prefixes: &[&str]) -> bool {
-    prefixes.iter().any(|it| key.starts_with(it.as_bytes()))
+fn has_any_prefix(key: &[u8], prefixes: &[&str]) -> bool {
+    prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
 }
 
 impl Policy {
     /// Its keys that do something in RabbitMQ, and nothing here.
+    #[deprecated = "RN:pub:8283252:unserved:unsupported_keys"]
     pub fn unserved(&self) -> impl Iterator<Item = String> {
-        let keys = self.keys().filter(|it| is_among(it.0, &UNSERVED));
-        keys.map(|it| String::from_utf8_lossy(it.0).into_owned())
+        let keys = self.keys().filter(|(key, _)| has_any_prefix(key, &UNSUPPORTED_KEYS));
+        keys.map(|(key, _)| String::from_utf8_lossy(key).into_owned())
     }
 
-    /// Fails for an unknown key, which may be a typing error, and for an invalid value.
+    /// Validates a RabbitMQ policy. Fails for an unknown key, which may be a typing error, and for an invalid value.
     pub(super) fn check(&self) -> Result<(), TopologyRefusal> {
-        let refuse = |why: &dyn std::fmt::Display| {
+        let invalid = |why: &dyn std::fmt::Display| {
             TopologyRefusal::Refused(format!("invalid policy {}: {why}", self.name))
         };
-        self.pattern.check().map_err(|it| refuse(&it))?;
-        self.keys().next().ok_or_else(|| refuse(&"its definition is empty"))?;
+        self.pattern.check().map_err(|error| invalid(&error))?;
+        self.keys().next().ok_or_else(|| invalid(&"its definition is empty"))?;
 
-        for (key, value) in
-            self.keys().filter(|it| !is_among(it.0, &NEEDLESS) && !is_among(it.0, &UNSERVED))
-        {
+        for (key, value) in self.keys().filter(|(key, _)| {
+            !has_any_prefix(key, &IGNORED_KEYS) && !has_any_prefix(key, &UNSUPPORTED_KEYS)
+        }) {
             let key = String::from_utf8_lossy(key);
-            let is_valid = if key == ALTERNATE {
+            let is_valid = if key == ALTERNATE_EXCHANGE_KEY {
                 value.as_text().is_some()
             } else if key == "max-age" {
                 value.as_text().and_then(age_ms).is_some_and(|ms| ms > 0)
             } else if key.starts_with("stream-") {
                 value.as_integer().is_some_and(|bytes| bytes >= 0)
-            } else if KEYS.iter().any(|it| it.0 == key) {
+            } else if QUEUE_KEYS.iter().any(|(queue_key, _)| *queue_key == key) {
+                // Validate the value as the argument of a made-up queue. A dead-letter routing key needs an exchange.
                 let mut arguments = TableBuilder::default();
                 arguments
                     .put(format!("x-{key}"), value)
@@ -161,20 +165,20 @@ impl Policy {
                 })
                 .is_ok()
             } else {
-                return Err(refuse(&format_args!("the key '{key}' is unknown")));
+                return Err(invalid(&format_args!("the key '{key}' is unknown")));
             };
 
-            let wanted = match &*key {
+            let expected = match &*key {
                 "overflow" => "drop-head, reject-publish or reject-publish-dlx",
                 "max-age" => "a number with one of the units Y, M, D, h, m and s",
                 "dead-letter-strategy" => "at-most-once or at-least-once",
-                ALTERNATE | "dead-letter-exchange" | "dead-letter-routing-key" => {
+                ALTERNATE_EXCHANGE_KEY | "dead-letter-exchange" | "dead-letter-routing-key" => {
                     "a text, so a number needs double quotes"
                 }
                 _ => "a whole number within its range, and times are in milliseconds",
             };
             if !is_valid {
-                return Err(refuse(&format_args!("the value of '{key}' is {wanted}")));
+                return Err(invalid(&format_args!("the value of '{key}' is {expected}")));
             }
         }
         Ok(())
@@ -183,7 +187,7 @@ impl Policy {
     /// Like [`Self::check`], but also fails for a key that only an ordinary policy may have.
     pub(super) fn check_as_operator_policy(&self) -> Result<(), TopologyRefusal> {
         self.check()?;
-        match self.keys().find(|it| !is_among(it.0, &OPERATOR_KEYS)) {
+        match self.keys().find(|(key, _)| !has_any_prefix(key, &OPERATOR_KEYS)) {
             None => Ok(()),
             Some((key, _)) => Err(TopologyRefusal::Refused(format!(
                 "invalid policy {}: an operator policy cannot have the key '{}'",
@@ -195,27 +199,32 @@ impl Policy {
 
     /// Whether the policy's scope includes queues of this type.
     fn covers(&self, kind: QueueType) -> bool {
-        let own = match kind {
+        let type_scope = match kind {
             QueueType::Classic => Scope::ClassicQueues,
             QueueType::Quorum => Scope::QuorumQueues,
             QueueType::Stream => Scope::Streams,
         };
-        [Scope::All, Scope::Queues, own].contains(&self.scope)
+        [Scope::All, Scope::Queues, type_scope].contains(&self.scope)
     }
 
-    /// The key that this type of queue does not support, if the policy's scope includes the type.
+    /// The first key of the policy that this type of queue does not support. `None` if there is none, or the policy's scope excludes the type.
     #[must_use]
+    #[deprecated = "RN:pub:7262104:lacked_key:inapplicable_key"]
     pub fn lacked_key(&self, kind: QueueType) -> Option<String> {
-        let is_lacked = |key: &[u8]| match kind {
-            QueueType::Classic => is_among(key, &NOT_CLASSIC) || is_among(key, &ONLY_STREAMS),
-            QueueType::Quorum => is_among(key, &NOT_QUORUM) || is_among(key, &ONLY_STREAMS),
-            QueueType::Stream => is_among(key, &NOT_STREAM) || key == b"max-length",
+        let is_inapplicable = |key: &[u8]| match kind {
+            QueueType::Classic => {
+                has_any_prefix(key, &NON_CLASSIC_KEYS) || has_any_prefix(key, &STREAM_ONLY_KEYS)
+            }
+            QueueType::Quorum => {
+                has_any_prefix(key, &NON_QUORUM_KEYS) || has_any_prefix(key, &STREAM_ONLY_KEYS)
+            }
+            QueueType::Stream => has_any_prefix(key, &NON_STREAM_KEYS) || key == b"max-length",
         };
-        let key = self.keys().find(|it| is_lacked(it.0));
+        let key = self.keys().find(|(key, _)| is_inapplicable(key));
         if !self.covers(kind) {
             return None;
         }
-        key.map(|it| String::from_utf8_lossy(it.0).into_owned())
+        key.map(|(key, _)| String::from_utf8_lossy(key).into_owned())
     }
 
     pub(super) fn is_for_queue(&self, name: &Name, kind: QueueType) -> bool {
@@ -236,49 +245,56 @@ impl Policy {
 }
 
 /// An integer value as a limit that can be compared. A negative number becomes the highest, because it means no limit.
-fn limit(value: Value<'_>) -> Option<u64> {
+fn comparable_limit(value: Value<'_>) -> Option<u64> {
     value.as_integer().map(i64::cast_unsigned)
 }
 
-/// The keys of both policies, as a table. Of two numbers the lower one counts, and otherwise the operator's value.
+/// Merges the keys of a RabbitMQ policy and an operator policy into one encoded table. Of two numbers the lower one counts, and otherwise the operator's value.
 pub(super) fn effective_definition(policy: Option<&Policy>, operator: Option<&Policy>) -> Vec<u8> {
-    let usual = policy.map(Policy::keys).unwrap_or_default();
-    let imposed = operator.map(Policy::keys).unwrap_or_default();
-    let value_in =
-        |mut keys: Table<'_>, key: &[u8]| keys.find(|it| it.0 == key).map(|it| limit(it.1));
+    let policy_keys = policy.map(Policy::keys).unwrap_or_default();
+    let operator_keys = operator.map(Policy::keys).unwrap_or_default();
+    let limit_in = |mut keys: Table<'_>, key: &[u8]| {
+        keys.find(|(name, _)| *name == key).map(|(_, value)| comparable_limit(value))
+    };
 
-    let is_kept = |(key, value): &(&[u8], Value<'_>)| match value_in(imposed, key) {
-        Some(other) => limit(*value) < other,
+    let is_kept = |(key, value): &(&[u8], Value<'_>)| match limit_in(operator_keys, key) {
+        Some(operator_limit) => comparable_limit(*value) < operator_limit,
         None => true,
     };
-    let kept: TableBuilder = usual.filter(is_kept).collect();
-    let rest = imposed.filter(|(key, _)| value_in(kept.table(), key).is_none());
+    let retained: TableBuilder = policy_keys.filter(is_kept).collect();
+    let rest = operator_keys.filter(|(key, _)| limit_in(retained.table(), key).is_none());
 
-    kept.table().chain(rest).collect::<TableBuilder>().table().normalized()
+    retained.table().chain(rest).collect::<TableBuilder>().table().normalized()
 }
 
-/// The effective arguments of a queue, once the `keys` of its policies are merged into its own. `None` if the result is invalid.
-pub(super) fn rules_under(
-    keys: Table<'_>,
+/// The effective arguments of a queue, once the `policy_keys` are merged into those of its declaration. `None` if the result is invalid.
+pub(super) fn effective_arguments(
+    policy_keys: Table<'_>,
     queue: &Declaration,
     kind: QueueType,
 ) -> Option<QueueArguments> {
     let declared = table(&queue.arguments);
-    let known = if kind == QueueType::Stream { &STREAM_KEYS[..] } else { &KEYS };
-    let has_exchange =
-        declared.get("x-dead-letter-exchange").or(keys.get("dead-letter-exchange")).is_some();
+    let supported_keys = if kind == QueueType::Stream { &STREAM_KEYS[..] } else { &QUEUE_KEYS };
+    let has_dead_letter_exchange = declared
+        .get("x-dead-letter-exchange")
+        .or(policy_keys.get("dead-letter-exchange"))
+        .is_some();
 
     let mut merged = TableBuilder::default();
-    for (key, winner) in known.iter().filter(|it| has_exchange || it.0 != "dead-letter-routing-key")
+    for (key, precedence) in supported_keys
+        .iter()
+        .filter(|(key, _)| has_dead_letter_exchange || *key != "dead-letter-routing-key")
     {
         let name = format!("x-{key}");
-        let wins = |value: &Value<'_>| match (declared.get(&name), winner) {
-            (None, _) | (Some(_), Winner::Policy) => true,
-            (Some(_), Winner::Argument) => false,
-            (Some(_), Winner::ByType) => kind == QueueType::Quorum,
-            (Some(argument), Winner::Lower) => limit(*value) < limit(argument),
+        let policy_wins = |value: &Value<'_>| match (declared.get(&name), precedence) {
+            (None, _) | (Some(_), Precedence::Policy) => true,
+            (Some(_), Precedence::Argument) => false,
+            (Some(_), Precedence::ByType) => kind == QueueType::Quorum,
+            (Some(argument), Precedence::Lower) => {
+                comparable_limit(*value) < comparable_limit(argument)
+            }
         };
-        if let Some(value) = keys.get(key).filter(wins) {
+        if let Some(value) = policy_keys.get(key).filter(policy_wins) {
             merged.put(&name, value);
         }
     }

@@ -6,11 +6,11 @@ use fields::{TableBuilder, Value};
 use serde::{Deserialize, Serialize};
 
 use super::arguments::QueueArguments;
+use super::error::TopologyRefusal;
 use super::model::{
     Binding, DEFAULT_HOST, Declaration, Exchange, Kind, Name, Policy, QueueType, Route, Target,
     table,
 };
-use super::objection::TopologyRefusal;
 use super::parameters::{Limit, Parameter};
 use super::routing::weight_of;
 use super::state::{Change, Queue, Topology};
@@ -37,6 +37,7 @@ pub enum TopologyRequest {
     /// Add a queue, or check the one that exists.
     DeclareQueue {
         /// The queue.
+        #[deprecated = "RN:pub:6108846:declared:declaration"]
         declared: Declaration,
         /// Its [`Queue::id`](crate::topology::state::Queue::id).
         id: u64,
@@ -48,6 +49,7 @@ pub enum TopologyRequest {
     /// Delete the queue with this topic and id, and the topic if the queue owns it.
     DeleteQueue(TopicId, u64),
     /// Note that the queue with this topic and id has had a consumer.
+    #[deprecated = "RN:pub:3083625:NoteConsumer:MarkConsumed"]
     NoteConsumer(TopicId, u64),
     /// Add a binding.
     Bind(Binding),
@@ -60,6 +62,7 @@ pub enum TopologyRequest {
     /// See [`Change::SetQuorumDefault`].
     SetQuorumDefault(Arc<str>, bool),
     /// Lower the provisional [`Topology::kept_letters_end`] of a partition.
+    #[deprecated = "RN:pub:4463861:KeepLetters:RetainDeadLetters"]
     KeepLetters {
         /// The queue's topic.
         topic: TopicId,
@@ -77,6 +80,7 @@ pub enum TopologyRequest {
     /// Set or remove a parameter.
     SetParameter(Parameter),
     /// Undo [`TopologyRequest::NoteConsumer`], because a client has declared the queue while it had no consumer.
+    #[deprecated = "RN:pub:1612795:ForgetConsumer:ClearConsumed"]
     ForgetConsumer(TopicId, u64),
     /// [`TopologyRequest::DeleteQueue`] for a queue whose partitions were found empty or unused in these leader epochs. It
     /// changes nothing in later ones, because clients may have used the queue at the next leader.
@@ -101,7 +105,7 @@ impl TopologyRequest {
             _ => None,
         }
     }
-    /// The route that it sets up, if any.
+    /// The route that the request sets up, if any: a binding, dead-letter exchange, alternate exchange or policy by which the broker passes messages on.
     #[must_use]
     pub fn route(&self) -> Option<Route> {
         match self {
@@ -119,12 +123,12 @@ impl TopologyRequest {
     }
 }
 
-/// Refuses with `text` unless `holds` is true.
-fn require(holds: bool, text: std::fmt::Arguments<'_>) -> Result<(), TopologyRefusal> {
-    if holds { Ok(()) } else { Err(TopologyRefusal::Refused(text.to_string())) }
+/// Fails with `message` unless `condition` is true.
+fn ensure(condition: bool, message: std::fmt::Arguments<'_>) -> Result<(), TopologyRefusal> {
+    if condition { Ok(()) } else { Err(TopologyRefusal::Refused(message.to_string())) }
 }
 
-fn forbid_default(name: &str) -> Result<(), TopologyRefusal> {
+fn forbid_default_exchange(name: &str) -> Result<(), TopologyRefusal> {
     if name.is_empty() {
         Err(TopologyRefusal::Forbidden(
             "operation not permitted on the default exchange".to_owned(),
@@ -135,99 +139,104 @@ fn forbid_default(name: &str) -> Result<(), TopologyRefusal> {
 }
 
 impl Topology {
-    /// Whether a request would change anything. Clients repeat their declarations all the time, so nodes ask this first.
+    /// Validates a request about AMQP virtual hosts, exchanges, queues, bindings or policies, and returns whether it would change anything. Clients repeat their declarations all the time, so nodes check this before they ask the controller.
     pub fn is_changed_by(&self, request: &TopologyRequest) -> Result<bool, TopologyRefusal> {
-        let queue = |topic: &TopicId, id: &u64| self.queue_of(*topic).filter(|it| it.id == *id);
+        let queue =
+            |topic: &TopicId, id: &u64| self.queue_of(*topic).filter(|queue| queue.id == *id);
         match request {
             TopologyRequest::AddHost(host) if self.has_host(host) => Ok(false),
             TopologyRequest::AddHost(host) => {
-                require(
+                ensure(
                     (1..=255).contains(&host.len()),
                     format_args!("the name of a vhost has 1 to 255 bytes"),
                 )?;
-                check_room("exchanges", self.exchanges.len(), EXCHANGES_MAX)
+                check_count_limit("exchanges", self.exchanges.len(), EXCHANGES_MAX)
             }
             TopologyRequest::DeleteHost(host) => {
-                require(**host != *DEFAULT_HOST, format_args!("vhost '/' cannot be deleted"))?;
-                let has_queues = self.queues().any(|it| it.declared.name.host == *host);
-                require(!has_queues, format_args!("vhost '{host}' has queues; delete them first"))?;
+                ensure(**host != *DEFAULT_HOST, format_args!("vhost '/' cannot be deleted"))?;
+                let has_queues = self.queues().any(|queue| queue.declared.name.host == *host);
+                ensure(!has_queues, format_args!("vhost '{host}' has queues; delete them first"))?;
                 Ok(self.has_host(host))
             }
             TopologyRequest::DeclareExchange(exchange) => self.check_exchange(exchange),
             TopologyRequest::DeleteExchange { name, if_unused } => {
-                forbid_default(&name.local)?;
+                forbid_default_exchange(&name.local)?;
                 if name.local.starts_with("amq.") {
                     return Err(TopologyRefusal::Forbidden(format!(
                         "deletion of system exchange {name} not allowed"
                     )));
                 }
 
-                require(
+                ensure(
                     !if_unused || self.bindings_from(name, "").next().is_none(),
                     format_args!("exchange {name} in use"),
                 )?;
                 Ok(self.exchanges.get(name).is_some())
             }
-            TopologyRequest::DeclareQueue { declared, .. } => match self.queues.get(&declared.name)
+            TopologyRequest::DeclareQueue { declared: declaration, .. } => match self
+                .queues
+                .get(&declaration.name)
             {
                 // A queue that is older than its virtual host's default keeps working.
                 Some(current) if current.rules.kind == QueueType::Quorum => self
-                    .with_default_type(declared.clone())
-                    .agree_with(&current.declared)
+                    .with_default_type(declaration.clone())
+                    .check_equivalent(&current.declared)
                     .map(|()| false),
-                Some(current) => declared.agree_with(&current.declared).map(|()| false),
+                Some(current) => declaration.check_equivalent(&current.declared).map(|()| false),
                 None => {
-                    self.check_new(&declared.name, &declared.arguments)?;
-                    let kind = QueueArguments::read(declared)?.kind;
+                    self.check_new_object(&declaration.name, &declaration.arguments)?;
+                    let kind = QueueArguments::read(declaration)?.kind;
                     // Queues of earlier releases can have this argument, so `QueueArguments::read` accepts it and only new queues are
                     // checked.
-                    require(
+                    ensure(
                         kind == QueueType::Stream
-                            || table(&declared.arguments).get("x-max-age").is_none(),
+                            || table(&declaration.arguments).get("x-max-age").is_none(),
                         format_args!(
                             "invalid arg 'x-max-age' for queue {} of queue type rabbit_{}_queue",
-                            declared.name,
+                            declaration.name,
                             kind.name()
                         ),
                     )?;
-                    self.check_queue_limit(&declared.name)?;
-                    check_room("queues", self.queues.len(), QUEUES_MAX)
+                    self.check_queue_limit(&declaration.name)?;
+                    check_count_limit("queues", self.queues.len(), QUEUES_MAX)
                 }
             },
             TopologyRequest::DeleteQueue(topic, id)
             | TopologyRequest::DeleteUnusedQueue(topic, id, _) => Ok(queue(topic, id).is_some()),
             TopologyRequest::KeepTopic { deletion, .. } => self.is_changed_by(deletion),
             TopologyRequest::NoteConsumer(topic, id) => {
-                Ok(queue(topic, id).is_some_and(|it| !it.was_consumed))
+                Ok(queue(topic, id).is_some_and(|queue| !queue.was_consumed))
             }
             TopologyRequest::ForgetConsumer(topic, id) => {
-                Ok(queue(topic, id).is_some_and(|it| it.was_consumed))
+                Ok(queue(topic, id).is_some_and(|queue| queue.was_consumed))
             }
             TopologyRequest::SetPolicy(policy) => {
-                let known = self.policies.get(&policy.name);
-                self.check_new(&policy.name, &policy.definition)?;
+                let existing = self.policies.get(&policy.name);
+                self.check_new_object(&policy.name, &policy.definition)?;
                 policy.check()?;
-                known.map_or_else(
-                    || check_room("policies", self.policies.len(), POLICIES_MAX),
-                    |it| Ok(**it != *policy),
+                existing.map_or_else(
+                    || check_count_limit("policies", self.policies.len(), POLICIES_MAX),
+                    |current| Ok(**current != *policy),
                 )
             }
             TopologyRequest::SetOperatorPolicy(policy) => {
-                self.check_new(&policy.name, &policy.definition)?;
+                self.check_new_object(&policy.name, &policy.definition)?;
                 policy.check_as_operator_policy()?;
                 match self.operator_policies.get(&policy.name) {
-                    Some(known) => Ok(**known != *policy),
-                    None => {
-                        check_room("operator policies", self.operator_policies.len(), POLICIES_MAX)
-                    }
+                    Some(existing) => Ok(**existing != *policy),
+                    None => check_count_limit(
+                        "operator policies",
+                        self.operator_policies.len(),
+                        POLICIES_MAX,
+                    ),
                 }
             }
             TopologyRequest::DeleteOperatorPolicy(name) => {
                 Ok(self.operator_policies.get(name).is_some())
             }
             TopologyRequest::SetParameter(parameter) => {
-                if let Some(host) = parameter.needed_host() {
-                    self.check_new(&Name::new(host.clone(), host.clone()), &[])?;
+                if let Some(host) = parameter.required_host() {
+                    self.check_new_object(&Name::new(host.clone(), host.clone()), &[])?;
                 }
                 self.parameters().is_changed_by(parameter)
             }
@@ -236,27 +245,28 @@ impl Topology {
             }
             TopologyRequest::DeletePolicy(name) => Ok(self.policies.get(name).is_some()),
             TopologyRequest::SetQuorumDefault(host, is_quorum) => {
-                self.check_new(&Name::new(host.clone(), host.clone()), &[])?;
+                self.check_new_object(&Name::new(host.clone(), host.clone()), &[])?;
                 Ok(self.has_quorum_default(host) != *is_quorum)
             }
             TopologyRequest::Bind(binding) => self.check_binding(binding),
-            TopologyRequest::Unbind(binding) => {
-                forbid_default(&binding.source.local).map(|()| self.bindings.get(binding).is_some())
-            }
+            TopologyRequest::Unbind(binding) => forbid_default_exchange(&binding.source.local)
+                .map(|()| self.bindings.get(binding).is_some()),
         }
     }
 
-    /// Checks a request as a dry run, and applies it to this copy of the topology if it adds something. Returns whether it
-    /// changes anything. So an import can list its refusals before it changes the real topology.
+    /// Checks a request as a dry run, and applies it to this copy of the AMQP topology if it adds something. Returns whether it changes anything. So an import can list its errors before it changes the real topology.
+    #[deprecated = "RN:pub:8443338:rehearse:dry_run"]
     pub fn rehearse(&mut self, request: TopologyRequest) -> Result<bool, TopologyRefusal> {
         let is_changed = self.is_changed_by(&request)?;
         let change = match request {
             TopologyRequest::AddHost(host) => Change::AddHost(host),
             TopologyRequest::DeclareExchange(exchange) => Change::AddExchange(exchange),
-            TopologyRequest::DeclareQueue { declared, id, .. } => Change::SetQueue(Queue::on(
-                TopicId(uuid::Uuid::from_u64_pair(0, id)),
-                self.with_default_type(declared),
-            )),
+            TopologyRequest::DeclareQueue { declared: declaration, id, .. } => {
+                Change::SetQueue(Queue::on(
+                    TopicId(uuid::Uuid::from_u64_pair(0, id)),
+                    self.with_default_type(declaration),
+                ))
+            }
             TopologyRequest::Bind(binding) => Change::Bind(binding),
             TopologyRequest::SetQuorumDefault(host, is_quorum) => {
                 Change::SetQuorumDefault(host, is_quorum)
@@ -272,42 +282,43 @@ impl Topology {
 
     /// Makes a declaration without `x-queue-type` a quorum queue, if that is the default of its virtual host and its other
     /// properties allow it.
-    pub(crate) fn with_default_type(&self, declared: Declaration) -> Declaration {
-        let given = table(&declared.arguments);
+    pub(crate) fn with_default_type(&self, declaration: Declaration) -> Declaration {
+        let client_arguments = table(&declaration.arguments);
         let can_be_quorum =
-            declared.is_durable && !declared.is_auto_delete && declared.owner.is_none();
+            declaration.is_durable && !declaration.is_auto_delete && declaration.owner.is_none();
         if !can_be_quorum
-            || given.get("x-queue-type").is_some()
-            || !self.has_quorum_default(&declared.name.host)
+            || client_arguments.get("x-queue-type").is_some()
+            || !self.has_quorum_default(&declaration.name.host)
         {
-            return declared;
+            return declaration;
         }
 
         let arguments: TableBuilder =
-            given.chain([(&b"x-queue-type"[..], Value::text("quorum"))]).collect();
-        Declaration { arguments: arguments.table().encoded().to_vec(), ..declared }
+            client_arguments.chain([(&b"x-queue-type"[..], Value::text("quorum"))]).collect();
+        Declaration { arguments: arguments.table().encoded().to_vec(), ..declaration }
     }
 
     /// Checks what every new object needs: its virtual host exists, and its name and arguments are within their limits.
-    fn check_new(&self, name: &Name, arguments: &[u8]) -> Result<(), TopologyRefusal> {
+    fn check_new_object(&self, name: &Name, arguments: &[u8]) -> Result<(), TopologyRefusal> {
         if !self.has_host(&name.host) {
             return Err(TopologyRefusal::NotFound(format!("vhost '{}' not found", name.host)));
         }
-        require((1..=255).contains(&name.local.len()), format_args!("a name has 1 to 255 bytes"))?;
-        require(
+        ensure((1..=255).contains(&name.local.len()), format_args!("a name has 1 to 255 bytes"))?;
+        ensure(
             arguments.len() <= ARGUMENTS_BYTES_MAX,
             format_args!("arguments take at most {ARGUMENTS_BYTES_MAX} bytes"),
         )
     }
 
+    /// Fails if the virtual host has reached its `max-queues` limit.
     fn check_queue_limit(&self, Name { host, local }: &Name) -> Result<(), TopologyRefusal> {
-        let Some(most) = self.parameters().limit(&Limit::HostQueues(host.clone())) else {
+        let Some(queues_max) = self.parameters().limit(&Limit::HostQueues(host.clone())) else {
             return Ok(());
         };
-        require(
-            (self.queues_in(host).count() as u64) < most,
+        ensure(
+            (self.queues_in(host).count() as u64) < queues_max,
             format_args!(
-                "cannot declare queue '{local}': queue limit in vhost '{host}' ({most}) is reached"
+                "cannot declare queue '{local}': queue limit in vhost '{host}' ({queues_max}) is reached"
             ),
         )
     }
@@ -317,9 +328,9 @@ impl Topology {
         &self,
         exchange @ Exchange { name, arguments, .. }: &Exchange,
     ) -> Result<bool, TopologyRefusal> {
-        forbid_default(&name.local)?;
+        forbid_default_exchange(&name.local)?;
         if let Some(current) = self.exchanges.get(name) {
-            return exchange.agree_with(current).map(|()| false);
+            return exchange.check_equivalent(current).map(|()| false);
         }
 
         if name.local.starts_with("amq.") {
@@ -329,30 +340,30 @@ impl Topology {
             )));
         }
 
-        self.check_new(name, arguments)?;
+        self.check_new_object(name, arguments)?;
         let has_alternate = table(arguments).get("alternate-exchange").is_some();
-        require(
+        ensure(
             has_alternate == exchange.alternate().is_some(),
             format_args!("invalid arg 'alternate-exchange' for exchange {name}"),
         )?;
-        require(
+        ensure(
             exchange.routing() != Kind::Delayed,
             format_args!("Invalid argument, 'x-delayed-type' must be an existing exchange type"),
         )?;
 
         let [header, property] =
-            ["hash-header", "hash-property"].map(|it| table(arguments).get(it));
-        let is_known = |it| {
+            ["hash-header", "hash-property"].map(|key| table(arguments).get(key));
+        let is_valid_property = |value| {
             header.is_none()
-                && ["message_id", "correlation_id", "timestamp"].map(Value::text).contains(&it)
+                && ["message_id", "correlation_id", "timestamp"].map(Value::text).contains(&value)
         };
-        require(
-            exchange.routing() != Kind::ConsistentHash || property.is_none_or(is_known),
+        ensure(
+            exchange.routing() != Kind::ConsistentHash || property.is_none_or(is_valid_property),
             format_args!(
                 "hash-property is message_id, correlation_id or timestamp, and excludes hash-header"
             ),
         )?;
-        check_room("exchanges", self.exchanges.len(), EXCHANGES_MAX)
+        check_count_limit("exchanges", self.exchanges.len(), EXCHANGES_MAX)
     }
 
     /// Checks a binding, whose source and target must exist. Returns whether it is new.
@@ -360,47 +371,53 @@ impl Topology {
         &self,
         binding @ Binding { source, key, target, arguments }: &Binding,
     ) -> Result<bool, TopologyRefusal> {
-        forbid_default(&source.local)?;
+        forbid_default_exchange(&source.local)?;
         let kind = self
             .exchanges
             .get(source)
             .ok_or_else(|| TopologyRefusal::no("exchange", source))?
             .routing();
-        let (what, name, exists) = match target {
+        let (target_kind, name, exists) = match target {
             Target::Queue(name) => ("queue", name, self.queue(&source.host, name).is_some()),
-            Target::Exchange(name) => forbid_default(name)
+            Target::Exchange(name) => forbid_default_exchange(name)
                 .map(|()| ("exchange", name, self.exchange(&source.host, name).is_some()))?,
         };
         if !exists {
-            return Err(TopologyRefusal::no(what, &Name::new(source.host.clone(), name.clone())));
+            return Err(TopologyRefusal::no(
+                target_kind,
+                &Name::new(source.host.clone(), name.clone()),
+            ));
         }
         if self.bindings.get(binding).is_some() {
             return Ok(false);
         }
 
-        self.check_new(source, arguments)?;
-        require(key.len() <= 255, format_args!("a routing key has at most 255 bytes"))?;
-        require(
+        self.check_new_object(source, arguments)?;
+        ensure(key.len() <= 255, format_args!("a routing key has at most 255 bytes"))?;
+        ensure(
             kind != Kind::ConsistentHash || weight_of(key).is_some(),
             format_args!("The binding key must be an integer greater than 0"),
         )?;
 
         let mode = if kind == Kind::Headers { table(arguments).get("x-match") } else { None };
-        require(
-            mode.is_none_or(|it| {
-                ["all", "any", "all-with-x", "any-with-x"].map(Value::text).contains(&it)
+        ensure(
+            mode.is_none_or(|value| {
+                ["all", "any", "all-with-x", "any-with-x"].map(Value::text).contains(&value)
             }),
             format_args!(
                 "Invalid x-match field value; expected all, any, all-with-x, or any-with-x"
             ),
         )?;
-        check_room("bindings", self.bindings.len(), BINDINGS_MAX)
+        check_count_limit("bindings", self.bindings.len(), BINDINGS_MAX)
     }
 }
 
-/// Refuses one more of `what` if the cluster has `most` of them. Otherwise returns `true`, which its callers pass on as
-/// "changed".
-fn check_room(what: &str, count: usize, most: usize) -> Result<bool, TopologyRefusal> {
-    require(count < most, format_args!("the cluster has {most} {what}, which is its limit"))
+/// Fails if the cluster already has `limit` objects of a kind. Otherwise returns `true`, which its callers pass on as "changed".
+fn check_count_limit(
+    object_kind: &str,
+    count: usize,
+    limit: usize,
+) -> Result<bool, TopologyRefusal> {
+    ensure(count < limit, format_args!("the cluster has {limit} {object_kind}, which is its limit"))
         .map(|()| true)
 }

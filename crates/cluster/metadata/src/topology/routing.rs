@@ -32,37 +32,38 @@ pub enum Hop<'a> {
 }
 
 impl Topology {
-    /// The queues that get a message published to the exchange `first`, each once. A step that `admits` rejects is not taken.
+    /// The AMQP queues that get a message published to the exchange `first`, each once. Follows exchange-to-exchange bindings and alternate exchanges, but no step that `is_allowed` rejects.
     pub fn route<'a>(
         &'a self,
         first: &'a Exchange,
         message: Envelope<'_>,
-        admits: &dyn Fn(Hop<'_>) -> bool,
+        is_allowed: &dyn Fn(Hop<'_>) -> bool,
     ) -> Vec<&'a Arc<Queue>> {
         let host = &*first.name.host;
         let mut queues = Vec::new();
-        let mut seen = BTreeSet::new();
-        let mut waiting = Vec::new();
+        let mut visited = BTreeSet::new();
+        let mut pending = Vec::new();
         let mut next = Some(first);
         while let Some(exchange) = next {
             let mut has_matched = false;
             let mut visit = |name: &'a str| {
                 if let Some(exchange) = self.exchange(host, name)
                     && name != &*first.name.local
-                    && seen.insert(name)
+                    && visited.insert(name)
                 {
-                    waiting.push(exchange);
+                    pending.push(exchange);
                 }
             };
+            // The default exchange routes to the queue that each key names.
             if exchange.name.local.is_empty() {
-                let keys = message.keys.iter().filter(|key| admits(Hop::Named(key)));
+                let keys = message.keys.iter().filter(|key| is_allowed(Hop::Named(key)));
                 queues.extend(keys.filter_map(|key| self.queue(host, key)));
             }
 
             self.for_each_match(exchange, message, &mut |binding| {
                 has_matched = true;
                 match &binding.target {
-                    _ if !admits(Hop::Binding(binding)) => {}
+                    _ if !is_allowed(Hop::Binding(binding)) => {}
                     Target::Queue(name) => queues.extend(self.queue(host, name)),
                     Target::Exchange(name) => visit(name),
                 }
@@ -70,130 +71,139 @@ impl Topology {
 
             if let Some(alternate) = exchange.alternate()
                 && !has_matched
-                && admits(Hop::Alternate(exchange))
+                && is_allowed(Hop::Alternate(exchange))
             {
                 visit(alternate);
             }
-            next = waiting.pop().map(|it| &**it);
+            next = pending.pop().map(|exchange| &**exchange);
         }
 
-        queues.sort_unstable_by_key(|it| it.topic);
-        queues.dedup_by_key(|it| it.topic);
+        queues.sort_unstable_by_key(|queue| queue.topic);
+        queues.dedup_by_key(|queue| queue.topic);
         queues
     }
 
     /// The queues that `amq.topic` of the default virtual host routes a message without properties to. Bindings with arguments,
     /// such as selectors, never match it.
     #[must_use]
-    pub fn route_shared(&self, key: &str, admits: &dyn Fn(Hop<'_>) -> bool) -> Vec<&Arc<Queue>> {
+    pub fn route_shared(
+        &self,
+        key: &str,
+        is_allowed: &dyn Fn(Hop<'_>) -> bool,
+    ) -> Vec<&Arc<Queue>> {
         let keys = &[key];
         let properties = &Properties::default();
         match self.exchange(DEFAULT_HOST, SHARED_EXCHANGE) {
             Some(exchange) => {
-                let has_arguments =
-                    |hop: Hop<'_>| matches!(hop, Hop::Binding(it) if !it.arguments.is_empty());
+                let has_arguments = |hop: Hop<'_>| matches!(hop, Hop::Binding(binding) if !binding.arguments.is_empty());
                 self.route(exchange, Envelope { keys, properties }, &|hop| {
-                    !has_arguments(hop) && admits(hop)
+                    !has_arguments(hop) && is_allowed(hop)
                 })
             }
             None => Vec::new(),
         }
     }
 
-    /// Calls `found` for each binding of `exchange` that matches the message.
+    /// Calls `on_match` for each binding of the AMQP `exchange` that matches the message.
     fn for_each_match<'a>(
         &'a self,
         exchange: &'a Exchange,
         message: Envelope<'_>,
-        found: &mut dyn FnMut(&'a Binding),
+        on_match: &mut dyn FnMut(&'a Binding),
     ) {
-        let all = || self.bindings_from(&exchange.name, "");
+        let bindings = || self.bindings_from(&exchange.name, "");
         match exchange.routing() {
+            // The default exchange has no bindings.
             _ if exchange.name.local.is_empty() => {}
+            // Only an exchange without a valid `x-delayed-type` has this routing type.
             Kind::Delayed => {}
             Kind::ConsistentHash => {
-                let hash = hash_of(table(&exchange.arguments), message);
-                let scored = all().map(|binding| (score(binding, hash), binding));
+                let hash = routing_hash(table(&exchange.arguments), message);
+                let scored = bindings().map(|binding| (rendezvous_score(binding, hash), binding));
                 if let Some((_, best)) = scored.max_by(|(one, _), (other, _)| one.total_cmp(other))
                 {
-                    found(best);
+                    on_match(best);
                 }
             }
             Kind::Direct => {
                 message
                     .keys
                     .iter()
-                    .for_each(|key| self.for_each_with_key(&exchange.name, key, found));
+                    .for_each(|key| self.for_each_with_key(&exchange.name, key, on_match));
             }
             Kind::Topic => message
                 .keys
                 .iter()
-                .for_each(|key| self.for_each_matching_pattern(&exchange.name, key, found)),
-            Kind::Fanout => all().for_each(|it| found(it)),
-            Kind::Headers => all()
-                .filter(|it| {
-                    has_headers(
-                        table(&it.arguments),
+                .for_each(|key| self.for_each_matching_pattern(&exchange.name, key, on_match)),
+            Kind::Fanout => bindings().for_each(|binding| on_match(binding)),
+            Kind::Headers => bindings()
+                .filter(|binding| {
+                    matches_headers(
+                        table(&binding.arguments),
                         message.properties.headers.unwrap_or_default(),
                     )
                 })
-                .for_each(|it| found(it)),
+                .for_each(|binding| on_match(binding)),
         }
     }
 
-    /// Calls `found` for each binding of the exchange `source` whose key is exactly `key`.
+    /// Calls `on_match` for each binding of the exchange `source` whose key is exactly `key`.
     fn for_each_with_key<'a>(
         &'a self,
         source: &'a Name,
         key: &str,
-        found: &mut dyn FnMut(&'a Binding),
+        on_match: &mut dyn FnMut(&'a Binding),
     ) {
-        self.bindings_from(source, key).take_while(|it| *it.key == *key).for_each(|it| found(it));
+        self.bindings_from(source, key)
+            .take_while(|binding| *binding.key == *key)
+            .for_each(|binding| on_match(binding));
     }
 
-    /// Calls `found` for each binding of the exchange `source` whose pattern matches the routing key. In a pattern, `*` stands
-    /// for one word and `#` for any number. The empty key has no word.
+    /// Calls `on_match` for each binding of the AMQP topic exchange `source` whose pattern matches the routing key. In a pattern, `*` stands for one word and `#` for any number. The empty key has no word.
     fn for_each_matching_pattern<'a>(
         &'a self,
         source: &'a Name,
         key: &str,
-        found: &mut dyn FnMut(&'a Binding),
+        on_match: &mut dyn FnMut(&'a Binding),
     ) {
         let words: Vec<&str> = if key.is_empty() { Vec::new() } else { key.split('.').collect() };
         if words.is_empty() {
-            self.for_each_with_key(source, "", found);
+            self.for_each_with_key(source, "", on_match);
         }
 
         // A search through the sorted binding keys. Each entry is a prefix of longer patterns, with the ascending numbers of
         // words of the routing key that it can match.
-        let mut open = vec![(String::new(), vec![0])];
-        while let Some((mut pattern, counts)) = open.pop() {
-            let mut nexts: Vec<&str> =
-                counts.iter().filter_map(|it| words.get(*it).copied()).chain(["*", "#"]).collect();
-            nexts.sort_unstable();
-            nexts.dedup();
+        let mut pending = vec![(String::new(), vec![0])];
+        while let Some((mut pattern, matched_counts)) = pending.pop() {
+            let mut next_words: Vec<&str> = matched_counts
+                .iter()
+                .filter_map(|count| words.get(*count).copied())
+                .chain(["*", "#"])
+                .collect();
+            next_words.sort_unstable();
+            next_words.dedup();
 
             let len = pattern.len();
-            for next in nexts {
-                pattern.replace_range(len.., next);
+            for next_word in next_words {
+                pattern.replace_range(len.., next_word);
                 if !self.has_key_with_prefix(source, &pattern) {
                     continue;
                 }
 
                 let fits = |count: &&usize| {
-                    words.get(**count).is_some_and(|it| next == "*" || next == *it)
+                    words.get(**count).is_some_and(|word| next_word == "*" || next_word == *word)
                 };
-                let counts: Vec<usize> = match (next, counts.first()) {
-                    ("#", Some(least)) => (*least..=words.len()).collect(),
-                    _ => counts.iter().filter(fits).map(|it| it + 1).collect(),
+                let matched_counts: Vec<usize> = match (next_word, matched_counts.first()) {
+                    ("#", Some(fewest)) => (*fewest..=words.len()).collect(),
+                    _ => matched_counts.iter().filter(fits).map(|count| count + 1).collect(),
                 };
-                if counts.last() == Some(&words.len()) {
-                    self.for_each_with_key(source, &pattern, found);
+                if matched_counts.last() == Some(&words.len()) {
+                    self.for_each_with_key(source, &pattern, on_match);
                 }
 
                 pattern.push('.');
-                if !counts.is_empty() && self.has_key_with_prefix(source, &pattern) {
-                    open.push((pattern.clone(), counts));
+                if !matched_counts.is_empty() && self.has_key_with_prefix(source, &pattern) {
+                    pending.push((pattern.clone(), matched_counts));
                 }
             }
         }
@@ -201,27 +211,31 @@ impl Topology {
 
     /// Whether the exchange `source` has a binding whose key starts with `prefix`.
     fn has_key_with_prefix(&self, source: &Name, prefix: &str) -> bool {
-        self.bindings_from(source, prefix).next().is_some_and(|it| it.key.starts_with(prefix))
+        self.bindings_from(source, prefix)
+            .next()
+            .is_some_and(|binding| binding.key.starts_with(prefix))
     }
 }
 
-/// The hash of what the arguments of an exchange name: a header, a property, or else the routing key.
-fn hash_of(arguments: Table<'_>, Envelope { keys, properties }: Envelope<'_>) -> u32 {
+/// The hash by which a consistent-hash exchange routes a message: of the header or property that its `arguments` name, or else of the routing key.
+fn routing_hash(arguments: Table<'_>, Envelope { keys, properties }: Envelope<'_>) -> u32 {
     let [header, property] =
-        ["hash-header", "hash-property"].map(|it| arguments.get(it).and_then(Value::as_text));
+        ["hash-header", "hash-property"].map(|key| arguments.get(key).and_then(Value::as_text));
     let bytes = match (header, property) {
         (Some(name), _) => properties.header(name).and_then(Value::plain),
         (_, Some("message_id")) => properties.message_id.map(Into::into),
         (_, Some("correlation_id")) => properties.correlation_id.map(Into::into),
-        (_, Some(_)) => properties.timestamp.map(|it| it.to_be_bytes().to_vec().into()),
-        _ => keys.first().map(|it| it.as_bytes().into()),
+        (_, Some(_)) => {
+            properties.timestamp.map(|timestamp| timestamp.to_be_bytes().to_vec().into())
+        }
+        _ => keys.first().map(|key| key.as_bytes().into()),
     };
     crc32c_parts(&[&bytes.unwrap_or_default()])
 }
 
 /// The score of a binding for a message with this hash, in rendezvous hashing: the highest score wins. So a binding that comes or
 /// goes moves only its own part of the keys.
-fn score(binding: &Binding, hash: u32) -> f64 {
+fn rendezvous_score(binding: &Binding, hash: u32) -> f64 {
     let (Target::Queue(name) | Target::Exchange(name)) = &binding.target;
     // The finalizer of SplitMix64, because a checksum alone would give all bindings related numbers.
     let mut bits = u64::from(crc32c_parts(&[name.as_bytes()])) << 32 | u64::from(hash);
@@ -233,18 +247,24 @@ fn score(binding: &Binding, hash: u32) -> f64 {
 
 /// The weight of a binding at a consistent-hash exchange: its key, if that is a positive integer.
 pub(super) fn weight_of(key: &str) -> Option<u32> {
-    key.parse().ok().filter(|it| *it > 0)
+    key.parse().ok().filter(|weight| *weight > 0)
 }
 
 /// Whether a message's `headers` match the `arguments` of a binding at a headers exchange: all of them or any, as `x-match` says.
 /// A void argument asks only for the presence of a header.
-fn has_headers(arguments: Table<'_>, headers: Table<'_>) -> bool {
+fn matches_headers(arguments: Table<'_>, headers: Table<'_>) -> bool {
     let mode = arguments.get("x-match").and_then(Value::as_text).unwrap_or("all");
-    let mut wanted = arguments.filter(|(name, _)| {
+    let mut conditions = arguments.filter(|(name, _)| {
         *name != b"x-match" && (mode.ends_with("-with-x") || !name.starts_with(b"x-"))
     });
-    let is_there = |(name, value): (&[u8], Value<'_>)| {
-        { headers }.any(|it| it.0 == name && (value == Value::Void || value == it.1))
+    let is_satisfied = |(name, value): (&[u8], Value<'_>)| {
+        { headers }.any(|(header, header_value)| {
+            header == name && (value == Value::Void || value == header_value)
+        })
     };
-    if mode.starts_with("any") { wanted.any(is_there) } else { wanted.all(is_there) }
+    if mode.starts_with("any") {
+        conditions.any(is_satisfied)
+    } else {
+        conditions.all(is_satisfied)
+    }
 }

@@ -11,7 +11,7 @@ use super::model::{
     table,
 };
 use super::parameters::{Parameter, Parameters};
-use super::policy::{effective_definition, rules_under};
+use super::policy::{effective_arguments, effective_definition};
 use crate::ids::TopicId;
 use crate::shared_map::SharedMap;
 
@@ -19,6 +19,7 @@ use crate::shared_map::SharedMap;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Queue {
     /// What its client has asked for.
+    #[deprecated = "RN:pub:9162389:declared:declaration"]
     pub declared: Declaration,
     /// A random number that names its progress. Clients never see it.
     pub id: u64,
@@ -30,6 +31,7 @@ pub struct Queue {
     pub was_consumed: bool,
     /// What its arguments mean.
     #[serde(skip)]
+    #[deprecated = "RN:pub:8330535:rules:arguments"]
     pub rules: QueueArguments,
     /// The policy that applies to it; `rules` includes its effect. No policy applies to a queue on an existing topic, whose
     /// records it could redirect.
@@ -43,16 +45,17 @@ pub struct Queue {
 impl Queue {
     /// A queue on an existing topic, which no topology has yet. Its id comes from that of the topic.
     #[must_use]
-    pub fn on(topic: TopicId, declared: Declaration) -> Queue {
+    #[deprecated = "RN:pub:479080:on:on_topic"]
+    pub fn on(topic: TopicId, declaration: Declaration) -> Queue {
         let id = topic.0.as_u64_pair().1;
-        let rules = QueueArguments::default();
+        let arguments = QueueArguments::default();
         Queue {
-            declared,
+            declared: declaration,
             id,
             topic,
             owns_topic: false,
             was_consumed: false,
-            rules,
+            rules: arguments,
             policy: None,
             operator_policy: None,
         }
@@ -105,6 +108,7 @@ pub enum Change {
     /// Sets or removes the author of a route.
     SetAuthor(Route, Option<Author>),
     /// Sets [`Topology::kept_letters_end`] for a partition of a queue's topic.
+    #[deprecated = "RN:pub:4287769:KeepLetters:RetainDeadLetters"]
     KeepLetters(TopicId, i32, i64),
     /// Adds an operator policy, or replaces it.
     SetOperatorPolicy(Policy),
@@ -131,7 +135,7 @@ pub struct Topology {
     parameters: Parameters,
     quorum_hosts: SharedMap<Arc<str>, ()>,
     authors: SharedMap<Route, Author>,
-    kept_letters: SharedMap<TopicId, BTreeMap<i32, i64>>,
+    retained_dead_letters: SharedMap<TopicId, BTreeMap<i32, i64>>,
     earlier_ttls: SharedMap<TopicId, Vec<EarlierTtl>>,
     queue_starts: SharedMap<TopicId, Vec<i64>>,
 }
@@ -149,7 +153,7 @@ impl Default for Topology {
             parameters: Parameters::default(),
             quorum_hosts: SharedMap::default(),
             authors: SharedMap::default(),
-            kept_letters: SharedMap::default(),
+            retained_dead_letters: SharedMap::default(),
             earlier_ttls: SharedMap::default(),
             queue_starts: SharedMap::default(),
         };
@@ -178,7 +182,9 @@ impl Topology {
 
     /// All virtual hosts, sorted.
     pub fn hosts(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.exchanges().filter(|it| it.name.local.is_empty()).map(|it| &it.name.host)
+        self.exchanges()
+            .filter(|exchange| exchange.name.local.is_empty())
+            .map(|exchange| &exchange.name.host)
     }
 
     /// Whether a new queue of a virtual host is a quorum queue unless it names its type.
@@ -203,12 +209,18 @@ impl Topology {
     /// at-least-once dead-lettering for those messages. The change of that policy sets a provisional end above all offsets, and
     /// the partition's leader lowers it to the end of its committed records.
     #[must_use]
+    #[deprecated = "RN:pub:999878:kept_letters_end:retained_dead_letters_end"]
     pub fn kept_letters_end(&self, topic: TopicId, partition: i32) -> i64 {
-        self.kept_letters.get(&topic).and_then(|ends| ends.get(&partition)).copied().unwrap_or(0)
+        self.retained_dead_letters
+            .get(&topic)
+            .and_then(|ends| ends.get(&partition))
+            .copied()
+            .unwrap_or(0)
     }
 
     /// [`Topology::kept_letters_end`], if the partition's leader has not lowered it yet. Each change of a policy sets another value.
     #[must_use]
+    #[deprecated = "RN:pub:8772104:provisional_letters_end:provisional_dead_letters_end"]
     pub fn provisional_letters_end(&self, topic: TopicId, partition: i32) -> Option<i64> {
         Some(self.kept_letters_end(topic, partition)).filter(|end| *end >= PROVISIONAL_END_MIN)
     }
@@ -236,12 +248,12 @@ impl Topology {
 
     /// All policies, sorted.
     pub fn policies(&self) -> impl Iterator<Item = &Arc<Policy>> {
-        self.policies.iter().map(|it| it.1)
+        self.policies.iter().map(|(_, policy)| policy)
     }
 
     /// All operator policies, sorted.
     pub fn operator_policies(&self) -> impl Iterator<Item = &Arc<Policy>> {
-        self.operator_policies.iter().map(|it| it.1)
+        self.operator_policies.iter().map(|(_, policy)| policy)
     }
 
     /// The descriptions, limits and topic permissions.
@@ -252,43 +264,47 @@ impl Topology {
 
     /// The queues of a virtual host, sorted.
     pub fn queues_in<'a>(&'a self, host: &'a str) -> impl Iterator<Item = &'a Arc<Queue>> {
-        let rest = self.queues.since(&|it| *it.host < *host);
-        rest.take_while(move |it| *it.0.host == *host).map(|it| it.1)
+        let rest = self.queues.iter_from(&|name| *name.host < *host);
+        rest.take_while(move |(name, _)| *name.host == *host).map(|(_, queue)| queue)
     }
 
     /// A copy of `queue` with the policies that now apply to it, and with the effective arguments that follow from them.
     fn with_policies(&self, queue: &Queue) -> Queue {
         let name = &queue.declared.name;
-        let declared_rules = QueueArguments::read(&queue.declared).unwrap_or_default();
-        let applies = |it: &Policy| queue.owns_topic && it.is_for_queue(name, declared_rules.kind);
+        let declared_arguments = QueueArguments::read(&queue.declared).unwrap_or_default();
+        // A policy could redirect the records of a topic that existed before its queue.
+        let applies = |policy: &Policy| {
+            queue.owns_topic && policy.is_for_queue(name, declared_arguments.kind)
+        };
 
         let mut queue = Queue {
             policy: best_policy(&self.policies, &name.host, applies),
             operator_policy: best_policy(&self.operator_policies, &name.host, applies),
             ..queue.clone()
         };
-        let keys = queue.policy_definition();
-        let changed = (!keys.is_empty())
-            .then(|| rules_under(table(&keys), &queue.declared, declared_rules.kind));
-        queue.rules = changed.flatten().unwrap_or(declared_rules);
+        let policy_keys = queue.policy_definition();
+        let merged = (!policy_keys.is_empty()).then(|| {
+            effective_arguments(table(&policy_keys), &queue.declared, declared_arguments.kind)
+        });
+        queue.rules = merged.flatten().unwrap_or(declared_arguments);
         queue
     }
 
     /// An exchange.
     #[must_use]
     pub fn exchange(&self, host: &str, name: &str) -> Option<&Arc<Exchange>> {
-        named(&self.exchanges, (host, name))
+        find_by_name(&self.exchanges, (host, name))
     }
 
     /// All exchanges, sorted.
     pub fn exchanges(&self) -> impl Iterator<Item = &Arc<Exchange>> {
-        self.exchanges.iter().map(|it| it.1)
+        self.exchanges.iter().map(|(_, exchange)| exchange)
     }
 
     /// A queue.
     #[must_use]
     pub fn queue(&self, host: &str, name: &str) -> Option<&Arc<Queue>> {
-        named(&self.queues, (host, name))
+        find_by_name(&self.queues, (host, name))
     }
 
     /// The queue of a topic.
@@ -300,17 +316,17 @@ impl Topology {
     /// Whether a queue exists still. A later one of its name does not count.
     #[must_use]
     pub fn has_queue(&self, queue: &Queue) -> bool {
-        self.queue_of(queue.topic).is_some_and(|it| it.id == queue.id)
+        self.queue_of(queue.topic).is_some_and(|current| current.id == queue.id)
     }
 
     /// All queues, sorted.
     pub fn queues(&self) -> impl Iterator<Item = &Arc<Queue>> {
-        self.queues.iter().map(|it| it.1)
+        self.queues.iter().map(|(_, queue)| queue)
     }
 
     /// All bindings, sorted.
     pub fn bindings(&self) -> impl Iterator<Item = &Arc<Binding>> {
-        self.bindings.iter().map(|it| it.0)
+        self.bindings.iter().map(|(binding, _)| binding)
     }
 
     /// The bindings of an exchange, from the first with at least this key on.
@@ -319,8 +335,9 @@ impl Topology {
         source: &'a Name,
         key: &str,
     ) -> impl Iterator<Item = &'a Arc<Binding>> + use<'a> {
-        let rest = self.bindings.since(&|it| (&it.source, &*it.key) < (source, key));
-        rest.map(|it| it.0).take_while(move |it| it.source == *source)
+        let rest =
+            self.bindings.iter_from(&|binding| (&binding.source, &*binding.key) < (source, key));
+        rest.map(|(binding, ())| binding).take_while(move |binding| binding.source == *source)
     }
 
     /// The bindings that lead to a queue or an exchange.
@@ -329,8 +346,15 @@ impl Topology {
         host: &'a str,
         target: &'a Target,
     ) -> impl Iterator<Item = &'a Arc<Binding>> {
-        let rest = self.by_target.since(&|it| (&*it.0, &it.1) < (host, target)).map(|it| it.0);
-        rest.take_while(move |it| (&*it.0, &it.1) == (host, target)).map(|it| &it.2)
+        let entries = self
+            .by_target
+            .iter_from(&|(key_host, key_target, _)| (&**key_host, key_target) < (host, target));
+        entries
+            .map(|(key, ())| key)
+            .take_while(move |(key_host, key_target, _)| {
+                (&**key_host, key_target) == (host, target)
+            })
+            .map(|(_, _, binding)| binding)
     }
 
     /// Applies one committed change to the AMQP topology, with what follows from it: a removed queue takes its bindings along, for example,
@@ -356,20 +380,21 @@ impl Topology {
             Change::RemoveHost(host) => {
                 let names: Vec<_> = self
                     .exchanges()
-                    .filter(|it| it.name.host == *host)
-                    .map(|it| it.name.clone())
+                    .filter(|exchange| exchange.name.host == *host)
+                    .map(|exchange| exchange.name.clone())
                     .collect();
                 self.remove_exchanges(names);
 
-                for policy in
-                    Vec::from_iter(self.policies().filter(|it| it.name.host == *host).cloned())
-                {
+                for policy in Vec::from_iter(
+                    self.policies().filter(|policy| policy.name.host == *host).cloned(),
+                ) {
                     self.policies.remove(&policy.name);
                     self.authors.remove(&Route::Policy(policy.name.clone()));
                 }
 
-                let imposed = self.operator_policies().filter(|it| it.name.host == *host);
-                for policy in Vec::from_iter(imposed.cloned()) {
+                let operator_policies =
+                    self.operator_policies().filter(|policy| policy.name.host == *host);
+                for policy in Vec::from_iter(operator_policies.cloned()) {
                     self.operator_policies.remove(&policy.name);
                 }
 
@@ -377,26 +402,27 @@ impl Topology {
                 self.parameters.remove_host(host);
             }
             Change::AddExchange(exchange @ Exchange { name, .. }) => {
-                let policy = best_policy(&self.policies, &name.host, |it| it.is_for_exchange(name));
+                let policy =
+                    best_policy(&self.policies, &name.host, |policy| policy.is_for_exchange(name));
                 self.exchanges
                     .insert(name.clone(), Arc::new(Exchange { policy, ..exchange.clone() }));
             }
             Change::SetPolicy(policy) => {
                 self.policies.insert(policy.name.clone(), Arc::new(policy.clone()));
-                self.follow_policy(&policy.name, Some(policy));
+                self.reapply_policies(&policy.name, Some(policy));
             }
             Change::RemovePolicy(name) => {
                 self.policies.remove(name);
                 self.authors.remove(&Route::Policy(name.clone()));
-                self.follow_policy(name, None);
+                self.reapply_policies(name, None);
             }
             Change::SetOperatorPolicy(policy) => {
                 self.operator_policies.insert(policy.name.clone(), Arc::new(policy.clone()));
-                self.follow_policy(&policy.name, Some(policy));
+                self.reapply_policies(&policy.name, Some(policy));
             }
             Change::RemoveOperatorPolicy(name) => {
                 self.operator_policies.remove(name);
-                self.follow_policy(name, None);
+                self.reapply_policies(name, None);
             }
             Change::SetParameter(parameter) => self.parameters.apply(parameter.clone()),
             Change::SetAuthor(route, Some(author)) => {
@@ -404,9 +430,9 @@ impl Topology {
             }
             Change::SetAuthor(route, None) => _ = self.authors.remove(route),
             Change::KeepLetters(topic, partition, end) => {
-                let mut ends = self.kept_letters.remove(topic).unwrap_or_default();
+                let mut ends = self.retained_dead_letters.remove(topic).unwrap_or_default();
                 ends.insert(*partition, *end);
-                self.kept_letters.insert(*topic, ends);
+                self.retained_dead_letters.insert(*topic, ends);
             }
             Change::SetEarlierTtls(topic, ttls) => {
                 _ = self.earlier_ttls.insert(*topic, ttls.clone());
@@ -427,14 +453,14 @@ impl Topology {
                 let Some(name) = self.by_topic.remove(topic) else { return };
                 self.queues.remove(&name);
                 self.authors.remove(&Route::Queue(name.clone()));
-                self.kept_letters.remove(topic);
+                self.retained_dead_letters.remove(topic);
                 self.earlier_ttls.remove(topic);
                 let bindings = self
                     .bindings_to(&name.host, &Target::Queue(name.local.clone()))
                     .cloned()
                     .collect();
-                let unused = self.unbind(bindings);
-                self.remove_exchanges(unused);
+                let unused_exchanges = self.unbind(bindings);
+                self.remove_exchanges(unused_exchanges);
             }
             Change::Bind(binding) => {
                 let binding = Arc::new(binding.clone());
@@ -445,29 +471,32 @@ impl Topology {
                 self.bindings.insert(binding, ());
             }
             Change::Unbind(binding) => {
-                let unused = self.unbind(vec![Arc::new(binding.clone())]);
-                self.remove_exchanges(unused);
+                let unused_exchanges = self.unbind(vec![Arc::new(binding.clone())]);
+                self.remove_exchanges(unused_exchanges);
             }
         }
     }
 
     /// Chooses the policies again for each queue and exchange that had the policy `name`, or that its `new` version matches.
-    fn follow_policy(&mut self, name: &Name, new: Option<&Policy>) {
-        let had_policy =
-            |policy: &Option<Arc<Policy>>| policy.as_ref().is_some_and(|it| it.name == *name);
-        let queues = self.queues().filter(|it| {
-            had_policy(&it.policy)
-                || had_policy(&it.operator_policy)
-                || new.is_some_and(|new| new.is_for_queue(&it.declared.name, it.rules.kind))
+    fn reapply_policies(&mut self, name: &Name, new: Option<&Policy>) {
+        let had_policy = |policy: &Option<Arc<Policy>>| {
+            policy.as_ref().is_some_and(|current| current.name == *name)
+        };
+        let queues = self.queues().filter(|queue| {
+            had_policy(&queue.policy)
+                || had_policy(&queue.operator_policy)
+                || new.is_some_and(|new| new.is_for_queue(&queue.declared.name, queue.rules.kind))
         });
-        let exchanges = self.exchanges().filter(|it| {
-            had_policy(&it.policy) || new.is_some_and(|new| new.is_for_exchange(&it.name))
+        let exchanges = self.exchanges().filter(|exchange| {
+            had_policy(&exchange.policy)
+                || new.is_some_and(|new| new.is_for_exchange(&exchange.name))
         });
-        let queues = queues.map(|it| Change::SetQueue((**it).clone()));
+        // Setting a queue or an exchange again chooses its policies anew.
+        let queues = queues.map(|queue| Change::SetQueue((**queue).clone()));
 
-        for change in
-            Vec::from_iter(queues.chain(exchanges.map(|it| Change::AddExchange((**it).clone()))))
-        {
+        for change in Vec::from_iter(
+            queues.chain(exchanges.map(|exchange| Change::AddExchange((**exchange).clone()))),
+        ) {
             self.apply(&change);
         }
     }
@@ -480,7 +509,7 @@ impl Topology {
             self.authors.remove(&Route::Binding(Binding::clone(&binding)));
             self.by_target.remove(&(source.host.clone(), binding.target.clone(), binding.clone()));
             if self.bindings.remove(&binding).is_some()
-                && self.exchanges.get(source).is_some_and(|it| it.is_auto_delete)
+                && self.exchanges.get(source).is_some_and(|exchange| exchange.is_auto_delete)
                 && self.bindings_from(source, "").next().is_none()
             {
                 unused.push(source.clone());
@@ -504,25 +533,33 @@ impl Topology {
         }
     }
 
-    /// The changes that lead from the default topology to this one.
+    /// The changes that rebuild this AMQP topology from the default one, for a snapshot.
     pub(crate) fn to_changes(&self) -> impl Iterator<Item = Change> {
-        let hosts = self.hosts().filter(|it| ***it != *DEFAULT_HOST).cloned().map(Change::AddHost);
+        let hosts =
+            self.hosts().filter(|host| ***host != *DEFAULT_HOST).cloned().map(Change::AddHost);
         let exchanges = self
             .exchanges()
-            .filter(|it| !it.is_predeclared())
-            .map(|it| Change::AddExchange((**it).clone()));
-        let queues = self.queues().map(|it| Change::SetQueue((**it).clone()));
+            .filter(|exchange| !exchange.is_predeclared())
+            .map(|exchange| Change::AddExchange((**exchange).clone()));
+        let queues = self.queues().map(|queue| Change::SetQueue((**queue).clone()));
         let authors = self
             .authors()
             .map(|(route, author)| Change::SetAuthor(route.clone(), Some(author.clone())));
-        let kept_letters = self.kept_letters.iter().flat_map(|(topic, ends)| {
+        let retained_dead_letters = self.retained_dead_letters.iter().flat_map(|(topic, ends)| {
             ends.iter().map(|(partition, end)| Change::KeepLetters(*topic, *partition, *end))
         });
 
         hosts
-            .chain(self.quorum_hosts.iter().map(|it| Change::SetQuorumDefault(it.0.clone(), true)))
-            .chain(self.policies().map(|it| Change::SetPolicy((**it).clone())))
-            .chain(self.operator_policies().map(|it| Change::SetOperatorPolicy((**it).clone())))
+            .chain(
+                self.quorum_hosts
+                    .iter()
+                    .map(|(host, ())| Change::SetQuorumDefault(host.clone(), true)),
+            )
+            .chain(self.policies().map(|policy| Change::SetPolicy((**policy).clone())))
+            .chain(
+                self.operator_policies()
+                    .map(|policy| Change::SetOperatorPolicy((**policy).clone())),
+            )
             .chain(self.parameters.all().map(Change::SetParameter))
             .chain(exchanges)
             .chain(
@@ -531,9 +568,9 @@ impl Topology {
                     .map(|(topic, starts)| Change::SetQueueStarts(*topic, starts.clone())),
             )
             .chain(queues)
-            .chain(self.bindings().map(|it| Change::Bind((**it).clone())))
+            .chain(self.bindings().map(|binding| Change::Bind((**binding).clone())))
             .chain(authors)
-            .chain(kept_letters)
+            .chain(retained_dead_letters)
             .chain(
                 self.earlier_ttls
                     .iter()
@@ -544,19 +581,24 @@ impl Topology {
 
 /// The policy of the virtual host with the highest priority, among those that pass `applies`. Of equal ones, the first name wins.
 fn best_policy(
-    all: &SharedMap<Name, Arc<Policy>>,
+    policies: &SharedMap<Name, Arc<Policy>>,
     host: &str,
     applies: impl Fn(&Policy) -> bool,
 ) -> Option<Arc<Policy>> {
-    let of_host = all.since(&|it| *it.host < *host).take_while(|it| *it.0.host == *host);
-    of_host
-        .map(|it| it.1)
-        .filter(|it| applies(it))
-        .min_by_key(|it| std::cmp::Reverse(it.priority))
+    let host_policies =
+        policies.iter_from(&|name| *name.host < *host).take_while(|(name, _)| *name.host == *host);
+    host_policies
+        .map(|(_, policy)| policy)
+        .filter(|policy| applies(policy))
+        .min_by_key(|policy| std::cmp::Reverse(policy.priority))
         .cloned()
 }
 
 /// Looks up an entry by its virtual host and local name, without allocating a [`Name`].
-fn named<'a, T>(all: &'a SharedMap<Name, T>, name: (&str, &str)) -> Option<&'a T> {
-    all.since(&|it| it.parts() < name).next().filter(|it| it.0.parts() == name).map(|it| it.1)
+fn find_by_name<'a, T>(entries: &'a SharedMap<Name, T>, name: (&str, &str)) -> Option<&'a T> {
+    entries
+        .iter_from(&|key| key.parts() < name)
+        .next()
+        .filter(|(key, _)| key.parts() == name)
+        .map(|(_, value)| value)
 }

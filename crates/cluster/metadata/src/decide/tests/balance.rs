@@ -6,9 +6,9 @@ use env::Random;
 use uuid::Uuid;
 
 use super::{Cluster, manual, spread, strings};
+use crate::balance::input::{DiskUse, Situation, Tolerance, Usage};
 use crate::balance::moves::Plan;
 use crate::balance::plan;
-use crate::balance::situation::{DiskUse, Situation, Tolerance, Usage};
 use crate::decide::may_leave;
 use crate::{
     Defaults, Directory, IsrChange, NewTopic, NodeId, Operation, Outcome, PartitionAtEpoch,

@@ -51,9 +51,9 @@ fn records_are_withheld_until_the_cluster_has_their_level() {
     let behind = Image::default().apply(&[MetadataRecord::Level(Level(9))]).0;
     assert_eq!(behind.missing_level(&records), Some(Level::OLDEST));
 
-    let raised = behind.apply(&crate::legacy::upgrade(&behind, &SimRandom::new(1))).0;
+    let raised = behind.apply(&crate::legacy::upgrade_records(&behind, &SimRandom::new(1))).0;
     assert_eq!(raised.missing_level(&records), None);
-    assert_eq!(crate::legacy::upgrade(&raised, &SimRandom::new(1)), []);
+    assert_eq!(crate::legacy::upgrade_records(&raised, &SimRandom::new(1)), []);
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn a_shared_value_changes_only_when_all_nodes_start_with_the_new_one() {
     );
 
     let restored = Image::default().apply(&cluster.image.to_records()).0;
-    assert_eq!(restored.at(cluster.image.version(), None), cluster.image);
+    assert_eq!(restored.with_version(cluster.image.version(), None), cluster.image);
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn a_value_that_was_set_for_one_broker_outlasts_it() {
     let mut cluster = upgraded(2);
     (1..=2).for_each(|node| cluster.announce(node, RETENTION, "500"));
     cluster.alter(ConfigResource::Broker(NodeId(1)), set(RETENTION, "-1")).unwrap();
-    let recovery = recover(&cluster.image, &[NodeId(2)].into(), Uuid::from_u128(9));
+    let recovery = recovery_records(&cluster.image, &[NodeId(2)].into(), Uuid::from_u128(9));
     assert_eq!(cluster.image.apply(&recovery).0.shared_setting(RETENTION), Some("-1"));
     cluster.run(&Operation::UnregisterBroker { node: NodeId(1) });
     assert_eq!(cluster.retention(), Some("-1"));
@@ -196,7 +196,8 @@ fn the_upgrade_repairs_internal_topics_and_leaves_those_of_users() {
         let name = name.to_owned();
         cluster.image = cluster.image.apply(&[MetadataRecord::Topic { id, name, internal }]).0;
     }
-    cluster.image = cluster.image.apply(&crate::legacy::upgrade(&cluster.image, &cluster.random)).0;
+    cluster.image =
+        cluster.image.apply(&crate::legacy::upgrade_records(&cluster.image, &cluster.random)).0;
     assert!(cluster.image.identity().is_some());
     assert_eq!(cluster.setting_of(crate::ACTORS_TOPIC, "cleanup.policy"), Some("compact"));
     assert_eq!(cluster.setting_of(crate::ACTORS_TOPIC, "durability"), Some("fsync"));

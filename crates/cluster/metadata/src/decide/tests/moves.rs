@@ -54,7 +54,7 @@ fn moving_from_an_eligible_replica() -> Cluster {
     next.leader = Some(NodeId(4));
     next.isr = [NodeId(4)].into();
     next.safety.eligible = [NodeId(2)].into();
-    let mut records = Vec::from_iter(next.safety.records(&before.safety, id, 0));
+    let mut records = Vec::from_iter(next.safety.change_records(&before.safety, id, 0));
     records.insert(0, MetadataRecord::partition_change(id, 0, next));
     cluster.image = cluster.image.apply(&records).0;
     cluster

@@ -572,7 +572,7 @@ fn wrong_change(
         let is_clean =
             !is_new_leader || now.leader.is_none_or(|node| old.complete().any(|it| it == node));
         let has_clean =
-            !old.awaits_comparison() && old.isr.iter().any(|node| image.is_alive(*node));
+            !old.awaits_log_comparison() && old.isr.iter().any(|node| image.is_alive(*node));
         let drops = old
             .replicas
             .iter()

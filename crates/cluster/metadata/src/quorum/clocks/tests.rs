@@ -58,12 +58,12 @@ impl Nodes {
         let leading = &self.all[leader].1;
         let following = &self.all[node].1;
         let sent = leading.monotonic();
-        let timing = leading.timing_for(id(node));
+        let timing = leading.sync_for(id(node));
         self.pass(way_ms);
-        following.follow(id(node), timing);
+        following.apply_sync(id(node), timing);
         let reading = following.read();
         self.pass(5);
-        leading.compare(id(leader), self.all.len(), id(node), reading, sent);
+        leading.record_sample(id(leader), self.all.len(), id(node), reading, sent);
     }
 
     fn rounds(&self, leader: usize, others: &[usize]) {
@@ -84,7 +84,7 @@ impl Nodes {
     }
 
     fn reported_by(&self, node: usize) -> Vec<NodeId> {
-        self.all[node].1.far_off().into_keys().collect()
+        self.all[node].1.skewed_nodes().into_keys().collect()
     }
 }
 
@@ -156,7 +156,7 @@ fn without_an_agreed_time_the_earlier_clock_counts() {
 #[test]
 fn a_node_that_joins_does_not_set_the_clock_of_a_lone_one() {
     let nodes = Nodes::ahead_by(&[0, -30 * DAY]);
-    nodes.all[0].1.stand_alone();
+    nodes.all[0].1.reset_to_local();
     nodes.rounds(0, &[1]);
     nodes.check(&[0, 1], 0);
 }

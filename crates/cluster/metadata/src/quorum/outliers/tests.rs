@@ -7,28 +7,32 @@ fn ms(ms: u64) -> Duration {
 }
 
 /// Voters whose syncs take these times.
-fn cluster(syncs_ms: &[u64]) -> Comparison {
-    let reports = (1..).zip(syncs_ms).map(|(node, sync)| Report {
+fn cluster(syncs_ms: &[u64]) -> LatencyComparison {
+    let reports = (1..).zip(syncs_ms).map(|(node, sync)| NodeReport {
         node: NodeId(node),
         is_voter: true,
         is_serving: true,
         latencies: Some(Latencies { sync: ms(*sync), ..Latencies::default() }),
-        ..Report::default()
+        ..NodeReport::default()
     });
     let limits = Latencies { stall: ms(1_000), sync: ms(20), timer: ms(40), round_trip: ms(40) };
-    Comparison { reports: reports.collect(), limits }
+    LatencyComparison { reports: reports.collect(), limits }
 }
 
-fn first(all: &mut Comparison) -> &mut Latencies {
+fn first(all: &mut LatencyComparison) -> &mut Latencies {
     all.reports[0].latencies.as_mut().unwrap()
 }
 
 /// Runs for 200 seconds, and returns the second and the node of each verdict.
-fn verdicts(mut all: Comparison, change: impl Fn(&mut Comparison, u64)) -> Vec<(u64, i32)> {
-    let mut outliers = Outliers::default();
+fn verdicts(
+    mut all: LatencyComparison,
+    change: impl Fn(&mut LatencyComparison, u64),
+) -> Vec<(u64, i32)> {
+    let mut outliers = OutlierDetector::default();
     let seconds = (0..200).filter_map(|second| {
         change(&mut all, second);
-        let Verdict { node, symptom } = outliers.judge(&all, Duration::from_secs(second))?;
+        let DemotionChange { node, symptom } =
+            outliers.next_demotion_change(&all, Duration::from_secs(second))?;
         all.reports.iter_mut().find(|it| it.node == node)?.is_demoted = symptom.is_some();
         Some((second, node.0))
     });

@@ -136,7 +136,7 @@ async fn two_nodes_elect_a_leader_if_one_has_the_longer_log_and_one_the_later_te
     until("a later term", || behind.quorum.inner.node.leadership().term >= later).await;
     cluster.cut.lock().clear();
 
-    until("a leader", || nodes[1].quorum.inner.node.leadership().leads).await;
+    until("a leader", || nodes[1].quorum.inner.node.leadership().is_leader).await;
     stop_all(nodes).await;
 }
 
@@ -159,8 +159,8 @@ async fn after_an_announcement_no_node_acts_on_older_metadata() {
 
     // Pings would hide an announcement that is always refused.
     let message = Message::Announce { version: 0 };
-    let reply = new.quorum.inner.node.peers.ask(old.id, message, START_WAIT).await;
-    assert!(matches!(reply, Ok(messages::Reply::Noted)), "{reply:?}");
+    let reply = new.quorum.inner.node.peers.call(old.id, message, START_TIMEOUT).await;
+    assert!(matches!(reply, Ok(messages::Reply::Ack)), "{reply:?}");
 
     cluster.cut.lock().insert(old.id);
     create_topic(&new.quorum, "missed").await;
@@ -537,16 +537,16 @@ async fn misdirected_messages_are_refused() {
             from: Some(NodeId(from)),
             address: "127.0.0.1:1".to_owned(),
             to: Some(NodeId(to)),
-            ..Envelope::anonymous(Message::Canvass { last: None })
+            ..Envelope::anonymous(Message::PreVote { last: None })
         };
-        node.quorum.link().call_at(&node.address, &envelope, START_WAIT).await.unwrap().reply
+        node.quorum.link().call_at(&node.address, &envelope, START_TIMEOUT).await.unwrap().reply
     };
 
     let own = node.quorum.image().cluster_id().to_owned();
-    assert!(matches!(send(&own, 2, 1).await, Reply::WouldElect(false)));
-    assert!(matches!(send("other", 2, 1).await, Reply::Refused { .. }));
-    assert!(matches!(send(&own, 2, 3).await, Reply::Refused { .. }));
-    assert!(matches!(send(&own, 1, 1).await, Reply::Refused { .. }));
+    assert!(matches!(send(&own, 2, 1).await, Reply::PreVoteGranted(false)));
+    assert!(matches!(send("other", 2, 1).await, Reply::Rejected { .. }));
+    assert!(matches!(send(&own, 2, 3).await, Reply::Rejected { .. }));
+    assert!(matches!(send(&own, 1, 1).await, Reply::Rejected { .. }));
 
     node.stop().await;
 }
@@ -561,9 +561,14 @@ async fn a_leader_admits_no_node_before_it_knows_its_cluster() {
     let voters =
         std::collections::BTreeMap::from([(founder.id, crate::quorum::types::Voter::default())]);
     node.raft.initialize(voters).await.unwrap();
-    until("it leads", || node.leads()).await;
+    until("it leads", || node.leads_with_majority()).await;
 
-    let reply = crate::quorum::join::enrol(&node, None, "new:9092", crate::level::Levels::OWN);
+    let reply = crate::quorum::join::handle_join_request(
+        &node,
+        None,
+        "new:9092",
+        crate::level::LevelRange::SUPPORTED,
+    );
     founder.stop().await;
     assert!(matches!(reply, Reply::Leader(_)), "{reply:?}");
 }

@@ -171,7 +171,7 @@ async fn a_snapshot_without_room_is_still_there_for_other_nodes() {
     let raft = &quorum.inner.raft;
     raft.trigger().snapshot().await.unwrap();
     let built = raft
-        .wait(Some(START_WAIT))
+        .wait(Some(START_TIMEOUT))
         .metrics(|now| now.snapshot.is_some(), "snapshot")
         .await
         .unwrap();

@@ -130,7 +130,7 @@ async fn interrupted_first_start_is_completed() {
     test_dir.start().await.shutdown().await;
     let whole = test_dir.segment(1);
     let mut ends = vec![0, segment::HEADER_LEN];
-    while let Some((_, len)) = segment::frame(&whole[*ends.last().unwrap()..]) {
+    while let Some((_, len)) = segment::read_frame(&whole[*ends.last().unwrap()..]) {
         ends.push(ends.last().unwrap() + len);
     }
 
@@ -140,7 +140,7 @@ async fn interrupted_first_start_is_completed() {
         for with_vote in [false, true] {
             // The voter set is logged before the vote is written, and the other entries come after
             // the vote.
-            let entries = segment::frame(&whole[segment::HEADER_LEN..]).unwrap().1;
+            let entries = segment::read_frame(&whole[segment::HEADER_LEN..]).unwrap().1;
             let possible =
                 if with_vote { end >= entries } else { end <= segment::HEADER_LEN + entries };
             if !possible || (with_vote && end < segment::HEADER_LEN + entries) {

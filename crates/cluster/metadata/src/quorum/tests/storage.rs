@@ -5,6 +5,7 @@ use openraft::testing::{StoreBuilder, Suite};
 use tokio::sync::oneshot;
 
 use super::*;
+use crate::quorum::opened::{OpenedFiles, StoredFiles};
 
 #[tokio::test]
 async fn snapshots_replace_the_log() {
@@ -50,7 +51,7 @@ async fn log_size_triggers_a_snapshot() {
     quorum
         .inner
         .raft
-        .wait(Some(START_WAIT))
+        .wait(Some(START_TIMEOUT))
         .metrics(|now| now.snapshot.is_some(), "snapshot")
         .await
         .unwrap();
@@ -98,7 +99,7 @@ async fn truncated_entries_stay_truncated() {
 
     log.purge(types::log_id(3, NODE, 50)).await.unwrap();
     assert_eq!(ids(&recovered()), []);
-    assert_eq!(recovered().last(), Some(types::log_id(3, NODE, 50)));
+    assert_eq!(recovered().last_log_id(), Some(types::log_id(3, NODE, 50)));
 
     log.blocking_append([blank(3, 51)]).await.unwrap();
     assert_eq!(ids(&recovered()), [(3, 51)]);

@@ -1,4 +1,4 @@
-//! Answers from the image which nodes may take replicas, and how willing each replica is to lead.
+//! Answers from the image which nodes may take replicas, and how fit each replica is to lead.
 
 use uuid::Uuid;
 
@@ -7,11 +7,11 @@ use super::topic::{PartitionImage, TopicImage};
 use crate::ids::{NodeId, TopicId};
 use crate::latencies::Symptom;
 use crate::limits::REPLICAS_DEFAULT;
-use crate::steering::{Balancing, Service};
+use crate::placement_control::{Balancing, Service};
 
-/// Why a replica should not lead, from the weakest reason to the strongest. An in-sync replica that is less reluctant takes over.
+/// Why a replica should not lead, from the weakest reason to the strongest. An in-sync replica with a lower penalty takes over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Reluctance {
+pub(crate) enum LeaderPenalty {
     None,
     /// Its node is slow.
     Demoted,
@@ -20,26 +20,29 @@ pub(crate) enum Reluctance {
     /// It is damaged, so its consumers would wait.
     Damaged,
     /// Its log directory is full or has failed, so it would refuse records.
-    Ailing,
+    Unwritable,
 }
 
 impl Image {
     /// Whether a node serves, is drained or is leaving, as an operator has set it.
     #[must_use]
+    #[deprecated = "RN:pub:279127:service:service_state"]
     pub fn service(&self, node: NodeId) -> Service {
-        self.services.get(&node).copied().unwrap_or_default()
+        self.service_states.get(&node).copied().unwrap_or_default()
     }
 
     /// The log directories of a node that are full or have failed.
     #[must_use]
+    #[deprecated = "RN:pub:3089789:ailing:unwritable_directories"]
     pub fn ailing(&self, node: NodeId) -> &[Uuid] {
-        self.ailing.get(&node).map(Vec::as_slice).unwrap_or_default()
+        self.unwritable_directories.get(&node).map(Vec::as_slice).unwrap_or_default()
     }
 
     /// The replicas of a node with damage that could not be repaired at once, in order.
     #[must_use]
+    #[deprecated = "RN:pub:6091911:damaged:damaged_replicas"]
     pub fn damaged(&self, node: NodeId) -> &[(TopicId, i32)] {
-        self.damaged.get(&node).map(Vec::as_slice).unwrap_or_default()
+        self.damaged_replicas.get(&node).map(Vec::as_slice).unwrap_or_default()
     }
 
     /// Whether the replica of a partition on `node` has damage that could not be repaired at once.
@@ -54,20 +57,23 @@ impl Image {
         self.demotions.get(&node).copied()
     }
 
-    /// Whether a node is demoted, and stays out of the in-sync sets that have enough members without it. It is not kept out while
-    /// another live node is drained or has a bad disk. Nor is it in a cluster with two racks, where it may have the only copies
-    /// of its site.
+    /// Whether a node is demoted for being slow, and stays out of the ISRs that have enough members without it.
+    ///
+    /// It is not excluded while another live node is drained or has a bad disk. Nor is it in a cluster with two racks, where it may have the only replicas of its site.
     #[must_use]
+    #[deprecated = "RN:pub:5679250:is_kept_out_of_sync:is_excluded_from_isr"]
     pub fn is_kept_out_of_sync(&self, node: NodeId) -> bool {
-        let needs_relief = |other: NodeId| {
+        let is_impaired = |other: NodeId| {
             self.service(other) == Service::Drained
                 || !self.ailing(other).is_empty()
                 || !self.damaged(other).is_empty()
         };
         self.demotion(node).is_some()
-            && !self.brokers().any(|it| it.id != node && !it.fenced && needs_relief(it.id))
+            && !self
+                .brokers()
+                .any(|broker| broker.id != node && !broker.fenced && is_impaired(broker.id))
             && std::collections::BTreeSet::from_iter(
-                self.brokers().filter_map(|it| it.rack.as_ref()),
+                self.brokers().filter_map(|broker| broker.rack.as_ref()),
             )
             .len()
                 != 2
@@ -75,28 +81,33 @@ impl Image {
 
     /// The state of the balancer.
     #[must_use]
+    #[deprecated = "RN:pub:2893963:balancing:balancer_state"]
     pub fn balancing(&self) -> Balancing {
-        self.balancing
+        self.balancer_state
     }
 
     /// The log directory of a replica, if its node has reported any.
     #[must_use]
-    pub fn directory_of(&self, topic: &TopicImage, number: i32, node: NodeId) -> Option<Uuid> {
-        topic.directory(number, node).or_else(|| Some(self.directories(node).first()?.id))
+    pub fn directory_of(
+        &self,
+        topic: &TopicImage,
+        partition_index: i32,
+        node: NodeId,
+    ) -> Option<Uuid> {
+        topic.directory(partition_index, node).or_else(|| Some(self.directories(node).first()?.id))
     }
 
-    /// How unfit a replica on `node` is to lead, judged by its node and its log directory. A `directory` of `None` stands for the
-    /// node's home directory.
-    pub(crate) fn reluctance(&self, node: NodeId, directory: Option<Uuid>) -> Reluctance {
-        let is_ailing = self.ailing.get(&node).is_some_and(|ailing| {
-            let home = || Some(self.directories(node).first()?.id);
-            directory.or_else(home).is_some_and(|id| ailing.contains(&id))
+    /// Why a replica on `node` should not lead, if there is a reason, judged by its node and its log directory. A `directory` of `None` stands for the node's first directory.
+    pub(crate) fn leader_penalty(&self, node: NodeId, directory: Option<Uuid>) -> LeaderPenalty {
+        let is_unwritable = self.unwritable_directories.get(&node).is_some_and(|unwritable| {
+            let first_directory = || Some(self.directories(node).first()?.id);
+            directory.or_else(first_directory).is_some_and(|id| unwritable.contains(&id))
         });
         match self.service(node) {
-            _ if is_ailing => Reluctance::Ailing,
-            Service::Drained | Service::Leaving => Reluctance::Drained,
-            Service::Serving if self.demotion(node).is_some() => Reluctance::Demoted,
-            Service::Serving => Reluctance::None,
+            _ if is_unwritable => LeaderPenalty::Unwritable,
+            Service::Drained | Service::Leaving => LeaderPenalty::Drained,
+            Service::Serving if self.demotion(node).is_some() => LeaderPenalty::Demoted,
+            Service::Serving => LeaderPenalty::None,
         }
     }
 
@@ -107,8 +118,9 @@ impl Image {
         self.lacks_second_replica_without(partition, &[])
     }
 
-    /// Like [`Self::lacks_second_replica`], but the replicas on the `absent` nodes count as down, because they have
-    /// not shown their logs.
+    /// Whether, after a crash, only one ISR or ELR member of a partition is back while another replica is still down. Only a comparison with that second log could show that the disk of the first was rolled back.
+    ///
+    /// The replicas on the `absent` nodes count as down, because they have not reported their logs.
     #[must_use]
     pub fn lacks_second_replica_without(
         &self,
@@ -119,7 +131,7 @@ impl Image {
             self.broker(node).is_some_and(|broker| broker.fenced || absent.contains(&node))
         };
         let is_back = |node: &NodeId| self.is_alive(*node) && !absent.contains(node);
-        // A relaxed topic has promised nothing for a crash.
+        // A topic with relaxed durability, which syncs late, has promised nothing for a crash.
         let expects_loss = partition.safety.last_loss() > partition.leader_epoch;
         if !partition.safety.awaits_longest
             || expects_loss
@@ -138,14 +150,14 @@ impl Image {
     /// Whether the controller has yet to add a replica to a partition, because a node has joined since it got its replicas.
     #[must_use]
     pub fn will_add_replica(&self, topic: &TopicImage, partition: &PartitionImage) -> bool {
-        let is_free = |node| self.takes_replicas(node) && !partition.replicas.contains(&node);
+        let is_free = |node| self.accepts_replicas(node) && !partition.replicas.contains(&node);
         !topic.fixed_factor
             && partition.replicas.len() < REPLICAS_DEFAULT
             && self.brokers().any(|broker| is_free(broker.id))
     }
 
     /// Whether a node may get a new replica.
-    pub(crate) fn takes_replicas(&self, node: NodeId) -> bool {
+    pub(crate) fn accepts_replicas(&self, node: NodeId) -> bool {
         self.is_alive(node) && self.service(node) != Service::Leaving
     }
 }

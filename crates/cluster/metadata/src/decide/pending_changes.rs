@@ -1,23 +1,24 @@
 //! The records of one operation so far, and the image that results from them.
 
-use super::changes::View;
+use super::changes::DecisionContext;
 use super::defaults::Defaults;
+use crate::controller_error::Refusal;
 use crate::image::Image;
 use crate::record::MetadataRecord;
-use crate::refusal::Refusal;
 
 /// The records of all items of an operation so far, and the working image. The records are replayed on that image only when the
 /// next item needs it. So the last item, often the only one, is not replayed here.
-pub(super) struct Draft {
+pub(super) struct PendingChanges {
     pub(super) image: Image,
     pub(super) defaults: Defaults,
     pub(super) records: Vec<MetadataRecord>,
     /// How many of the records the image contains.
-    pub(super) replayed: usize,
+    pub(super) replayed_count: usize,
 }
 
-impl Draft {
-    pub(super) fn write(&mut self, records: Vec<MetadataRecord>) {
+impl PendingChanges {
+    /// Adds records to the operation's result.
+    pub(super) fn append(&mut self, records: Vec<MetadataRecord>) {
         if self.records.is_empty() {
             self.records = records;
         } else {
@@ -27,46 +28,46 @@ impl Draft {
 
     /// The working image, after replaying the records that it does not contain yet.
     pub(super) fn image(&mut self) -> &Image {
-        self.image.extend(self.records.get(self.replayed..).unwrap_or_default());
-        self.replayed = self.records.len();
+        self.image.apply_in_place(self.records.get(self.replayed_count..).unwrap_or_default());
+        self.replayed_count = self.records.len();
         &self.image
     }
 
-    pub(super) fn view(&mut self) -> View<'_> {
+    pub(super) fn context(&mut self) -> DecisionContext<'_> {
         self.image();
-        View { image: &self.image, defaults: &self.defaults }
+        DecisionContext { image: &self.image, defaults: &self.defaults }
     }
 
     /// Decides each item against the image that the previous items left.
-    pub(super) fn each<T, D, E>(
+    pub(super) fn decide_each<T, D, E>(
         &mut self,
         items: &[T],
         mut decide: impl FnMut(&Image, &T) -> Result<(Vec<MetadataRecord>, D), E>,
     ) -> Vec<Result<D, E>> {
-        self.each_in_view(items, |view, item| decide(view.image, item))
+        self.decide_each_in_context(items, |view, item| decide(view.image, item))
     }
 
-    /// Like [`Draft::each`], for decisions that read settings.
-    pub(super) fn each_in_view<T, D, E>(
+    /// Decides each item of an operation against the image that the previous items left, and appends the records of those that succeed. Returns one result for each item.
+    pub(super) fn decide_each_in_context<T, D, E>(
         &mut self,
         items: &[T],
-        mut decide: impl FnMut(View<'_>, &T) -> Result<(Vec<MetadataRecord>, D), E>,
+        mut decide: impl FnMut(DecisionContext<'_>, &T) -> Result<(Vec<MetadataRecord>, D), E>,
     ) -> Vec<Result<D, E>> {
         let results = items.iter().map(|item| {
-            let (records, done) = decide(self.view(), item)?;
-            self.write(records);
-            Ok(done)
+            let (records, value) = decide(self.context(), item)?;
+            self.append(records);
+            Ok(value)
         });
         results.collect()
     }
 
-    /// Adds the records of a successful decision to the draft, and returns its result.
-    pub(super) fn one<D>(
+    /// Appends the records of a successful decision, and returns its result.
+    pub(super) fn append_decision<D>(
         &mut self,
         decision: Result<(Vec<MetadataRecord>, D), Refusal>,
     ) -> Result<D, Refusal> {
-        let (records, done) = decision?;
-        self.write(records);
-        Ok(done)
+        let (records, value) = decision?;
+        self.append(records);
+        Ok(value)
     }
 }

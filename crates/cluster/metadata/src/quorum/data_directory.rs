@@ -56,26 +56,26 @@ pub(super) struct DataDirectory {
     /// The log directory, as messages name it.
     pub(super) path: PathBuf,
     /// The file `incarnation` was missing or out of date at the start, or the directory was not trusted.
-    is_unwritten: bool,
+    needs_write: bool,
     /// The file is a copy, from which no earlier process has registered.
     is_copy: bool,
     file: Mutex<IncarnationFile>,
-    state: Mutex<State>,
+    state: Mutex<DirectoryState>,
     /// Wakes the task that saves the state.
     pub(super) changed: Notify,
     /// Records were written since the incarnation last rose.
     pub(super) has_progressed: AtomicBool,
     /// Why the node has to stop, once it has to.
-    pub(super) halt: watch::Sender<Option<String>>,
+    pub(super) halt_reason: watch::Sender<Option<String>>,
     /// Whether the node has to stop. A request reads this instead of `halt`, so that it takes no lock.
     pub(super) has_halted: AtomicBool,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct DirectoryState {
     stored: IncarnationState,
     /// The newest incarnation that others know of this node.
-    claimed: u64,
+    incarnation_seen_by_peers: u64,
     /// This process has led, or has begun to register. It is too late to start over then.
     has_served: bool,
     /// This process has registered, or has recovered the cluster.
@@ -85,50 +85,72 @@ struct State {
     /// The nodes that must answer before a copy is trusted.
     witnesses: BTreeSet<NodeId>,
     /// The nodes that this process has heard from.
-    heard: BTreeSet<NodeId>,
+    responded_nodes: BTreeSet<NodeId>,
 }
 
 /// What the metadata log holds at the start.
 #[derive(Clone, Debug)]
-pub(super) enum Content {
+pub(super) enum LogContent {
     /// Nothing, and the node founds a cluster.
     Founding,
     /// Nothing, and the node joins a cluster with this identity.
     Joining(Option<Identity>),
     /// Entries, which name other nodes or do not.
-    Entries { has_company: bool },
+    Entries { has_other_members: bool },
+}
+
+/// What lets a node trust its data directory again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Confirmation {
+    /// The broker has registered.
+    Registration,
+    /// An operator has recovered the cluster from this node.
+    Recovery,
+}
+
+/// Whether a node goes on using its data directory.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum DirectoryUse {
+    InUse,
+    /// The node shuts down cleanly.
+    Closed,
 }
 
 impl DataDirectory {
-    /// Reads the state of the metadata directory `dir`, and notices if that is a copy.
+    /// Reads the incarnation file in the metadata directory `dir`, and decides how far the directory can be trusted. The incarnation is a counter that exposes old copies of a directory.
+    ///
+    /// A file with another creation time than the one stored in it is a copy. Fails if the node has already run from an old copy.
     pub(super) fn open(
         env: &Env,
         dir: &Path,
         node: NodeId,
-        content: Content,
+        content: LogContent,
     ) -> Result<DataDirectory, QuorumError> {
-        let (mut file, found) = IncarnationFile::open(env.disk.clone(), dir)?;
+        let (mut file, on_disk) = IncarnationFile::open(env.disk.clone(), dir)?;
         let path = dir.parent().unwrap_or(dir).to_owned();
-        let mut stored = found.clone().unwrap_or_default();
-        let is_copy = stored.born_ns.zip(file.born_ns()).is_some_and(|(then, now)| then != now);
+        let mut stored = on_disk.clone().unwrap_or_default();
+        let is_copy = stored
+            .created_ns
+            .zip(file.created_ns())
+            .is_some_and(|(recorded_ns, actual_ns)| recorded_ns != actual_ns);
         match content {
-            Content::Founding => stored = IncarnationState::default(),
-            Content::Joining(identity) => {
+            LogContent::Founding => stored = IncarnationState::default(),
+            LogContent::Joining(identity) => {
                 stored = IncarnationState {
                     identity: identity.or(stored.identity),
                     trust: Trust::Lost,
                     ..IncarnationState::default()
                 };
             }
-            Content::Entries { .. } if stored.trust == Trust::Forked => {
-                return Err(QuorumError::Halted { reason: forked(&path, node) });
+            LogContent::Entries { .. } if stored.trust == Trust::Forked => {
+                return Err(QuorumError::Halted { reason: old_copy_message(&path, node) });
             }
-            Content::Entries { has_company } => {
+            LogContent::Entries { has_other_members } => {
                 // A founder registers while it is alone, and writes nothing then. Only its first clean shutdown after others have
                 // joined gives it an incarnation.
-                stored.is_in_use |= has_company && !stored.incarnations.contains_key(&node);
+                stored.is_in_use |= has_other_members && !stored.incarnations.contains_key(&node);
                 if is_copy {
-                    stored.is_unsure |= stored.is_in_use;
+                    stored.was_copied_in_use |= stored.is_in_use;
                     if stored.trust == Trust::Whole {
                         stored.trust = Trust::Copied;
                     }
@@ -136,8 +158,8 @@ impl DataDirectory {
             }
         }
 
-        let is_unwritten = stored.trust != Trust::Whole || found.as_ref() != Some(&stored);
-        if stored.trust == Trust::Lost && found.as_ref() != Some(&stored) {
+        let needs_write = stored.trust != Trust::Whole || on_disk.as_ref() != Some(&stored);
+        if stored.trust == Trust::Lost && on_disk.as_ref() != Some(&stored) {
             // Entries must not arrive before this is durable. Everything else can be found out again.
             file.write(&stored).map_err(FileError::io(dir))?;
         }
@@ -145,18 +167,18 @@ impl DataDirectory {
         Ok(DataDirectory {
             node,
             path,
-            is_unwritten,
+            needs_write,
             is_copy,
             file: Mutex::new(file),
-            state: Mutex::new(State { stored, ..State::default() }),
+            state: Mutex::new(DirectoryState { stored, ..DirectoryState::default() }),
             changed: Notify::new(),
             has_progressed: AtomicBool::new(false),
-            halt: watch::Sender::new(None),
+            halt_reason: watch::Sender::new(None),
             has_halted: AtomicBool::new(false),
         })
     }
 
-    pub(super) fn stored(&self) -> IncarnationState {
+    pub(super) fn incarnation_state(&self) -> IncarnationState {
         self.state.lock().stored.clone()
     }
 
@@ -184,22 +206,22 @@ impl DataDirectory {
     /// The time since the file `incarnation` was created. `None` if the file is missing, if the file system keeps no creation times,
     /// or if the clock is behind that time.
     pub(super) fn age(&self, now_ms: i64) -> Option<Duration> {
-        let born_ms = self.file.lock().born_ns()? / 1_000_000;
+        let born_ms = self.file.lock().created_ns()? / 1_000_000;
         u64::try_from(i128::from(now_ms) - born_ms).ok().map(Duration::from_millis)
     }
 
-    pub(super) fn note_registration(&self) {
+    pub(super) fn record_registration(&self) {
         self.state.lock().has_registered = true;
     }
 
     pub(super) fn stamp(&self) -> Stamp {
-        let IncarnationState { identity, incarnations, .. } = self.stored();
+        let IncarnationState { identity, incarnations, .. } = self.incarnation_state();
         Stamp { identity, incarnations, may_vote: self.may_vote() }
     }
 
-    /// Makes the node stop. The first reason stays.
+    /// Makes the node stop, because going on could lose records. Only the first reason is kept.
     pub(super) fn halt(&self, reason: String) {
-        self.halt.send_if_modified(|current| {
+        self.halt_reason.send_if_modified(|current| {
             let is_first = current.is_none();
             if is_first {
                 *current = Some(reason);
@@ -209,28 +231,33 @@ impl DataDirectory {
         self.has_halted.store(true, Ordering::Release);
     }
 
-    /// Compares the stamp on another node's message or reply with this node's. Merges it if both are of one cluster.
-    pub(super) fn observe_peer(&self, from: Option<NodeId>, stamp: Option<&Stamp>) -> ClusterMatch {
+    /// Compares the cluster identity in another node's `stamp` with this node's. Halts this node if the cluster was recovered without it.
+    ///
+    /// If both are of one cluster, merges the peer's incarnations: the counters that expose old copies of data directories.
+    pub(super) fn observe_peer(&self, peer: Option<NodeId>, stamp: Option<&Stamp>) -> ClusterMatch {
         let mut state = self.state.lock();
-        let theirs = stamp.and_then(|stamp| stamp.identity.as_ref());
-        let ours = state.stored.identity.as_ref();
-        if let Some(survivors) = recovered_from(ours, theirs) {
+        let peer_identity = stamp.and_then(|stamp| stamp.identity.as_ref());
+        let local_identity = state.stored.identity.as_ref();
+        if let Some(survivors) = recovery_survivors(local_identity, peer_identity) {
             if !survivors.contains(&self.node) {
-                self.halt(left_behind(&self.path, self.node));
+                self.halt(left_behind_message(&self.path, self.node));
                 return ClusterMatch::Different;
             }
-        } else if let Some(survivors) = recovered_from(theirs, ours) {
-            if from.is_some_and(|from| !survivors.contains(&from)) {
+        } else if let Some(survivors) = recovery_survivors(peer_identity, local_identity) {
+            if peer.is_some_and(|peer| !survivors.contains(&peer)) {
                 return ClusterMatch::LeftBehind;
             }
-        } else if ours.zip(theirs).is_some_and(|(ours, theirs)| ours.id != theirs.id) {
+        } else if local_identity
+            .zip(peer_identity)
+            .is_some_and(|(local_identity, peer_identity)| local_identity.id != peer_identity.id)
+        {
             return ClusterMatch::Different;
         }
 
-        let mut has_changed = state.adopt(theirs);
+        let mut has_changed = state.adopt_identity(peer_identity);
         for (&node, &incarnation) in stamp.iter().flat_map(|stamp| &stamp.incarnations) {
             if node == self.node {
-                state.claimed = state.claimed.max(incarnation);
+                state.incarnation_seen_by_peers = state.incarnation_seen_by_peers.max(incarnation);
             } else if state.incarnation(node) < incarnation {
                 state.stored.incarnations.insert(node, incarnation);
                 has_changed = true;
@@ -238,29 +265,30 @@ impl DataDirectory {
         }
 
         has_changed |= self.detect_old_copy(&mut state);
-        state.heard.extend(from);
-        state.review_copy();
+        state.responded_nodes.extend(peer);
+        state.trust_copy_if_witnessed();
         if has_changed {
             self.changed.notify_one();
         }
         ClusterMatch::Same
     }
 
-    /// Compares this directory's incarnation with the newest that others know of it. Returns whether it just turned out to be an
-    /// old copy. The node then stops voting, or halts if it has already acted on that copy.
-    fn detect_old_copy(&self, state: &mut State) -> bool {
-        let own = state.incarnation(self.node);
-        let known = state.claimed;
-        if own >= known || matches!(state.stored.trust, Trust::Lost | Trust::Forked) {
+    /// Compares this directory's incarnation, a counter that only rises, with the newest that other nodes know of it. Returns whether it just turned out to be an old copy. The node then stops voting, or halts if it has already acted on that copy.
+    fn detect_old_copy(&self, state: &mut DirectoryState) -> bool {
+        let local_incarnation = state.incarnation(self.node);
+        let peer_incarnation = state.incarnation_seen_by_peers;
+        if local_incarnation >= peer_incarnation
+            || matches!(state.stored.trust, Trust::Lost | Trust::Forked)
+        {
             return false;
         }
 
         if state.has_served {
             state.stored.trust = Trust::Forked;
-            self.halt(forked(&self.path, self.node));
+            self.halt(old_copy_message(&self.path, self.node));
         } else {
             tracing::warn!(
-                dir = %self.path.display(), incarnation = own, known,
+                dir = %self.path.display(), incarnation = local_incarnation, known = peer_incarnation,
                 "this data directory is older than what the other nodes know of it. The node does not vote or lead until it has \
                  copied what it lacks"
             );
@@ -273,7 +301,7 @@ impl DataDirectory {
     pub(super) fn set_witnesses(&self, witnesses: BTreeSet<NodeId>) {
         let mut state = self.state.lock();
         state.witnesses = witnesses;
-        state.review_copy();
+        state.trust_copy_if_witnessed();
     }
 
     /// Trusts the copied directory of a node that is alone, because no other node has shown it to be old.
@@ -282,35 +310,36 @@ impl DataDirectory {
     }
 
     /// Marks the directory as a copy, so that the next start listens for other nodes first.
-    pub(super) fn doubt(&self) {
+    pub(super) fn mark_as_copy(&self) {
         self.state.lock().replace_trust(Trust::Whole, Trust::Copied);
     }
 
     /// Notes that the node acts on its directory from now on, so that it must halt if that turns out to be old. Returns the
     /// stored state.
-    pub(super) fn serve(&self) -> IncarnationState {
+    pub(super) fn start_serving(&self) -> IncarnationState {
         let mut state = self.state.lock();
         state.has_served = true;
         state.stored.clone()
     }
 
-    /// Begins a new incarnation and trusts the directory again. Call it once the cluster knows what the directory may have lost,
-    /// and the node has caught up with the metadata.
+    /// Trusts the data directory again, and raises its incarnation, the counter that exposes old copies, above any that other nodes know. Call it once the cluster knows what the directory may have lost, and the node has caught up with the metadata.
     ///
-    /// Only a registration ends the status as a copy, because the controller protects the original's bucket with it.
-    pub(super) async fn confirm(self: &Arc<Self>, has_registered: bool) -> io::Result<()> {
-        let claimed = self.state.lock().claimed;
-        let skipped = if self.serve().trust == Trust::Lost { INCARNATIONS_SKIPPED } else { 0 };
+    /// Only a registration ends the status as a copy, because the controller then makes the original's tiered-storage bucket read-only.
+    pub(super) async fn confirm(self: &Arc<Self>, confirmation: Confirmation) -> io::Result<()> {
+        let seen_by_peers = self.state.lock().incarnation_seen_by_peers;
+        // A node that is down may know a higher incarnation of a lost directory.
+        let skipped =
+            if self.start_serving().trust == Trust::Lost { INCARNATIONS_SKIPPED } else { 0 };
         let node = self.node;
         self.save(move |stored| {
             if stored.trust != Trust::Forked {
-                let own = stored.incarnations.entry(node).or_default();
-                *own = claimed.max(*own).saturating_add(1 + skipped);
+                let incarnation = stored.incarnations.entry(node).or_default();
+                *incarnation = seen_by_peers.max(*incarnation).saturating_add(1 + skipped);
                 stored.trust = Trust::Whole;
                 stored.is_in_use = true;
-                stored.is_unsure = false;
-                if has_registered {
-                    stored.born_ns = None;
+                stored.was_copied_in_use = false;
+                if confirmation == Confirmation::Registration {
+                    stored.created_ns = None;
                 }
             }
         })
@@ -319,35 +348,38 @@ impl DataDirectory {
         Ok(())
     }
 
-    /// Like [`DataDirectory::confirm`] for a node that is alone. It writes only a new file or a copy, so that a start costs no
-    /// sync.
+    /// Marks the data directory of a single-node cluster as trusted. Writes the incarnation file only if it is new or a copy, so that a start costs no sync.
     pub(super) async fn confirm_alone(self: &Arc<Self>) {
-        if self.is_unwritten
-            && let Err(error) =
-                self.save(|stored| (stored.is_unsure, stored.born_ns) = (false, None)).await
+        if self.needs_write
+            && let Err(error) = self
+                .save(|stored| (stored.was_copied_in_use, stored.created_ns) = (false, None))
+                .await
         {
             tracing::debug!(%error, "cannot write the file incarnation; the next start tries again");
         }
-        self.confirm_unwritten();
+        self.confirm_in_memory();
     }
 
     /// Counts the directory as confirmed, without writing its file.
-    pub(super) fn confirm_unwritten(&self) {
+    pub(super) fn confirm_in_memory(&self) {
         self.state.lock().is_confirmed = true;
     }
 
-    /// Raises the incarnation, so that copies from before count as old.
-    pub(super) async fn advance(self: &Arc<Self>, is_in_use: bool) -> io::Result<()> {
+    /// Raises the data directory's incarnation counter durably, so that copies from before count as old.
+    pub(super) async fn bump_incarnation(
+        self: &Arc<Self>,
+        directory_use: DirectoryUse,
+    ) -> io::Result<()> {
         let node = self.node;
         self.save(move |stored| {
             *stored.incarnations.entry(node).or_default() += 1;
-            stored.is_in_use = is_in_use;
+            stored.is_in_use = directory_use == DirectoryUse::InUse;
         })
         .await
     }
 
     /// Forgets nodes that have left, if there are too many.
-    pub(super) fn prune(&self, members: impl Fn() -> BTreeSet<NodeId>) {
+    pub(super) fn prune_incarnations(&self, members: impl Fn() -> BTreeSet<NodeId>) {
         if self.state.lock().stored.incarnations.len() > INCARNATIONS_MAX {
             let members = members();
             let incarnations = &mut self.state.lock().stored.incarnations;
@@ -355,32 +387,32 @@ impl DataDirectory {
         }
     }
 
-    /// Writes the state with a change. The change counts only once it is durable.
+    /// Writes the incarnation file with `change` applied. The state in memory changes only once that is durable.
     pub(super) async fn save(
         self: &Arc<Self>,
         change: impl Fn(&mut IncarnationState) + Send + 'static,
     ) -> io::Result<()> {
-        let folder = self.clone();
+        let data_dir = self.clone();
         let write = move || {
-            let mut file = folder.file.lock();
-            let mut next = folder.stored();
+            let mut file = data_dir.file.lock();
+            let mut next = data_dir.incarnation_state();
             change(&mut next);
             file.write(&next)?;
-            change(&mut folder.state.lock().stored);
+            change(&mut data_dir.state.lock().stored);
             Ok(())
         };
         env::blocking(write).await.map_err(io::Error::other)?
     }
 
     /// Adopts the cluster identity from the metadata, unless the directory knows a newer one.
-    pub(super) fn adopt(&self, identity: Option<&Identity>) {
-        if self.state.lock().adopt(identity) {
+    pub(super) fn adopt_identity(&self, identity: Option<&Identity>) {
+        if self.state.lock().adopt_identity(identity) {
             self.changed.notify_one();
         }
     }
 
     /// Notes that records were written.
-    pub(super) fn note_progress(&self) {
+    pub(super) fn record_progress(&self) {
         if !self.has_progressed.swap(true, Ordering::AcqRel) {
             self.changed.notify_one();
         }
@@ -389,21 +421,21 @@ impl DataDirectory {
 
 impl Observer for DataDirectory {
     fn changed(&self, change: &Change) {
-        self.adopt(change.image.identity());
-        self.note_progress();
+        self.adopt_identity(change.image.identity());
+        self.record_progress();
     }
 }
 
-impl State {
+impl DirectoryState {
     fn incarnation(&self, node: NodeId) -> u64 {
         self.stored.incarnations.get(&node).copied().unwrap_or(0)
     }
 
     /// Stores `identity` if there is none yet, or if it comes from a recovery of the stored one. Returns whether it did.
-    fn adopt(&mut self, identity: Option<&Identity>) -> bool {
-        let own = self.stored.identity.as_ref();
-        let is_newer =
-            identity.is_some() && (own.is_none() || recovered_from(own, identity).is_some());
+    fn adopt_identity(&mut self, identity: Option<&Identity>) -> bool {
+        let current = self.stored.identity.as_ref();
+        let is_newer = identity.is_some()
+            && (current.is_none() || recovery_survivors(current, identity).is_some());
         if is_newer {
             self.stored.identity = identity.cloned();
         }
@@ -411,8 +443,8 @@ impl State {
     }
 
     /// Trusts a copied directory once all witnesses have been heard, and none has shown it to be old.
-    fn review_copy(&mut self) {
-        if !self.witnesses.is_empty() && self.witnesses.is_subset(&self.heard) {
+    fn trust_copy_if_witnessed(&mut self) {
+        if !self.witnesses.is_empty() && self.witnesses.is_subset(&self.responded_nodes) {
             self.replace_trust(Trust::Copied, Trust::Whole);
         }
     }
@@ -425,7 +457,7 @@ impl State {
 }
 
 /// The survivors, if `newer` was recovered from `older`. A directory without an identity is older than any recovery.
-fn recovered_from<'a>(
+fn recovery_survivors<'a>(
     older: Option<&Identity>,
     newer: Option<&'a Identity>,
 ) -> Option<&'a [NodeId]> {
@@ -433,7 +465,7 @@ fn recovered_from<'a>(
     older.is_none_or(|older| recovery.previous == Some(older.id)).then_some(&recovery.survivors)
 }
 
-fn forked(path: &Path, node: NodeId) -> String {
+fn old_copy_message(path: &Path, node: NodeId) -> String {
     format!(
         "{} is an old copy of node {node}'s data directory, and the node ran from it before the others could tell. It may hold \
          records that the cluster never saw; 'walser dump' prints them. Move the directory away, and start the node with an \
@@ -442,7 +474,7 @@ fn forked(path: &Path, node: NodeId) -> String {
     )
 }
 
-fn left_behind(path: &Path, node: NodeId) -> String {
+fn left_behind_message(path: &Path, node: NodeId) -> String {
     format!(
         "the cluster was recovered without node {node}, so {} belongs to its past. It may hold records that the cluster \
          gave up; 'walser dump' prints them. Move the directory away, and start the node with an empty one and --join",

@@ -10,10 +10,10 @@ use parking_lot::Mutex;
 use crate::ids::NodeId;
 use crate::latencies::Latencies;
 
-pub(super) const REPORT_VALID_FOR: Duration = Duration::from_secs(3);
+pub(super) const REPORT_TTL: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
-pub(super) struct Readings {
+pub(super) struct LatencyStats {
     pub limits: Mutex<Latencies>,
     pub disks: Mutex<Vec<Arc<DiskLatency>>>,
     pub timer: Latency,
@@ -24,13 +24,14 @@ pub(super) struct Readings {
 #[derive(Debug)]
 struct ReceivedReport {
     latencies: Latencies,
-    at: Duration,
+    received_at: Duration,
 }
 
-impl Readings {
+impl LatencyStats {
     /// This node's latencies: those of its slowest disk, and its quickest round trip to a voter.
-    pub(super) fn own(&self, now: Duration) -> Latencies {
-        let round_trip = self.round_trips.lock().values().filter_map(|it| it.average(now)).min();
+    pub(super) fn local(&self, now: Duration) -> Latencies {
+        let round_trip =
+            self.round_trips.lock().values().filter_map(|latency| latency.average(now)).min();
         let disks = self.disks.lock();
         Latencies {
             stall: disks.iter().map(|disk| disk.stalled_for(now)).max().unwrap_or_default(),
@@ -40,15 +41,15 @@ impl Readings {
         }
     }
 
-    pub(super) fn of_other(&self, node: NodeId, now: Duration) -> Option<Latencies> {
+    pub(super) fn of_peer(&self, node: NodeId, now: Duration) -> Option<Latencies> {
         let others = self.others.lock();
         others
             .get(&node)
-            .filter(|heard| now < heard.at + REPORT_VALID_FOR)
-            .map(|heard| heard.latencies)
+            .filter(|report| now < report.received_at + REPORT_TTL)
+            .map(|report| report.latencies)
     }
 
-    pub(super) fn heard(&self, node: NodeId, latencies: Latencies, now: Duration) {
-        self.others.lock().insert(node, ReceivedReport { latencies, at: now });
+    pub(super) fn record_report(&self, node: NodeId, latencies: Latencies, now: Duration) {
+        self.others.lock().insert(node, ReceivedReport { latencies, received_at: now });
     }
 }

@@ -4,7 +4,7 @@
 //!
 //! - With others on the list, all of them have to answer that they are empty too. Each then names the one with the
 //!   lowest address as the founder, and a node founds only if all name it. So one list never gives two clusters.
-//! - Alone on the list, it first listens for [`LISTEN_FOR`].
+//! - Alone on the list, it first listens for [`LISTEN_DURATION`].
 //!
 //! A call from a member shows that the cluster exists. The node then joins through the caller, and never founds.
 
@@ -15,23 +15,23 @@ use std::time::Duration;
 use env::Env;
 use parking_lot::Mutex;
 
-use super::addresses::{Addresses, Sender};
+use super::addresses::{Addresses, LocalIdentity};
 use super::error::QuorumError;
 use super::messages::{Envelope, Message, Reply, Response};
-use super::peers::{AskError, Peers};
+use super::peers::{PeerError, Peers};
 use super::published::PublishedImage;
 use crate::ids::NodeId;
-use crate::level::Levels;
+use crate::level::LevelRange;
 use crate::safety::Identity;
 
 /// How long a node asks if it is refused, or if a list without the node itself gives no answer at all.
-const ASK_FOR: Duration = Duration::from_secs(15);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The pause between two rounds.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a member may take to answer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Callers that are remembered. One is enough to find the cluster.
 const CALLERS_MAX: usize = 8;
@@ -51,27 +51,30 @@ pub struct Admission {
 
 /// The result of an empty node's search for its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:8610714:SeekOutcome:DiscoveryOutcome"]
 pub enum SeekOutcome {
     /// A cluster that it may join.
     Cluster(Admission),
     /// No cluster. This node founds it.
+    #[deprecated = "RN:pub:1642964:Nothing:NoCluster"]
     Nothing,
 }
 
 /// A node that looks for its cluster.
 #[derive(Debug)]
+#[deprecated = "RN:pub:1637183:Seeker:ClusterDiscovery"]
 pub struct Seeker {
     env: Env,
     peers: Peers,
-    members: Vec<String>,
-    wanted: Option<NodeId>,
+    join_addresses: Vec<String>,
+    requested_id: Option<NodeId>,
     /// Tells this process from others, under whatever name the list has it.
-    process: u128,
-    state: Mutex<State>,
+    process_id: u128,
+    state: Mutex<DiscoveryState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct DiscoveryState {
     is_listed: bool,
     founder: Option<String>,
     /// Members that took this node for one of them.
@@ -91,35 +94,34 @@ enum AddressStatus {
     Leaderless,
     /// A member whose leader has this address.
     Follows(String),
-    Refusal(String),
-    Silence(String),
+    Rejected(String),
+    Unreachable(String),
 }
 
 impl Seeker {
-    /// A node that others reach at `address`. `members` is its join list without itself, and `is_listed` says whether
-    /// it was on that list. `wanted` is the id that the operator chose.
+    /// Prepares the search for a cluster by an empty node that others reach at `address`. `join_addresses` is its join list without itself, and `is_listed` says whether it was on that list. `requested_id` is the node id that the operator chose.
     #[must_use]
     pub fn new(
         env: &Env,
         address: String,
-        members: Vec<String>,
+        join_addresses: Vec<String>,
         is_listed: bool,
-        wanted: Option<NodeId>,
+        requested_id: Option<NodeId>,
     ) -> Arc<Seeker> {
-        let sender = Sender { node: None, address, cluster_id: String::new() };
+        let sender = LocalIdentity { node: None, address, cluster_id: String::new() };
         let addresses = Addresses::new(sender, Arc::new(PublishedImage::default()), String::new());
-        let seeker = Arc::new(Seeker {
+        let discovery = Arc::new(Seeker {
             env: env.clone(),
             peers: Peers::new(env.clone(), addresses, None),
-            members,
-            wanted,
-            process: u128::from_be_bytes(env.random.id()),
-            state: Mutex::new(State { is_listed, ..State::default() }),
+            join_addresses,
+            requested_id,
+            process_id: u128::from_be_bytes(env.random.id()),
+            state: Mutex::new(DiscoveryState { is_listed, ..DiscoveryState::default() }),
         });
-        seeker
-            .link()
-            .serve(&seeker, async |seeker: Arc<Seeker>, envelope, _| seeker.answer(envelope));
-        seeker
+        discovery.link().serve(&discovery, async |discovery: Arc<Seeker>, envelope, _| {
+            discovery.handle_message(envelope)
+        });
+        discovery
     }
 
     /// The link on which the node answers while it looks for its cluster.
@@ -128,13 +130,13 @@ impl Seeker {
         &self.peers.link
     }
 
-    /// Answers a message of another node.
-    fn answer(&self, envelope: Envelope) -> Response {
+    /// Handles a message while this empty node searches for its cluster. Another empty node learns whom this one expects to found the cluster. A call from a member shows that a cluster exists, so its address is remembered.
+    fn handle_message(&self, envelope: Envelope) -> Response {
         let mut state = self.state.lock();
         let reply = match envelope.message {
-            Message::Seek { .. } => {
-                let address = self.peers.own_address().to_owned();
-                Reply::Empty { address, process: self.process, founder: state.founder.clone() }
+            Message::JoinRequest { .. } => {
+                let address = self.peers.local_address().to_owned();
+                Reply::Empty { address, process: self.process_id, founder: state.founder.clone() }
             }
             _ => {
                 let is_new =
@@ -146,7 +148,7 @@ impl Seeker {
                 Reply::Stopping
             }
         };
-        reply.unstamped()
+        reply.without_stamp()
     }
 
     /// The addresses that the node waits for, each with the reason.
@@ -155,72 +157,82 @@ impl Seeker {
         self.state.lock().obstacles.clone()
     }
 
-    /// Asks until there is a cluster to join, or it is certain that there is none.
+    /// Polls the join addresses until there is a cluster to join, or this node has to found one. Fails after being rejected for too long, or if no address responds and this node may not found a cluster.
+    #[deprecated = "RN:pub:8273682:seek:discover"]
     pub async fn seek(&self) -> Result<SeekOutcome, QuorumError> {
-        let begun = self.env.clock.monotonic();
-        let mut hopeful_at = begun;
+        let started_at = self.env.clock.monotonic();
+        let mut last_progress_at = started_at;
         loop {
-            let seen = match self.ask_all().await {
+            let statuses = match self.poll_addresses().await {
                 Ok(admission) => return Ok(SeekOutcome::Cluster(admission)),
-                Err(seen) => seen,
+                Err(statuses) => statuses,
             };
             let now = self.env.clock.monotonic();
-            if self.founds(&seen, now - begun) {
+            if self.should_found_cluster(&statuses, now - started_at) {
                 return Ok(SeekOutcome::Nothing);
             }
 
-            let refusal = seen.iter().find(|(_, seen)| matches!(seen, AddressStatus::Refusal(_)));
-            let is_silent = seen.values().all(|seen| matches!(seen, AddressStatus::Silence(_)));
+            let rejection =
+                statuses.iter().find(|(_, status)| matches!(status, AddressStatus::Rejected(_)));
+            let is_silent =
+                statuses.values().all(|status| matches!(status, AddressStatus::Unreachable(_)));
             let last_silent = if is_silent && !self.state.lock().is_listed {
-                seen.iter().next_back()
+                statuses.iter().next_back()
             } else {
                 None
             };
-            match refusal.or(last_silent) {
-                Some((address, seen)) if now - hopeful_at >= ASK_FOR => {
+            match rejection.or(last_silent) {
+                Some((address, status)) if now - last_progress_at >= JOIN_TIMEOUT => {
                     return Err(QuorumError::Join {
-                        reason: format!("{address}: {}", seen.obstacle()),
+                        reason: format!("{address}: {}", status.describe_obstacle()),
                     });
                 }
                 Some(_) => {}
-                None => hopeful_at = now,
+                None => last_progress_at = now,
             }
-            env::clock::sleep(RETRY).await;
+            env::clock::sleep(RETRY_INTERVAL).await;
         }
     }
 
-    /// Records the answers of one round, and returns whether this node founds the cluster: all others are empty too, and name it
-    /// as the founder.
-    fn founds(&self, seen: &BTreeMap<String, AddressStatus>, waited: Duration) -> bool {
-        let own_address = &self.peers.addresses.sender.address;
+    /// Records the responses of one poll of the join addresses, and returns whether this node founds the cluster: all others are empty too, and name it as the founder. The founder is the node with the lowest address.
+    ///
+    /// A node that is alone on its list first waits for calls from existing members.
+    fn should_found_cluster(
+        &self,
+        statuses: &BTreeMap<String, AddressStatus>,
+        waited: Duration,
+    ) -> bool {
+        let local_address = &self.peers.addresses.local.address;
         let mut state = self.state.lock();
-        state.is_listed |= seen.values().any(|seen| matches!(seen, AddressStatus::Itself));
-        let others = || seen.iter().filter(|(_, seen)| !matches!(seen, AddressStatus::Itself));
-        state.obstacles =
-            others().map(|(address, seen)| (address.clone(), seen.obstacle())).collect();
+        state.is_listed |= statuses.values().any(|status| matches!(status, AddressStatus::Itself));
+        let others =
+            || statuses.iter().filter(|(_, status)| !matches!(status, AddressStatus::Itself));
+        state.obstacles = others()
+            .map(|(address, status)| (address.clone(), status.describe_obstacle()))
+            .collect();
 
-        let empty = others().map(|(_, seen)| match seen {
+        let empty_nodes = others().map(|(_, status)| match status {
             AddressStatus::Empty { address, founder } => Some((address, founder)),
             _ => None,
         });
-        let Some(empty) = empty.collect::<Option<Vec<_>>>().filter(|_| state.callers.is_empty())
+        let Some(empty_nodes) =
+            empty_nodes.collect::<Option<Vec<_>>>().filter(|_| state.callers.is_empty())
         else {
             state.founder = None;
             return false;
         };
 
-        let addresses = empty.iter().map(|(address, _)| *address);
-        state.founder = addresses.chain(state.is_listed.then_some(own_address)).min().cloned();
-        let is_named = |founder: &Option<String>| founder.as_ref() == Some(own_address);
+        let addresses = empty_nodes.iter().map(|(address, _)| *address);
+        state.founder = addresses.chain(state.is_listed.then_some(local_address)).min().cloned();
+        let is_named = |founder: &Option<String>| founder.as_ref() == Some(local_address);
         is_named(&state.founder)
-            && empty.iter().all(|(_, founder)| is_named(founder))
-            && (!empty.is_empty() || waited >= LISTEN_FOR)
+            && empty_nodes.iter().all(|(_, founder)| is_named(founder))
+            && (!empty_nodes.is_empty() || waited >= LISTEN_DURATION)
     }
 
-    /// Asks the join list, the callers, and the leaders that they name. Returns the first admission, or else what each address
-    /// has shown.
-    async fn ask_all(&self) -> Result<Admission, BTreeMap<String, AddressStatus>> {
-        let mut addresses = self.members.clone();
+    /// Sends a join request to the join list, to members that have called, and to the leaders that they name. Returns the first admission, or else the status of each address.
+    async fn poll_addresses(&self) -> Result<Admission, BTreeMap<String, AddressStatus>> {
+        let mut addresses = self.join_addresses.clone();
         {
             let state = self.state.lock();
             if state.is_listed {
@@ -229,16 +241,16 @@ impl Seeker {
         }
 
         addresses.reverse();
-        let mut all = BTreeMap::new();
+        let mut statuses = BTreeMap::new();
         while let Some(address) = addresses.pop() {
-            if all.contains_key(&address) {
+            if statuses.contains_key(&address) {
                 continue;
             }
-            let seen = match self.ask(&address).await {
-                Ok(Reply::Enrolled { cluster_id, node, identity }) => {
+            let status = match self.request_join(&address).await {
+                Ok(Reply::Admitted { cluster_id, node, identity }) => {
                     return Ok(Admission { cluster_id, node, identity, leader: address });
                 }
-                Ok(Reply::Empty { process, .. }) if process == self.process => {
+                Ok(Reply::Empty { process, .. }) if process == self.process_id => {
                     AddressStatus::Itself
                 }
                 Ok(Reply::Empty { address, founder, .. }) => {
@@ -249,27 +261,27 @@ impl Seeker {
                     AddressStatus::Follows(leader)
                 }
                 Ok(_) => AddressStatus::Leaderless,
-                Err(AskError::Refused(reason)) => AddressStatus::Refusal(reason),
-                Err(error) => AddressStatus::Silence(error.to_string()),
+                Err(PeerError::RejectedByPeer(reason)) => AddressStatus::Rejected(reason),
+                Err(error) => AddressStatus::Unreachable(error.to_string()),
             };
-            all.insert(address, seen);
+            statuses.insert(address, status);
         }
-        Err(all)
+        Err(statuses)
     }
 
-    async fn ask(&self, address: &str) -> Result<Reply, AskError> {
+    async fn request_join(&self, address: &str) -> Result<Reply, PeerError> {
         self.peers
-            .ask_at(
+            .call_at(
                 address,
-                Message::Seek { node: self.wanted, levels: Levels::OWN },
-                ANSWER_WITHIN,
+                Message::JoinRequest { node: self.requested_id, levels: LevelRange::SUPPORTED },
+                REQUEST_TIMEOUT,
             )
             .await
     }
 }
 
 impl AddressStatus {
-    fn obstacle(&self) -> String {
+    fn describe_obstacle(&self) -> String {
         match self {
             AddressStatus::Itself | AddressStatus::Empty { .. } => {
                 "its data directory is empty too".to_owned()
@@ -278,11 +290,11 @@ impl AddressStatus {
                 "it knows no leader; a majority of the voters must run".to_owned()
             }
             AddressStatus::Follows(leader) => format!("its leader is {leader}"),
-            AddressStatus::Refusal(reason) | AddressStatus::Silence(reason) => reason.clone(),
+            AddressStatus::Rejected(reason) | AddressStatus::Unreachable(reason) => reason.clone(),
         }
     }
 }
 
 /// How long a node that believes to be alone listens for members of a cluster, if it has reason to doubt. They call at
 /// least once in 1.3 s.
-pub(super) const LISTEN_FOR: Duration = Duration::from_secs(2);
+pub(super) const LISTEN_DURATION: Duration = Duration::from_secs(2);

@@ -1,15 +1,14 @@
-//! Reasons for the controller to refuse an item of an operation.
+//! Reasons for the controller to reject an item of an operation.
 //!
-//! A refusal is an answer, not a failure: nothing was written for the item. The messages follow
-//! Kafka's, because administrators and tools know them. Front ends map the variant to an error code
-//! and never parse the message.
+//! Nothing was written for a rejected item. The messages follow Kafka's, because administrators and tools know them. Front ends map the variant to an error code and never parse the message.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{NodeId, TopicId};
 
-/// The reason one item was refused.
+/// The reason one item was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[deprecated = "RN:pub:1001665:Refusal:ControllerError"]
 pub enum Refusal {
     /// A topic with this name exists.
     #[error("Topic '{name}' already exists.")]

@@ -1,4 +1,4 @@
-//! Why the topology refuses what a client wants.
+//! Why the topology rejects a client's request.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,6 +6,7 @@ use super::model::Name;
 
 /// Why a request is not granted. The texts are RabbitMQ's, where it has one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[deprecated = "RN:pub:3634408:TopologyRefusal:TopologyError"]
 pub enum TopologyRefusal {
     /// Something does not exist.
     #[error("{0}")]
@@ -18,14 +19,16 @@ pub enum TopologyRefusal {
     Locked(String),
     /// The request contradicts what exists, or is past a limit.
     #[error("{0}")]
+    #[deprecated = "RN:pub:8563306:Refused:PreconditionFailed"]
     Refused(String),
 }
 
 impl TopologyRefusal {
     /// There is no such queue or exchange.
     #[must_use]
-    pub fn no(what: &str, name: &Name) -> TopologyRefusal {
-        TopologyRefusal::NotFound(format!("no {what} {name}"))
+    #[deprecated = "RN:pub:7983745:no:not_found"]
+    pub fn no(object_kind: &str, name: &Name) -> TopologyRefusal {
+        TopologyRefusal::NotFound(format!("no {object_kind} {name}"))
     }
 
     /// The queue belongs to another connection.

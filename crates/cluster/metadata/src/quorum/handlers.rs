@@ -11,10 +11,10 @@ use std::sync::atomic::Ordering;
 use link::{Members, Validity};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 
-use super::clocks::Timing;
-use super::contact::VOTER_SILENCE;
+use super::clocks::ClockSync;
+use super::contact::PRE_VOTE_TIMEOUT;
+use super::data_directory::ClusterMatch;
 use super::error::QuorumError;
-use super::folder::ClusterMatch;
 use super::join;
 use super::messages::{
     Appended, Envelope, Message, Ping, Pong, Reply, Response, WireLogId, WireVote,
@@ -26,58 +26,64 @@ use crate::files::segment;
 use crate::ids::NodeId;
 use crate::operation::Operation;
 
-/// Acts on a message of another node, if it is meant for this one.
-pub(super) async fn answer(node: Arc<Node>, envelope: Envelope, validity: Validity) -> Response {
-    if let Some(reason) = misdirected(&node, &envelope) {
-        return Reply::Refused { reason }.unstamped();
+/// Handles a quorum message from another node, unless it is meant for another node or cluster.
+///
+/// A response to a member carries a stamp: the cluster identity and the incarnations of data directories that this node knows.
+pub(super) async fn handle_message(
+    node: Arc<Node>,
+    envelope: Envelope,
+    validity: Validity,
+) -> Response {
+    if let Some(reason) = rejection_reason(&node, &envelope) {
+        return Reply::Rejected { reason }.without_stamp();
     }
 
     let reply = match observe_peer(&node, &envelope) {
-        _ if node.has_left.load(Ordering::Acquire) || node.folder.is_halted() => {
-            return Reply::Stopping.unstamped();
+        _ if node.has_left.load(Ordering::Acquire) || node.data_dir.is_halted() => {
+            return Reply::Stopping.without_stamp();
         }
         ClusterMatch::Different => {
-            return Reply::Refused { reason: stranger(&node, &envelope) }.unstamped();
+            return Reply::Rejected { reason: handle_foreign_cluster(&node, &envelope) }
+                .without_stamp();
         }
         ClusterMatch::LeftBehind => {
-            Reply::Refused { reason: "the cluster was recovered without it".to_owned() }
+            Reply::Rejected { reason: "the cluster was recovered without it".to_owned() }
         }
-        ClusterMatch::Same => match act(&node, &envelope, validity).await {
+        ClusterMatch::Same => match dispatch_message(&node, &envelope, validity).await {
             Ok(reply) => reply,
-            Err(error) => return Reply::Failed { reason: error.to_string() }.unstamped(),
+            Err(error) => return Reply::Failed { reason: error.to_string() }.without_stamp(),
         },
     };
-    reply.stamped(node.folder.stamp())
+    reply.with_stamp(node.data_dir.stamp())
 }
 
 /// Checks whether the sender of a message belongs to this cluster. If so, records its address and that it is alive.
 fn observe_peer(node: &Node, envelope: &Envelope) -> ClusterMatch {
     let stamp = Some(&envelope.stamp);
-    let Some(from) = envelope.from else { return ClusterMatch::Same };
-    let cluster_match = node.folder.observe_peer(Some(from), stamp);
+    let Some(sender) = envelope.from else { return ClusterMatch::Same };
+    let cluster_match = node.data_dir.observe_peer(Some(sender), stamp);
     if cluster_match == ClusterMatch::Same {
-        node.peers.heard(from, &envelope.address);
-        node.peers.note(from, Reach::of(stamp));
-        node.sessions.heard(from, node.contact.now());
+        node.peers.record_address(sender, &envelope.address);
+        node.peers.record_reachability(sender, Reach::of(stamp));
+        node.sessions.record_message(sender, node.contact.now());
     }
     cluster_match
 }
 
-/// The reason to refuse a message: it is for another node or cluster, or its sender uses an id that is taken. `None` if it is in
-/// order.
-fn misdirected(node: &Node, envelope: &Envelope) -> Option<String> {
-    let own = node.peers.addresses.cluster_id();
-    let theirs = &envelope.cluster_id;
-    if node.peers.own_address().is_empty() {
+/// The reason to reject a message: it is for another node or cluster, or its sender uses an id that is taken. `None` if it is valid.
+fn rejection_reason(node: &Node, envelope: &Envelope) -> Option<String> {
+    let local_cluster = node.peers.addresses.cluster_id();
+    let sender_cluster = &envelope.cluster_id;
+    if node.peers.local_address().is_empty() {
         return Some(
             "this node takes no other nodes, because it has no listener for them".to_owned(),
         );
     }
 
-    if !own.is_empty() && !theirs.is_empty() && own != *theirs {
+    if !local_cluster.is_empty() && !sender_cluster.is_empty() && local_cluster != *sender_cluster {
         return Some(format!(
-            "this node belongs to cluster {own}, not to {theirs}; {}",
-            stranger(node, envelope)
+            "this node belongs to cluster {local_cluster}, not to {sender_cluster}; {}",
+            handle_foreign_cluster(node, envelope)
         ));
     }
 
@@ -86,9 +92,10 @@ fn misdirected(node: &Node, envelope: &Envelope) -> Option<String> {
     }
 
     if let Some(from) = envelope.from
-        && node.leadership().leads
-        && node.sessions.get(from).is_some_and(|session| session.answers(node.contact.now()))
-        && let Some(address) = node.peers.address(from).filter(|known| *known != envelope.address)
+        && node.leadership().is_leader
+        && node.sessions.get(from).is_some_and(|session| session.is_responsive(node.contact.now()))
+        && let Some(address) =
+            node.peers.address(from).filter(|current| *current != envelope.address)
     {
         return Some(format!("node {from} is running already at {address}"));
     }
@@ -99,8 +106,8 @@ fn misdirected(node: &Node, envelope: &Envelope) -> Option<String> {
 
 /// Handles a call from a node of another cluster, and returns the reason to give it. If the caller takes this node for a member,
 /// logs advice for the operator, or halts if this node has founded its own cluster by mistake.
-fn stranger(node: &Node, envelope: &Envelope) -> String {
-    let dir = node.folder.path.display();
+fn handle_foreign_cluster(node: &Node, envelope: &Envelope) -> String {
+    let dir = node.data_dir.path.display();
     let caller = &envelope.address;
     let advice = format!(
         "the node at {caller} takes this one for a member of its cluster, but {dir} belongs to another cluster. If this \
@@ -110,68 +117,73 @@ fn stranger(node: &Node, envelope: &Envelope) -> String {
     );
 
     if envelope.to.is_some() && node.yields_to_other_cluster() {
-        node.folder.doubt();
-        node.folder.halt(advice);
+        node.data_dir.mark_as_copy();
+        node.data_dir.halt(advice);
     } else if envelope.to.is_some()
-        && node.stranger.lock().replace((caller.clone(), node.contact.now())).is_none()
+        && node.foreign_caller.lock().replace((caller.clone(), node.contact.now())).is_none()
     {
         tracing::error!("{advice}");
     }
-    format!("the data directory {dir} at {} belongs to another cluster", node.peers.own_address())
+    format!("the data directory {dir} at {} belongs to another cluster", node.peers.local_address())
 }
 
-/// Carries out a message from a node of this cluster.
-async fn act(
+/// Carries out a message from a node of this cluster: a Raft RPC, a heartbeat, a step of joining, or a forwarded operation.
+async fn dispatch_message(
     node: &Arc<Node>,
     envelope: &Envelope,
     validity: Validity,
 ) -> Result<Reply, QuorumError> {
     let from = envelope.from;
     Ok(match &envelope.message {
-        Message::Seek { node: wanted, levels } => {
-            join::enrol(node, *wanted, &envelope.address, *levels)
+        Message::JoinRequest { node: requested_id, levels } => {
+            join::handle_join_request(node, *requested_id, &envelope.address, *levels)
         }
         Message::Probe => Reply::Probed {
-            last: node.last_entry(),
+            last: node.last_log_id(),
             has_leader: node.has_leader(),
-            may_vote: node.folder.may_vote(),
+            may_vote: node.data_dir.may_vote(),
         },
-        Message::Vote { .. } if !node.folder.may_vote() => Reply::Refused {
+        // A node that may have lost data may have forgotten its earlier votes.
+        Message::Vote { .. } if !node.data_dir.may_vote() => Reply::Rejected {
             reason: format!("node {} does not vote until it has caught up", node.id),
         },
         Message::Append { vote, .. } | Message::Snapshot { vote, .. }
-            if !node.folder.may_vote() && !node.contact.is_confirmed(*vote) =>
+            if !node.data_dir.may_vote() && !node.contact.is_confirmed(*vote) =>
         {
-            Reply::Refused {
+            Reply::Rejected {
                 reason: "a majority of the other voters has to confirm the leader first".to_owned(),
             }
         }
-        Message::Hello => join::welcome(node, from, &envelope.address),
+        Message::Hello => join::handle_hello(node, from, &envelope.address),
         Message::Leaving => {
             if let Some(from) = from {
-                node.sessions.gone(from);
+                node.sessions.record_exit(from);
                 if node.leadership().leader == Some(from) {
-                    node.contact.leader_gone();
+                    node.contact.record_leader_exit();
                 }
             }
-            Reply::Noted
+            Reply::Ack
         }
-        Message::Ping(ping, timing) => pong(node, from, ping, timing.clone()).await?,
-        Message::Latencies(theirs) => {
+        Message::Ping(ping, clock_sync) => {
+            handle_ping(node, from, ping, clock_sync.clone()).await?
+        }
+        Message::Latencies(peer_latencies) => {
             let now = node.contact.now();
             if let Some(from) = from {
-                node.readings.heard(from, *theirs, now);
+                node.latencies.record_report(from, *peer_latencies, now);
             }
-            Reply::Latencies(node.readings.own(now))
+            Reply::Latencies(node.latencies.local(now))
         }
         Message::Announce { version } => {
-            node.note_version(*version);
-            Reply::Noted
+            node.record_peer_version(*version);
+            Reply::Ack
         }
-        Message::Canvass { last } => Reply::WouldElect(would_elect(node, from, *last)),
-        Message::Vote { vote, last } => {
-            let request = VoteRequest::new(Vote::from(*vote), last.map(LogId::from));
-            let response = node.raft.vote(request).await.map_err(|error| failed(&error))?;
+        Message::PreVote { last: last_log_id } => {
+            Reply::PreVoteGranted(grants_pre_vote(node, from, *last_log_id))
+        }
+        Message::Vote { vote, last: last_log_id } => {
+            let request = VoteRequest::new(Vote::from(*vote), last_log_id.map(LogId::from));
+            let response = node.raft.vote(request).await.map_err(|error| storage_error(&error))?;
             Reply::Voted {
                 vote: WireVote::from(&response.vote),
                 granted: response.vote_granted,
@@ -179,7 +191,7 @@ async fn act(
             }
         }
         Message::Append { vote, previous, committed, entries: body } => {
-            let entries = if body.is_empty() { Vec::new() } else { entries(body)? };
+            let entries = if body.is_empty() { Vec::new() } else { decode_entries(body)? };
             let log_ids = entries.iter().map(|entry| WireLogId::from(entry.log_id));
             check_history(node, *vote, log_ids.chain(*previous).chain(*committed))?;
             let request = AppendEntriesRequest {
@@ -189,9 +201,9 @@ async fn act(
                 leader_commit: committed.map(LogId::from),
             };
 
-            node.contact.appended();
+            node.contact.record_append();
             let response =
-                node.raft.append_entries(request).await.map_err(|error| failed(&error))?;
+                node.raft.append_entries(request).await.map_err(|error| storage_error(&error))?;
             Reply::Appended(match response {
                 AppendEntriesResponse::Success => Appended::All,
                 AppendEntriesResponse::PartialSuccess(id) => {
@@ -203,16 +215,18 @@ async fn act(
                 }
             })
         }
-        Message::Snapshot { vote, position, is_last, piece } => {
-            let vote = node.incoming.take(node, *vote, *position, piece, *is_last).await?;
+        Message::Snapshot { vote, position, is_last, chunk } => {
+            let vote = node
+                .incoming_snapshot
+                .receive_chunk(node, *vote, *position, chunk, *is_last)
+                .await?;
             Reply::SnapshotTaken { vote }
         }
-        Message::Submit(operation) => submit(node, operation, validity).await,
+        Message::Submit(operation) => handle_forwarded_operation(node, operation, validity).await,
     })
 }
 
-/// Halts the node if its leader lacks an entry that is committed here, which shows in one of the leader's `log_ids`. openraft
-/// would take that for impossible, and mix the two histories.
+/// Halts the node if the Raft leader lacks an entry that is committed here, which shows in one of the leader's `log_ids`. That happens when a node runs from an old copy of its disk. openraft would take it for impossible, and mix the two histories.
 pub(super) fn check_history(
     node: &Node,
     vote: WireVote,
@@ -220,8 +234,8 @@ pub(super) fn check_history(
 ) -> Result<(), QuorumError> {
     let committed = node.raft.data_metrics().borrow().last_applied.map(WireLogId::from);
     let is_deposed = || vote < WireVote::from(&node.raft.server_metrics().borrow().vote);
-    let Some(committed) =
-        committed.filter(|it| log_ids.any(|log_id| log_id.contradicts(*it)) && !is_deposed())
+    let Some(committed) = committed
+        .filter(|committed| log_ids.any(|log_id| log_id.contradicts(*committed)) && !is_deposed())
     else {
         return Ok(());
     };
@@ -231,22 +245,22 @@ pub(super) fn check_history(
          old copy; only you know which data directories were restored. Nothing was changed here. To keep this directory's history, \
          stop the others, start this node, and run 'walser cluster recover'. To give it up, move the directory away and \
          start with an empty one and --join",
-        node.folder.path.display(),
+        node.data_dir.path.display(),
         committed.index,
         vote.node
     );
-    node.folder.halt(reason.clone());
+    node.data_dir.halt(reason.clone());
     Err(QuorumError::Halted { reason })
 }
 
-fn entries(body: &[u8]) -> Result<Vec<super::types::Entry>, QuorumError> {
-    let refuse = |reason: String| QuorumError::Message { reason };
+fn decode_entries(body: &[u8]) -> Result<Vec<super::types::Entry>, QuorumError> {
+    let invalid = |reason: String| QuorumError::Message { reason };
     let (frame, _) =
-        segment::frame(body).ok_or_else(|| refuse("its entries are damaged".to_owned()))?;
-    segment::entries(frame).map_err(refuse)
+        segment::read_frame(body).ok_or_else(|| invalid("its entries are damaged".to_owned()))?;
+    segment::decode_entries(frame).map_err(invalid)
 }
 
-fn failed(error: &impl std::fmt::Display) -> QuorumError {
+fn storage_error(error: &impl std::fmt::Display) -> QuorumError {
     QuorumError::Storage { reason: error.to_string() }
 }
 
@@ -254,11 +268,11 @@ fn failed(error: &impl std::fmt::Display) -> QuorumError {
 /// for which it may trust that the cluster has not fenced it.
 ///
 /// Fails if this node can no longer follow, so that it does not look as if it did.
-async fn pong(
+async fn handle_ping(
     node: &Node,
     from: Option<NodeId>,
     ping: &Ping,
-    timing: Timing,
+    clock_sync: ClockSync,
 ) -> Result<Reply, QuorumError> {
     node.check_running()?;
     let vote = WireVote::from(&node.raft.server_metrics().borrow().vote);
@@ -266,15 +280,15 @@ async fn pong(
 
     if let Some(from) = from.filter(|from| (ping.term, *from) >= (vote.term, vote.node)) {
         // Before the contact begins, so that a starting node serves nobody with a wrong time.
-        node.clock.follow(node.id, timing);
+        node.clock.apply_sync(node.id, clock_sync);
 
         // Also before the contact is extended: another node may act on this version already.
-        node.note_version(ping.version);
+        node.record_peer_version(ping.version);
 
         // The echo returns this node's clock reading from the last pong that the leader has seen. The contact counts from then, so a
         // ping that was delayed extends nothing.
-        node.contact.pinged_by((ping.term, from), ping.echo);
-        node.contact.heard(ping.echo, ping.version, version);
+        node.contact.record_pinging_leader((ping.term, from), ping.echo);
+        node.contact.record_ping(ping.echo, ping.version, version);
         node.members_from_leader.lock().clone_from(&ping.members);
 
         // Pings come regularly, so they also serve as the timer for snapshots of the metadata log.
@@ -285,38 +299,47 @@ async fn pong(
     Ok(Reply::Pong(pong, node.clock.read()))
 }
 
-/// Whether this voter would elect the node `from` now, whose log ends with the entry `last`.
-fn would_elect(node: &Node, from: Option<NodeId>, last: Option<WireLogId>) -> bool {
+/// Answers a Raft pre-vote: whether this voter would elect `candidate` now, whose log ends with `candidate_last`. It would not while it still has a leader.
+fn grants_pre_vote(
+    node: &Node,
+    candidate: Option<NodeId>,
+    candidate_last: Option<WireLogId>,
+) -> bool {
     let leadership = node.leadership();
-    let has_leader = if leadership.leads {
+    let has_leader = if leadership.is_leader {
         !node.contact.is_lost()
     } else {
         leadership.leader.is_some()
-            && leadership.leader != from
-            && !node.contact.leader_lost(VOTER_SILENCE)
+            && leadership.leader != candidate
+            && !node.contact.is_leader_lost(PRE_VOTE_TIMEOUT)
     };
 
-    let own_last = node.last_entry();
-    // If two candidates canvass each other, the one with the shorter log, or else the lower id, gives way.
-    let gives_way = !node.candidacy.now() || (last, from) > (own_last, Some(node.id));
+    let local_last = node.last_log_id();
+    // If two candidates ask each other, the one with the shorter log, or else the lower id, gives way.
+    let gives_way =
+        !node.candidacy.is_active() || (candidate_last, candidate) > (local_last, Some(node.id));
     !has_leader
-        && last >= own_last
+        && candidate_last >= local_last
         && gives_way
-        && node.folder.may_vote()
+        && node.data_dir.may_vote()
         && node.check_running().is_ok()
 }
 
-/// Carries out an operation that another node forwards.
-async fn submit(node: &Node, operation: &Operation, validity: Validity) -> Reply {
-    if !node.leads() {
-        return Reply::Refused { reason: format!("node {} does not lead the quorum", node.id) };
+/// Carries out an operation that another node has forwarded to this leader. After the removal of a broker, also waits until that is no voter.
+async fn handle_forwarded_operation(
+    node: &Node,
+    operation: &Operation,
+    validity: Validity,
+) -> Reply {
+    if !node.leads_with_majority() {
+        return Reply::Rejected { reason: format!("node {} does not lead the quorum", node.id) };
     }
 
-    let result = node.decide_with(operation.clone(), validity).await;
+    let result = node.submit_as_leader_with(operation.clone(), validity).await;
     if let (Operation::UnregisterBroker { node: removed }, Ok(_)) =
-        (operation.unconditional(), &result)
+        (operation.without_user(), &result)
     {
-        node.take_vote(*removed).await;
+        node.remove_voter(*removed).await;
     }
-    Reply::Submitted(Box::new(result.map_err(super::messages::Fault::from)))
+    Reply::Submitted(Box::new(result.map_err(super::messages::ForwardError::from)))
 }

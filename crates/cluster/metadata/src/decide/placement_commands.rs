@@ -1,0 +1,279 @@
+//! Decides the requests of operators and the balancer about the placement of replicas. [`crate::balance`] plans the moves.
+//!
+//! The balancer works from an image that may be old, so each of its proposals is checked again here.
+
+use super::balancing::{set_balancer_state, set_placement_mode, start_rebalance};
+use super::brokers;
+use super::changes::DecisionContext;
+use super::checks::{self, find_partition, invalid_request};
+use super::defaults::Defaults;
+use super::moves;
+use super::pending_changes::PendingChanges;
+use super::reconcile;
+use super::replica_problems;
+use crate::controller_error::Refusal;
+use crate::ids::NodeId;
+use crate::image::Image;
+use crate::image::topic::{PartitionImage, Reassignment, TopicImage};
+use crate::placement_control::{Balancing, Move, Placing, Reason, Round, Service, Steer};
+use crate::record::MetadataRecord;
+
+/// A node that has not begun to stop after this time is counted on again.
+const STOP_RESERVED_MS: i64 = 60_000;
+
+/// The record that reserves the shutdown of `node` for a while, so that two nodes do not stop at once. Fails if another node has begun to stop that the caller did not list in `known_stopping`.
+pub(super) fn reserve_stop(
+    image: &Image,
+    node: NodeId,
+    now_ms: i64,
+    known_stopping: &[NodeId],
+) -> Result<MetadataRecord, Refusal> {
+    match image
+        .stopping_beside(node, now_ms)
+        .into_iter()
+        .find(|other| !known_stopping.contains(other))
+    {
+        Some(other) => Err(invalid_request(format!("Node {other} has just begun to stop."))),
+        None => {
+            let epoch = image.node_epoch(node);
+            let until_ms = now_ms + STOP_RESERVED_MS;
+            Ok(MetadataRecord::StopReserved { node, epoch, until_ms })
+        }
+    }
+}
+
+/// Decides a command that manages brokers or the balancing of replicas, such as draining a broker or starting reassignments, and appends its records to `draft`.
+pub(super) fn decide_placement_command(
+    draft: &mut PendingChanges,
+    command: &Steer,
+) -> Result<(), Refusal> {
+    let view @ DecisionContext { image, .. } = draft.context();
+
+    let balancer = image.balancing();
+    let records = match command {
+        Steer::Serve(node, state) => {
+            let records = set_service_state(view, *node, *state)?;
+            draft.append(records);
+            draft.context().move_leaders_from(*node)
+        }
+        Steer::Demote(node, symptom) => {
+            image.broker(*node).ok_or(Refusal::UnknownBroker { node: *node })?;
+            draft.append(vec![MetadataRecord::Demotion { node: *node, symptom: *symptom }]);
+            draft.context().move_leaders_from(*node)
+        }
+        Steer::SetFactor(name, factor) => set_replication_factor(view, name, *factor)?,
+        Steer::Pause(is_paused) => {
+            set_balancer_state(image, Balancing { is_paused: *is_paused, ..balancer })
+        }
+        Steer::Begin(trigger) => start_rebalance(view, *trigger),
+        Steer::End => {
+            let is_off = balancer.round == Some(Round::Due) && !view.defaults.balances(image);
+            // A rebalance ends only once the controller has no leaders left to spread.
+            let is_over = is_off || reconcile::reconcile_partitions(view).is_empty();
+            let trigger = if is_over { None } else { balancer.round };
+            set_balancer_state(image, Balancing { round: trigger, ..balancer })
+        }
+        Steer::Move(moves) => {
+            // An outdated move is left out. The next plan takes the reason into account.
+            draft.decide_each_in_context(moves, |view, proposal| {
+                begin_move(view, proposal).map(|records| (records, ()))
+            });
+            Vec::new()
+        }
+        Steer::Dismiss(node) if may_leave(image, view.defaults, *node) => {
+            brokers::unregister(view, *node)?.0
+        }
+        Steer::Dismiss(node) => {
+            return Err(invalid_request(format!("Node {node} is still needed.")));
+        }
+        Steer::Report(node, epoch, problem) => {
+            checks::check_broker_epoch(image, *node, *epoch)?;
+            return replica_problems::handle_problem_report(draft, *node, problem);
+        }
+    };
+    draft.append(records);
+    Ok(())
+}
+
+/// The nodes that are not leaving.
+fn remaining_nodes(image: &Image) -> impl Iterator<Item = NodeId> {
+    image.brokers().map(|broker| broker.id).filter(|node| image.service(*node) != Service::Leaving)
+}
+
+/// The partitions with a replica on `node`.
+fn partitions_on(
+    image: &Image,
+    node: NodeId,
+) -> impl Iterator<Item = (&TopicImage, i32, &PartitionImage)> {
+    let partitions = image.topics_by_id().flat_map(|topic| {
+        (0..)
+            .zip(&topic.partitions)
+            .map(move |(partition_index, partition)| (&**topic, partition_index, partition))
+    });
+    partitions.filter(move |(.., partition)| partition.replicas.contains(&node))
+}
+
+/// The `min.insync.replicas` that a partition would have in a cluster of `node_count` brokers. Without a fixed replication factor, its replicas shrink with the cluster.
+fn min_isr_with_node_count(
+    DecisionContext { image, defaults }: DecisionContext<'_>,
+    topic: &TopicImage,
+    partition_index: i32,
+    node_count: usize,
+) -> usize {
+    let factor = topic.factor(partition_index);
+    defaults.min_in_sync_with(
+        image,
+        topic,
+        if topic.fixed_factor { factor } else { factor.min(node_count) },
+    )
+}
+
+/// The records that mark a broker as serving, drained or leaving. It may not leave if it is the last broker, or if a topic would be left with fewer replicas than its `min.insync.replicas`.
+fn set_service_state(
+    view @ DecisionContext { image, .. }: DecisionContext<'_>,
+    node: NodeId,
+    state: Service,
+) -> Result<Vec<MetadataRecord>, Refusal> {
+    image.broker(node).ok_or(Refusal::UnknownBroker { node })?;
+    let old_state = image.service(node);
+    if old_state == state {
+        return Ok(Vec::new());
+    }
+    if old_state == Service::Leaving && state == Service::Drained {
+        return Err(invalid_request(format!(
+            "Node {node} is being removed. Undrain it to end that."
+        )));
+    }
+
+    if state == Service::Leaving {
+        let remaining_count = remaining_nodes(image).filter(|other| *other != node).count();
+        if remaining_count == 0 {
+            return Err(invalid_request(format!("Node {node} is the last node that stays.")));
+        }
+
+        let would_lack_replicas = |&(topic, partition_index, _): &(&TopicImage, i32, _)| {
+            topic.factor(partition_index) > remaining_count
+                && min_isr_with_node_count(view, topic, partition_index, remaining_count)
+                    > remaining_count
+        };
+        if let Some((topic, ..)) = partitions_on(image, node).find(would_lack_replicas) {
+            return Err(invalid_request(format!(
+                "Without node {node}, the topic {} has fewer replicas than its min.insync.replicas. Add a node first, or lower its replication factor and that setting.",
+                topic.name
+            )));
+        }
+    }
+
+    let mut records = vec![MetadataRecord::Service { node, service: state }];
+    // Its replicas may have moved away already, so rebalance.
+    if old_state == Service::Leaving {
+        records.extend(start_rebalance(view, Round::Asked));
+    }
+    Ok(records)
+}
+
+/// Whether a node that is leaving can be unregistered now. It may still hold replicas that no other node can take, if enough
+/// others are in sync: at least two, where two nodes stay.
+#[must_use]
+pub fn may_leave(image: &Image, defaults: &Defaults, node: NodeId) -> bool {
+    let view = DecisionContext { image, defaults };
+    let remaining = Vec::from_iter(remaining_nodes(image));
+    let is_replica_dispensable =
+        |(topic, partition_index, partition): (&TopicImage, i32, &PartitionImage)| {
+            let in_sync = remaining
+                .iter()
+                .filter(|other| partition.isr.contains(other) && image.is_alive(**other));
+            !topic.reassignments.contains_key(&partition_index)
+                && remaining.iter().all(|other| partition.replicas.contains(other))
+                && in_sync.count()
+                    >= min_isr_with_node_count(view, topic, partition_index, remaining.len())
+                        .max(remaining.len().min(2))
+        };
+    image.service(node) == Service::Leaving
+        && !remaining.is_empty()
+        && partitions_on(image, node).all(is_replica_dispensable)
+}
+
+/// The records that set a topic's replication factor, which the balancer then carries out. Rejects a factor above the number of brokers or below `min.insync.replicas`.
+fn set_replication_factor(
+    DecisionContext { image, defaults }: DecisionContext<'_>,
+    name: &str,
+    factor: u16,
+) -> Result<Vec<MetadataRecord>, Refusal> {
+    let topic = image.topic(name).ok_or_else(|| Refusal::UnknownTopic { name: name.to_owned() })?;
+    let requested = usize::from(factor);
+    let node_count = remaining_nodes(image).count();
+    let min_isr = defaults.min_in_sync_with(image, topic, requested);
+    let reason = if requested > node_count {
+        format!(
+            "The replication factor cannot be {requested}, because the number of nodes is {node_count}."
+        )
+    } else if requested < min_isr {
+        format!(
+            "The replication factor cannot be {requested}, because min.insync.replicas is {min_isr}."
+        )
+    } else {
+        let fixed_record =
+            (!topic.fixed_factor).then_some(MetadataRecord::FixedFactor { topic: topic.id });
+        return Ok(fixed_record
+            .into_iter()
+            .chain(set_placement_mode(topic, Placing::Factor(factor)))
+            .collect());
+    };
+    Err(Refusal::InvalidReplicationFactor { reason })
+}
+
+/// The records that begin or cancel a reassignment that the balancer proposes. Empty if the proposal is outdated, or would override a manual assignment although no broker of it is leaving.
+fn begin_move(
+    view @ DecisionContext { image, .. }: DecisionContext<'_>,
+    proposal: &Move,
+) -> Result<Vec<MetadataRecord>, Refusal> {
+    let (topic, partition) = find_partition(image, proposal.topic, proposal.partition)?;
+    let origin = proposal.origin.clone();
+    let target = proposal.target.clone();
+    let is_cancel = proposal.reason == Reason::Cancel;
+    let is_current = match topic.reassignments.get(&proposal.partition) {
+        Some(running) => {
+            let has_all_targets = target.iter().all(|node| partition.replicas.contains(node));
+            is_cancel
+                && running.origin == origin
+                && (target == origin || (has_all_targets && target.len() == running.target.len()))
+        }
+        None => !is_cancel && partition.replicas == origin && !image.balancing().is_paused,
+    };
+
+    let is_allowed = topic.placing != Placing::Pinned
+        || origin.iter().any(|node| image.service(*node) == Service::Leaving);
+    if !is_current
+        || !is_allowed
+        || target.is_empty()
+        || !proposal.added().all(|node| image.accepts_replicas(node))
+    {
+        return Ok(Vec::new());
+    }
+
+    let action = if is_cancel { moves::MoveAction::Cancel } else { moves::MoveAction::Start };
+    let mut records = moves::apply_reassignment(
+        view,
+        topic,
+        proposal.partition,
+        partition,
+        Reassignment { origin, target },
+        action,
+    )?;
+
+    for &(node, directory) in &proposal.directories {
+        // A replica in its node's first directory needs no record.
+        let is_extra_directory =
+            image.directories(node).iter().skip(1).any(|listed| listed.id == directory);
+        if is_extra_directory && proposal.added().any(|added| added == node) {
+            records.push(MetadataRecord::PartitionDirectory {
+                topic: topic.id,
+                partition: proposal.partition,
+                node,
+                directory,
+            });
+        }
+    }
+    Ok(records)
+}
