@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use access::Policy;
 
-/// What a shard may ask about users.
+/// Gives a coordinator shard access to the ACLs and permissions of users.
 pub trait Accounts: Send + Sync {
     /// The access policy in the current metadata, which has the ACLs.
     fn policy(&self) -> Arc<Policy>;
 
     /// Whether a principal may publish or read anything.
+    #[deprecated = "RN:pub:8135442:has_rights:has_permissions"]
     fn has_rights(&self, principal: &str) -> bool;
 }
 

@@ -8,6 +8,7 @@ use records::{ProducerEpoch, ProducerId};
 
 /// The driver's id of a request that is not answered yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[deprecated = "RN:pub:6174515:Token:RequestToken"]
 pub struct Token(pub u64);
 
 /// The result of a request or of a tick.
@@ -24,11 +25,12 @@ pub struct Effects {
     pub records: Vec<CoordinatorRecord>,
     /// The records belong to this producer's transaction, so they are appended as its batch.
     pub transaction: Option<(ProducerId, ProducerEpoch)>,
-    /// Replies to release once `records` are durable; at once if there are no records and no `barrier`.
+    /// Replies to release once `records` are durable; at once if there are no records and `awaits_earlier_appends` is false.
     pub replies: Vec<(Token, GroupReply)>,
     /// The replies show state that earlier records wrote, such as an offset or an assignment. Hold them
     /// until all earlier appends of this shard are durable, else a client sees state that a crash may
     /// undo.
+    #[deprecated = "RN:pub:2124430:barrier:awaits_earlier_appends"]
     pub barrier: bool,
 }
 

@@ -1,7 +1,7 @@
 //! Errors of group requests. The variants are named after Kafka's error codes, and the front end maps
 //! them one to one.
 
-/// Why a group request, or a part of it, was refused.
+/// Why a group request, or a part of it, was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, thiserror::Error)]
 pub enum GroupError {
     /// The shard cannot answer now: its log failed, or the shard is being closed.

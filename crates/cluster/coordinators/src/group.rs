@@ -7,14 +7,13 @@
 //! only the offsets are used. `migrate` converts between the two.
 //!
 //! Invariants:
-//! - `awaiting_join` is the number of members with a parked join; `supported` counts how many members
-//!   offer each protocol; `metadata_bytes` sums what they offer; `statics` names exactly the members
-//!   with an instance id;
+//! - `awaiting_join` is the number of members with a parked join; `protocol_support` counts how many members offer each protocol; `metadata_bytes` sums what they offer; `static_members` names exactly the members with an instance id;
 //! - `leader` names a member, or there are no members;
 //! - a join is parked only in `PreparingRebalance`, a sync only in `CompletingRebalance`;
 //! - a group has no members in `Empty`, and some in `Stable` and `CompletingRebalance`;
 //! - all members share at least one protocol.
 
+pub(crate) mod context;
 mod describe;
 pub(crate) mod join;
 pub(crate) mod member;
@@ -26,16 +25,15 @@ mod recovered;
 mod session;
 pub(crate) mod state;
 mod sync;
-pub(crate) mod turn;
 
-use self::member::{Member, duration_ms, protocols_len};
+use self::context::Context;
+use self::member::{ClassicMember, duration_ms, protocols_size};
 use self::protocol::Protocol;
-use self::state::CONSUMER;
-use self::turn::Context;
+use self::state::CONSUMER_PROTOCOL_TYPE;
 use crate::effects::Token;
 use crate::error::GroupError;
 use crate::managed::group::ManagedGroup;
-use crate::member_list::GroupMembers;
+use crate::member_list::RocketMqMembers;
 use crate::offsets::GroupOffsets;
 use crate::reply::{GroupReply, JoinRefused};
 use crate::schema::subscription;
@@ -49,9 +47,8 @@ use std::time::Duration;
 /// Which wait the join timer measures, and so what happens when it fires.
 #[derive(Clone, Copy, Debug)]
 enum JoinPhase {
-    /// The first rebalance of an empty group waits for more members. `delay` is running now, and may be
-    /// extended by up to `left`.
-    Initial { delay: Duration, left: Duration },
+    /// The first rebalance of an empty group waits for more members. `delay` is running now, and may be extended by up to `remaining`.
+    Initial { delay: Duration, remaining: Duration },
     /// Members that have not joined are removed.
     Deadline,
 }
@@ -60,24 +57,24 @@ enum JoinPhase {
 pub(crate) struct Group {
     pub(crate) id: Arc<str>,
     pub(crate) state: GroupState,
-    previous: GroupState,
+    previous_state: GroupState,
     pub(crate) generation: i32,
     pub(crate) protocol_type: Option<Arc<str>>,
     protocol_name: Option<Arc<str>>,
     leader: Option<Arc<str>>,
     pub(crate) state_since: Timestamp,
-    members: BTreeMap<Arc<str>, Member>,
+    members: BTreeMap<Arc<str>, ClassicMember>,
     /// Instance id to member id.
-    statics: BTreeMap<Arc<str>, Arc<str>>,
+    static_members: BTreeMap<Arc<str>, Arc<str>>,
     /// Member ids that were given out and have not joined.
-    pub(crate) pending: BTreeMap<Arc<str>, Timer>,
+    pub(crate) pending_members: BTreeMap<Arc<str>, Timer>,
     /// Members of this generation that have not synced yet.
     pending_sync: BTreeSet<Arc<str>>,
-    supported: BTreeMap<Arc<str>, usize>,
+    protocol_support: BTreeMap<Arc<str>, usize>,
     awaiting_join: usize,
     metadata_bytes: usize,
     /// The topics that the members are subscribed to, if the protocol type shows them.
-    pub(crate) subscribed: Option<BTreeSet<Arc<str>>>,
+    pub(crate) subscribed_topics: Option<BTreeSet<Arc<str>>>,
     /// A member joined during the initial delay, so the delay may be extended.
     new_member_added: bool,
     join_phase: JoinPhase,
@@ -85,34 +82,36 @@ pub(crate) struct Group {
     pub(crate) sync_timer: Timer,
     pub(crate) offsets_timer: Timer,
     pub(crate) offsets: GroupOffsets,
-    recoveries: SeenRecoveries,
+    seen_recoveries: SeenRecoveries,
     /// The stored record named no leader, so no member watches the topics for changes until the group rebalances.
     is_leaderless: bool,
+    /// Set while the group uses server-side assignment, as a consumer, share or streams group.
     pub(crate) managed: Option<Box<ManagedGroup>>,
-    pub(crate) member_list: Option<Box<GroupMembers>>,
+    /// The RocketMQ consumers that use this group id.
+    pub(crate) rocketmq_members: Option<Box<RocketMqMembers>>,
 }
 
 impl Group {
     /// A group without members. The first join creates one, or the first commit of a simple consumer.
-    pub(crate) fn new(id: Arc<str>, wall: Timestamp) -> Self {
+    pub(crate) fn new(id: Arc<str>, wall_time: Timestamp) -> Self {
         Self {
             id,
             state: GroupState::Empty,
-            previous: GroupState::Empty,
+            previous_state: GroupState::Empty,
             generation: 0,
             protocol_type: None,
             protocol_name: None,
             leader: None,
-            state_since: wall,
+            state_since: wall_time,
             members: BTreeMap::new(),
-            statics: BTreeMap::new(),
-            pending: BTreeMap::new(),
+            static_members: BTreeMap::new(),
+            pending_members: BTreeMap::new(),
             pending_sync: BTreeSet::new(),
-            supported: BTreeMap::new(),
+            protocol_support: BTreeMap::new(),
             awaiting_join: 0,
             metadata_bytes: 0,
-            subscribed: None,
-            recoveries: SeenRecoveries::default(),
+            subscribed_topics: None,
+            seen_recoveries: SeenRecoveries::default(),
             new_member_added: false,
             join_phase: JoinPhase::Deadline,
             join_timer: Timer::default(),
@@ -121,7 +120,7 @@ impl Group {
             offsets: GroupOffsets::default(),
             is_leaderless: false,
             managed: None,
-            member_list: None,
+            rocketmq_members: None,
         }
     }
 
@@ -131,58 +130,58 @@ impl Group {
 
     /// Whether the group has no members of any protocol.
     pub(crate) fn is_empty(&self) -> bool {
-        !self.has_kafka_members() && self.active_member_list().is_none()
+        !self.has_kafka_members() && self.active_rocketmq_members().is_none()
     }
 
     pub(crate) fn has_kafka_members(&self) -> bool {
-        self.state != GroupState::Empty || self.managed.as_ref().is_some_and(|m| !m.is_empty())
+        self.state != GroupState::Empty
+            || self.managed.as_ref().is_some_and(|managed| !managed.is_empty())
     }
 
-    /// The member list, if it has members.
-    pub(crate) fn active_member_list(&self) -> Option<&GroupMembers> {
-        self.member_list.as_deref().filter(|member_list| member_list.has_members())
+    /// The list of the group's RocketMQ consumers, if it has members other than observers.
+    pub(crate) fn active_rocketmq_members(&self) -> Option<&RocketMqMembers> {
+        self.rocketmq_members.as_deref().filter(|member_list| member_list.has_members())
     }
 
-    /// Whether the group has a member list with members or locks. Guests do not count.
-    pub(crate) fn has_member_list(&self) -> bool {
-        self.member_list.as_ref().is_some_and(|it| !it.has_only_guests())
+    /// Whether RocketMQ consumers are members of the group or hold locks in it. Observers do not count.
+    pub(crate) fn has_rocketmq_members_or_locks(&self) -> bool {
+        self.rocketmq_members.as_ref().is_some_and(|member_list| !member_list.has_only_observers())
     }
 
     pub(crate) fn uses_consumer_protocol(&self) -> bool {
-        self.protocol_type.as_deref() == Some(CONSUMER)
+        self.protocol_type.as_deref() == Some(CONSUMER_PROTOCOL_TYPE)
     }
 
-    /// Whether the group may be subscribed to `topic`. If the metadata cannot be decoded, it may be
-    /// subscribed to any topic.
+    /// Whether a member may be subscribed to `topic`, be it a RocketMQ consumer, a member with server-side assignment (`managed`) or a classic member. If the metadata of classic consumers cannot be decoded, they may be subscribed to any topic.
     pub(crate) fn is_subscribed(&self, topic: &str) -> bool {
-        if let Some(member_list) = self.active_member_list() {
+        if let Some(member_list) = self.active_rocketmq_members() {
             return member_list.is_subscribed(topic);
         }
         if let Some(managed) = &self.managed {
             return managed.is_subscribed(topic);
         }
-        self.subscribed
+        self.subscribed_topics
             .as_ref()
             .map_or_else(|| self.uses_consumer_protocol(), |topics| topics.contains(topic))
     }
 
-    /// Whether a member has subscribed to `topic`, and will commit offsets for it. A share group has queues instead.
-    pub(crate) fn reads_without_queue(&self, topic: &str) -> bool {
+    /// Whether a member is known to subscribe to `topic`, and so will commit offsets for it. A share group commits none. `managed` is set for a group with server-side assignment.
+    pub(crate) fn commits_offsets_for(&self, topic: &str) -> bool {
         match &self.managed {
             Some(managed) => {
-                managed.kind != crate::managed::Kind::Share && managed.is_subscribed(topic)
+                managed.group_type != crate::managed::Kind::Share && managed.is_subscribed(topic)
             }
             None => {
-                self.active_member_list().is_some_and(|list| list.is_subscribed(topic))
-                    || self.subscribed.as_ref().is_some_and(|topics| topics.contains(topic))
+                self.active_rocketmq_members().is_some_and(|list| list.is_subscribed(topic))
+                    || self.subscribed_topics.as_ref().is_some_and(|topics| topics.contains(topic))
             }
         }
     }
 
-    fn transition(&mut self, state: GroupState, wall: Timestamp) {
-        self.previous = self.state;
+    fn transition_to(&mut self, state: GroupState, wall_time: Timestamp) {
+        self.previous_state = self.state;
         self.state = state;
-        self.state_since = wall;
+        self.state_since = wall_time;
     }
 
     fn is_leader(&self, member_id: &str) -> bool {
@@ -190,30 +189,39 @@ impl Group {
     }
 
     fn has_all_joined(&self) -> bool {
-        self.members.len() == self.awaiting_join && self.pending.is_empty()
+        self.members.len() == self.awaiting_join && self.pending_members.is_empty()
     }
 
     /// The longest rebalance timeout of the members.
     fn rebalance_timeout(&self) -> Duration {
-        self.members.values().map(|m| duration_ms(m.rebalance_timeout_ms)).max().unwrap_or_default()
+        self.members
+            .values()
+            .map(|member| duration_ms(member.rebalance_timeout_ms))
+            .max()
+            .unwrap_or_default()
     }
 
-    /// Whether all members support one of `protocols`.
-    fn supports(&self, protocol_type: &str, protocols: &[Protocol]) -> bool {
+    /// Whether a joining member is compatible with the group: it has the group's protocol type, and all members support one of its `protocols`. An empty group accepts any that are not empty.
+    fn supports_protocols(&self, protocol_type: &str, protocols: &[Protocol]) -> bool {
         if self.state == GroupState::Empty {
             return !protocol_type.is_empty() && !protocols.is_empty();
         }
-        let all = self.members.len();
+        let member_count = self.members.len();
         self.protocol_type.as_deref() == Some(protocol_type)
-            && protocols.iter().any(|p| self.supported.get(&p.name).copied().unwrap_or(0) == all)
+            && protocols.iter().any(|protocol| {
+                self.protocol_support.get(&protocol.name).copied().unwrap_or(0) == member_count
+            })
     }
 
     /// The protocol that all members support and most of them prefer. The name breaks a tie.
     fn select_protocol(&self) -> Option<Arc<str>> {
-        let all = self.members.len();
+        let member_count = self.members.len();
         let mut votes: BTreeMap<&Arc<str>, usize> = BTreeMap::new();
         for member in self.members.values() {
-            let vote = member.protocols.iter().find(|p| self.supported.get(&p.name) == Some(&all));
+            let vote = member
+                .protocols
+                .iter()
+                .find(|offered| self.protocol_support.get(&offered.name) == Some(&member_count));
             if let Some(protocol) = vote {
                 *votes.entry(&protocol.name).or_default() += 1;
             }
@@ -221,12 +229,14 @@ impl Group {
 
         votes
             .into_iter()
-            .max_by(|(a_name, a), (b_name, b)| a.cmp(b).then_with(|| b_name.cmp(a_name)))
+            .max_by(|(a_name, a_votes), (b_name, b_votes)| {
+                a_votes.cmp(b_votes).then_with(|| b_name.cmp(a_name))
+            })
             .map(|(name, _)| Arc::clone(name))
     }
 
-    /// The subscribed topics of all members, from their metadata under the chosen protocol.
-    fn compute_subscribed(&self) -> Option<BTreeSet<Arc<str>>> {
+    /// The subscribed topics of all members, from their metadata under the chosen protocol. `None` if they are unknown: the members are no consumers, no protocol is chosen, or a member's metadata cannot be decoded.
+    fn compute_subscribed_topics(&self) -> Option<BTreeSet<Arc<str>>> {
         if !self.uses_consumer_protocol() {
             return None;
         }
@@ -258,7 +268,8 @@ impl Group {
         if !member_id.is_empty()
             && let Some(instance_id) = instance_id
         {
-            let current = self.statics.get(instance_id).ok_or(GroupError::UnknownMemberId)?;
+            let current =
+                self.static_members.get(instance_id).ok_or(GroupError::UnknownMemberId)?;
             if **current != *member_id {
                 return Err(GroupError::FencedInstanceId);
             }
@@ -266,56 +277,56 @@ impl Group {
         if self.members.contains_key(member_id) { Ok(()) } else { Err(GroupError::UnknownMemberId) }
     }
 
-    /// Adds a member's protocols to the totals in `supported` and `metadata_bytes`.
-    fn count_protocols(&mut self, protocols: &[Protocol]) {
-        self.metadata_bytes += protocols_len(protocols);
+    /// Adds a member's protocols to the totals in `protocol_support` and `metadata_bytes`.
+    fn add_protocol_support(&mut self, protocols: &[Protocol]) {
+        self.metadata_bytes += protocols_size(protocols);
         for protocol in protocols {
-            *self.supported.entry(Arc::clone(&protocol.name)).or_default() += 1;
+            *self.protocol_support.entry(Arc::clone(&protocol.name)).or_default() += 1;
         }
     }
 
-    /// Subtracts a member's protocols from the totals in `supported` and `metadata_bytes`.
-    fn discount_protocols(&mut self, protocols: &[Protocol]) {
-        self.metadata_bytes -= protocols_len(protocols);
+    /// Subtracts a member's protocols from the totals in `protocol_support` and `metadata_bytes`.
+    fn remove_protocol_support(&mut self, protocols: &[Protocol]) {
+        self.metadata_bytes -= protocols_size(protocols);
         for protocol in protocols {
-            if let Some(count) = self.supported.get_mut(&protocol.name) {
+            if let Some(count) = self.protocol_support.get_mut(&protocol.name) {
                 *count -= 1;
                 if *count == 0 {
-                    self.supported.remove(&protocol.name);
+                    self.protocol_support.remove(&protocol.name);
                 }
             }
         }
     }
 
     /// Adds a member and updates the indexes. The member becomes the leader if the group has none.
-    fn insert_member(&mut self, member: Member) {
+    fn insert_member(&mut self, member: ClassicMember) {
         if let Some(instance_id) = &member.instance_id {
-            self.statics.insert(Arc::clone(instance_id), Arc::clone(&member.id));
+            self.static_members.insert(Arc::clone(instance_id), Arc::clone(&member.id));
         }
-        self.count_protocols(&member.protocols);
-        self.awaiting_join += usize::from(member.join.is_some());
+        self.add_protocol_support(&member.protocols);
+        self.awaiting_join += usize::from(member.waiting_join.is_some());
         if self.leader.is_none() {
             self.leader = Some(Arc::clone(&member.id));
         }
         self.members.insert(Arc::clone(&member.id), member);
     }
 
-    /// Removes a member and answers its parked requests with `error`. The caller starts the rebalance.
+    /// Removes a member, and fails its waiting JoinGroup and SyncGroup requests with `error`. The caller starts the rebalance.
     fn remove_member(&mut self, context: &mut Context<'_>, member_id: &str, error: GroupError) {
         if let Some(mut member) = self.members.remove(member_id) {
-            context.timers.cancel(&mut member.session);
-            self.discount_protocols(&member.protocols);
+            context.timers.cancel(&mut member.session_timer);
+            self.remove_protocol_support(&member.protocols);
             if let Some(instance_id) = &member.instance_id {
-                self.statics.remove(instance_id);
+                self.static_members.remove(instance_id);
             }
 
-            if let Some(token) = member.join.take() {
+            if let Some(token) = member.waiting_join.take() {
                 self.awaiting_join -= 1;
-                let refused = JoinRefused { error, member_id: "".into() };
-                context.reply(token, GroupReply::Join(Err(refused)));
+                let join_error = JoinRefused { error, member_id: "".into() };
+                context.reply(token, GroupReply::Join(Err(join_error)));
             }
 
-            if let Some(token) = member.sync.take() {
+            if let Some(token) = member.waiting_sync.take() {
                 context.reply(token, GroupReply::Sync(Err(error)));
             }
         }
@@ -324,28 +335,28 @@ impl Group {
             self.leader = self.members.keys().next().cloned();
         }
 
-        self.remove_pending(context.timers, member_id);
+        self.remove_pending_member(context.timers, member_id);
         self.pending_sync.remove(member_id);
     }
 
     /// Removes a pending member and cancels its timer. Returns whether the member was pending.
-    fn remove_pending(&mut self, timers: &mut Timers, member_id: &str) -> bool {
-        self.pending.remove(member_id).map(|mut timer| timers.cancel(&mut timer)).is_some()
+    fn remove_pending_member(&mut self, timers: &mut Timers, member_id: &str) -> bool {
+        self.pending_members.remove(member_id).map(|mut timer| timers.cancel(&mut timer)).is_some()
     }
 
     /// The session timer of a member, joined or pending.
     pub(crate) fn session_timer(&mut self, member_id: &str) -> Option<&mut Timer> {
         match self.members.get_mut(member_id) {
-            Some(member) => Some(&mut member.session),
-            None => self.pending.get_mut(member_id),
+            Some(member) => Some(&mut member.session_timer),
+            None => self.pending_members.get_mut(member_id),
         }
     }
 
     /// Restarts the member's session.
-    fn touch(&mut self, context: &mut Context<'_>, member_id: &str) {
+    fn restart_session(&mut self, context: &mut Context<'_>, member_id: &str) {
         if let Some(member) = self.members.get_mut(member_id) {
             let timeout = member.session_timeout();
-            context.arm_session(&self.id, member, timeout);
+            context.arm_session_timer(&self.id, member, timeout);
         }
     }
 
@@ -354,22 +365,26 @@ impl Group {
         for timer in [&mut self.join_timer, &mut self.sync_timer, &mut self.offsets_timer] {
             timers.cancel(timer);
         }
-        for timer in self.pending.values_mut() {
+        for timer in self.pending_members.values_mut() {
             timers.cancel(timer);
         }
         for member in self.members.values_mut() {
-            timers.cancel(&mut member.session);
+            timers.cancel(&mut member.session_timer);
         }
     }
 
-    /// Answers all parked requests with `error`.
-    pub(crate) fn release(&mut self, error: GroupError, replies: &mut Vec<(Token, GroupReply)>) {
+    /// Fails the waiting JoinGroup and SyncGroup requests of all members with `error`.
+    pub(crate) fn fail_waiting_requests(
+        &mut self,
+        error: GroupError,
+        replies: &mut Vec<(Token, GroupReply)>,
+    ) {
         for member in self.members.values_mut() {
-            if let Some(token) = member.join.take() {
-                let refused = JoinRefused { error, member_id: Arc::clone(&member.id) };
-                replies.push((token, GroupReply::Join(Err(refused))));
+            if let Some(token) = member.waiting_join.take() {
+                let join_error = JoinRefused { error, member_id: Arc::clone(&member.id) };
+                replies.push((token, GroupReply::Join(Err(join_error))));
             }
-            if let Some(token) = member.sync.take() {
+            if let Some(token) = member.waiting_sync.take() {
                 replies.push((token, GroupReply::Sync(Err(error))));
             }
         }
@@ -385,7 +400,7 @@ mod check;
 #[derive(Debug, Default)]
 struct SeenRecoveries {
     /// The version of the topics at the last check.
-    version: Option<u64>,
+    topics_version: Option<u64>,
     /// The sum, over the group's partitions, of the leader epoch of each one's last recovery.
-    epochs: i64,
+    epoch_sum: i64,
 }

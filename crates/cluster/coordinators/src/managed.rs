@@ -18,17 +18,17 @@ pub(crate) mod cluster;
 mod codec;
 mod describe;
 pub(crate) mod description;
+pub(crate) mod error;
 pub(crate) mod group;
 mod heartbeat;
 pub(crate) mod kind;
 pub(crate) mod member;
+mod membership;
 pub(crate) mod messages;
 mod offsets;
 mod pattern;
 mod persist;
 mod reconcile;
-pub(crate) mod refused;
-mod roster;
 pub(crate) mod schema;
 mod share;
 pub(crate) mod share_topics;
@@ -38,12 +38,12 @@ mod topology;
 
 pub use cluster::{Assignor, Cluster, Rules, TopicShape, Topics};
 pub use description::{Description, MemberDescription};
+pub use error::Refused;
 pub use kind::Kind;
 pub use member::{
     Classic, Endpoint, Process, Profile, Source, Subscription, TaskOffsets, Unit, Units,
 };
 pub use messages::{EndpointPartitions, Heartbeat, HeartbeatReply, StreamsHeartbeat, StreamsReply};
-pub use refused::Refused;
 pub use share_topics::{ShareChange, ShareTopic, ShareTopics};
 pub use topology::{Copartition, InternalTopic, Status, Subtopology, Topology};
 

@@ -1,11 +1,11 @@
-//! The member list of a group whose members divide the partitions among themselves: who is there, their filters, and their locks.
+//! The member list of a group of RocketMQ consumers, which divide the partitions among themselves: who is there, their filters, and their locks.
 //!
 //! Members do not talk to the coordinator. The node that a member is connected to renews its membership periodically.
 //!
 //! Invariants:
 //! - a partition has at most one lock, and a change of its holder is stored before it is answered;
 //! - after a replay, every member and every lock counts as just renewed. So a new coordinator expires no lock early;
-//! - a guest, which is a consumer of a share group's queues, only appears in descriptions. It is not stored, and blocks nothing.
+//! - an observer, which is a consumer of a share group's queues, only appears in descriptions. It is not stored, and blocks nothing.
 
 mod calls;
 mod stored;
@@ -19,7 +19,7 @@ use std::time::Duration;
 
 pub use self::calls::{Answer, Attendance, Call, Commit, Filter, Filters, Member, Queue, Queues};
 pub(crate) use self::stored::MemberListKey;
-use self::stored::{Entry, put, remove};
+use self::stored::{Entry, entry_record, entry_tombstone};
 use crate::effects::record::CoordinatorRecord;
 use crate::error::GroupError;
 use crate::limits::{
@@ -33,18 +33,27 @@ use crate::timers::Timer;
 pub const RENEWAL_PERIOD: Duration = Duration::from_secs(10);
 
 /// A member expires this long after its last renewal. The clients of a dead node need 30 seconds to find another node.
-const MEMBER_TIME: Duration = Duration::from_secs(40);
+const MEMBER_TTL: Duration = Duration::from_secs(40);
 
 /// A lock expires this long after its last renewal. Clients trust a lock for half of this time.
-const LOCK_TIME: Duration = Duration::from_secs(60);
+const LOCK_TTL: Duration = Duration::from_secs(60);
 
 /// How often a member list removes expired members and locks.
 pub(crate) const SWEEP_PERIOD: Duration = Duration::from_secs(2);
 
 type Records = Vec<CoordinatorRecord>;
 
+/// How a RocketMQ client belongs to a group.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MemberRole {
+    /// It takes part in dividing the partitions.
+    Regular,
+    /// It consumes the queues of a share group, and only appears in descriptions.
+    Observer,
+}
+
 #[derive(Debug, Default)]
-pub(crate) struct GroupMembers {
+pub(crate) struct RocketMqMembers {
     members: BTreeMap<Arc<str>, MemberEntry>,
     locks: BTreeMap<Queue, Lock>,
     pub(crate) timer: Timer,
@@ -57,24 +66,24 @@ struct MemberEntry {
     queues: Queues,
     /// The connection that it has used last. `None` after a replay.
     connection: Option<u64>,
-    is_guest: bool,
-    until: Duration,
+    is_observer: bool,
+    expires_at: Duration,
 }
 
 #[derive(Debug)]
 struct Lock {
     holder: Arc<str>,
-    until: Duration,
+    expires_at: Duration,
 }
 
-impl GroupMembers {
-    /// Whether the list has members other than guests.
+impl RocketMqMembers {
+    /// Whether the list has members other than observers.
     pub(crate) fn has_members(&self) -> bool {
-        self.members.values().any(|it| !it.is_guest)
+        self.members.values().any(|entry| !entry.is_observer)
     }
 
-    /// Whether it only shows guests, and so has no effect on its group.
-    pub(crate) fn has_only_guests(&self) -> bool {
+    /// Whether it only shows observers, and so has no effect on its group.
+    pub(crate) fn has_only_observers(&self) -> bool {
         !self.has_members() && self.locks.is_empty()
     }
 
@@ -86,27 +95,28 @@ impl GroupMembers {
         self.regular_members().flat_map(|(_, filters)| filters).any(|(name, _)| **name == *topic)
     }
 
-    /// All members and guests, each with the partitions that it reads.
-    pub(crate) fn present(&self) -> impl ExactSizeIterator<Item = (&Member, &Queues)> {
-        self.members.values().map(|it| (&it.member, &it.queues))
+    /// All members and observers, each with the partitions that it reads.
+    pub(crate) fn members_and_observers(
+        &self,
+    ) -> impl ExactSizeIterator<Item = (&Member, &Queues)> {
+        self.members.values().map(|entry| (&entry.member, &entry.queues))
     }
 
-    /// The guests if `are_guests`, otherwise the regular members, each with its filters.
-    pub(crate) fn of_kind(&self, are_guests: bool) -> impl Iterator<Item = (&Member, &Filters)> {
-        let selected = self.members.values().filter(move |it| it.is_guest == are_guests);
-        selected.map(|it| (&it.member, &it.filters))
+    /// The clients with this role, each with its filters.
+    pub(crate) fn with_role(&self, role: MemberRole) -> impl Iterator<Item = (&Member, &Filters)> {
+        let is_observer = role == MemberRole::Observer;
+        let selected = self.members.values().filter(move |entry| entry.is_observer == is_observer);
+        selected.map(|entry| (&entry.member, &entry.filters))
     }
 
-    /// The members that are not guests, each with its filters.
+    /// The members that are not observers, each with its filters.
     pub(crate) fn regular_members(&self) -> impl Iterator<Item = (&Member, &Filters)> {
-        let are_guests = false;
-        self.of_kind(are_guests)
+        self.with_role(MemberRole::Regular)
     }
 
-    /// The guests, each with its filters.
-    pub(crate) fn guests(&self) -> impl Iterator<Item = (&Member, &Filters)> {
-        let are_guests = true;
-        self.of_kind(are_guests)
+    /// The observers, each with its filters.
+    pub(crate) fn observers(&self) -> impl Iterator<Item = (&Member, &Filters)> {
+        self.with_role(MemberRole::Observer)
     }
 
     /// A number that changes with the set of members.
@@ -121,74 +131,92 @@ impl GroupMembers {
         all.into_iter().cloned().collect()
     }
 
-    /// Adds a member or guest, or renews it. Writes a record if a member is new or has changed.
-    pub(crate) fn attend(
+    /// Adds a RocketMQ client to the group, or renews its membership. Writes a record if a regular member is new or has changed. An observer (a consumer of share-group queues) is only listed, and not stored. Fails if a limit is exceeded.
+    pub(crate) fn register(
         &mut self,
         group: &str,
         now: Duration,
-        attendance: Attendance,
+        registration: Attendance,
         records: &mut Records,
     ) -> Result<(), GroupError> {
-        let Attendance { member, queues, mut filters, connection, is_renewal, is_guest } =
-            attendance;
+        let Attendance {
+            member,
+            queues,
+            mut filters,
+            connection,
+            is_renewal,
+            is_guest: is_observer,
+        } = registration;
         let existing = self.members.get(&member.id);
 
         // Ignore a renewal for an old connection that nobody has closed: the member has moved to a newer one.
         if is_renewal
-            && existing.is_some_and(|it| it.connection.is_some_and(|last| last != connection))
+            && existing.is_some_and(|entry| {
+                entry.connection.is_some_and(|last_connection| last_connection != connection)
+            })
         {
             return Ok(());
         }
-        if is_guest && existing.is_some_and(|it| !it.is_guest) {
+        if is_observer && existing.is_some_and(|entry| !entry.is_observer) {
             return Err(GroupError::InconsistentGroupProtocol);
         }
 
-        let existing = existing.filter(|it| it.is_guest == is_guest);
-        if existing.is_none() && self.of_kind(is_guest).count() >= MEMBER_LIST_MEMBERS_MAX {
+        let existing = existing.filter(|entry| entry.is_observer == is_observer);
+        let role = if is_observer { MemberRole::Observer } else { MemberRole::Regular };
+        if existing.is_none() && self.with_role(role).count() >= MEMBER_LIST_MEMBERS_MAX {
             return Err(GroupError::GroupMaxSizeReached);
         }
 
         filters.sort_unstable();
-        if !is_guest && existing.is_none_or(|it| it.member != member || it.filters != filters) {
+        if !is_observer
+            && existing.is_none_or(|entry| entry.member != member || entry.filters != filters)
+        {
             let others = self.regular_members().filter(|(other, _)| other.id != member.id);
-            let total_bytes =
-                bytes_of(&filters) + others.map(|(_, filters)| bytes_of(filters)).sum::<usize>();
-            if bytes_of(&filters) > MEMBER_FILTER_BYTES_MAX
+            let total_bytes = filters_size(&filters)
+                + others.map(|(_, filters)| filters_size(filters)).sum::<usize>();
+            if filters_size(&filters) > MEMBER_FILTER_BYTES_MAX
                 || total_bytes > MEMBER_LIST_FILTER_BYTES_MAX
             {
                 return Err(GroupError::GroupMaxSizeReached);
             }
-            records.push(put(group, &Entry::Member(member.id.clone()), &(&member, &filters)));
+            records.push(entry_record(
+                group,
+                &Entry::Member(member.id.clone()),
+                &(&member, &filters),
+            ));
         }
 
         let connection = Some(connection);
-        let until = now + MEMBER_TIME;
+        let expires_at = now + MEMBER_TTL;
         self.members.insert(
             member.id.clone(),
-            MemberEntry { member, filters, queues, connection, is_guest, until },
+            MemberEntry { member, filters, queues, connection, is_observer, expires_at },
         );
         Ok(())
     }
 
     /// Removes a member, unless it has come back on another connection. Its locks stay: it may still be at work.
     pub(crate) fn leave(&mut self, group: &str, id: &str, connection: u64, records: &mut Records) {
-        self.drop_members(group, records, |it| {
-            *it.member.id == *id && it.connection.is_none_or(|last| last == connection)
+        self.remove_members_where(group, records, |entry| {
+            *entry.member.id == *id && entry.connection.is_none_or(|last| last == connection)
         });
     }
 
-    fn drop_members(
+    /// Removes the clients that `should_remove` selects. Adds a tombstone for each, except for observers, which are not stored.
+    fn remove_members_where(
         &mut self,
         group: &str,
         records: &mut Records,
-        is_gone: impl Fn(&MemberEntry) -> bool,
+        should_remove: impl Fn(&MemberEntry) -> bool,
     ) {
-        let gone =
-            self.members.extract_if(.., |_, it| is_gone(it)).filter(|(_, entry)| !entry.is_guest);
-        records.extend(gone.map(|(id, _)| remove(group, &Entry::Member(id))));
+        let removed = self
+            .members
+            .extract_if(.., |_, entry| should_remove(entry))
+            .filter(|(_, entry)| !entry.is_observer);
+        records.extend(removed.map(|(id, _)| entry_tombstone(group, &Entry::Member(id))));
     }
 
-    /// Takes or renews locks on `queues` for `client`. Returns the queues among them that the client now holds.
+    /// Takes or renews a RocketMQ consumer's locks on `queues`, which are partitions. A lock can be taken if it has expired, or if there is none and the group is below its limit. Returns the queues among them that `client` now holds.
     pub(crate) fn lock(
         &mut self,
         group: &str,
@@ -199,15 +227,20 @@ impl GroupMembers {
     ) -> Vec<Queue> {
         queues.retain(|queue| {
             let current = self.locks.get(queue);
-            let is_own = current.is_some_and(|it| it.holder == *client);
-            let is_free =
-                current.map_or(self.locks.len() < MEMBER_LIST_LOCKS_MAX, |it| it.until <= now);
-            if is_own || is_free {
-                records.extend((!is_own).then(|| put(group, &Entry::Lock(queue.clone()), client)));
-                self.locks
-                    .insert(queue.clone(), Lock { holder: client.clone(), until: now + LOCK_TIME });
+            let is_holder = current.is_some_and(|lock| lock.holder == *client);
+            let is_free = current
+                .map_or(self.locks.len() < MEMBER_LIST_LOCKS_MAX, |lock| lock.expires_at <= now);
+            if is_holder || is_free {
+                // Only a change of the holder is stored, not a renewal.
+                records.extend(
+                    (!is_holder).then(|| entry_record(group, &Entry::Lock(queue.clone()), client)),
+                );
+                self.locks.insert(
+                    queue.clone(),
+                    Lock { holder: client.clone(), expires_at: now + LOCK_TTL },
+                );
             }
-            is_own || is_free
+            is_holder || is_free
         });
         queues
     }
@@ -221,26 +254,26 @@ impl GroupMembers {
         records: &mut Records,
     ) {
         for queue in queues {
-            if self.locks.get(&queue).is_some_and(|it| *it.holder == *client) {
+            if self.locks.get(&queue).is_some_and(|lock| *lock.holder == *client) {
                 self.locks.remove(&queue);
-                records.push(remove(group, &Entry::Lock(queue)));
+                records.push(entry_tombstone(group, &Entry::Lock(queue)));
             }
         }
     }
 
     /// Removes the members and locks that have expired by `now`.
-    pub(crate) fn sweep(&mut self, group: &str, now: Duration, records: &mut Records) {
-        self.drop_members(group, records, |it| it.until <= now);
-        let ended = self.locks.extract_if(.., |_, it| it.until <= now);
-        records.extend(ended.map(|(queue, _)| remove(group, &Entry::Lock(queue))));
+    pub(crate) fn remove_expired(&mut self, group: &str, now: Duration, records: &mut Records) {
+        self.remove_members_where(group, records, |entry| entry.expires_at <= now);
+        let expired = self.locks.extract_if(.., |_, lock| lock.expires_at <= now);
+        records.extend(expired.map(|(queue, _)| entry_tombstone(group, &Entry::Lock(queue))));
     }
 
-    /// Applies a stored member or lock while the shard loads. A missing `value` is a tombstone, which removes the entry.
+    /// Applies a stored member or lock while the shard loads. A missing `value` is a tombstone, which removes the entry. The expiry times are set when the replay ends.
     pub(crate) fn replay(&mut self, entry: Entry, value: Option<&[u8]>) -> Result<(), Malformed> {
-        let until = Duration::ZERO;
+        let expires_at = Duration::ZERO;
         match (entry, value) {
             (Entry::Member(id), Some(value)) => {
-                let (member, filters) = stored::value(value)?;
+                let (member, filters) = stored::decode_value(value)?;
                 let queues = Queues::new();
                 self.members.insert(
                     id,
@@ -249,13 +282,13 @@ impl GroupMembers {
                         filters,
                         queues,
                         connection: None,
-                        is_guest: false,
-                        until,
+                        is_observer: false,
+                        expires_at,
                     },
                 );
             }
             (Entry::Lock(queue), Some(value)) => {
-                self.locks.insert(queue, Lock { holder: stored::value(value)?, until });
+                self.locks.insert(queue, Lock { holder: stored::decode_value(value)?, expires_at });
             }
             (Entry::Member(id), None) => drop(self.members.remove(&id)),
             (Entry::Lock(queue), None) => drop(self.locks.remove(&queue)),
@@ -264,13 +297,13 @@ impl GroupMembers {
     }
 
     /// Ends the replay, and counts every member and lock as just renewed.
-    pub(crate) fn begin(&mut self, now: Duration) {
-        self.members.values_mut().for_each(|it| it.until = now + MEMBER_TIME);
-        self.locks.values_mut().for_each(|it| it.until = now + LOCK_TIME);
+    pub(crate) fn finish_replay(&mut self, now: Duration) {
+        self.members.values_mut().for_each(|entry| entry.expires_at = now + MEMBER_TTL);
+        self.locks.values_mut().for_each(|lock| lock.expires_at = now + LOCK_TTL);
     }
 }
 
-fn bytes_of(filters: &Filters) -> usize {
+fn filters_size(filters: &Filters) -> usize {
     filters
         .iter()
         .map(|(topic, filter)| size_of::<(Arc<str>, Filter)>() + topic.len() + filter.text.len())

@@ -35,7 +35,9 @@ impl GroupOffsets {
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, i32, &CommittedOffset)> {
         let topics = self.topics.iter();
-        topics.flat_map(|(topic, all)| all.iter().map(|(number, it)| (&**topic, *number, it)))
+        topics.flat_map(|(topic, partitions)| {
+            partitions.iter().map(|(partition, offset)| (&**topic, *partition, offset))
+        })
     }
 
     /// Stores an offset. Returns whether the partition had none before.
@@ -59,29 +61,29 @@ impl GroupOffsets {
         removed
     }
 
-    /// The offsets of the listed partitions, in the same order. Ignores offsets that were committed under
-    /// another topic id: that topic was deleted.
-    pub(crate) fn listed(&self, wanted: Vec<TopicPartitions>) -> Vec<FetchedTopic> {
-        wanted
+    /// The committed offsets of the `requested` partitions, in the same order. Ignores offsets that were committed under another topic id: that topic was deleted.
+    pub(crate) fn fetch_partitions(&self, requested: Vec<TopicPartitions>) -> Vec<FetchedTopic> {
+        requested
             .into_iter()
-            .map(|wanted| {
-                let stored = self.topics.get(wanted.topic.as_str());
+            .map(|requested| {
+                let stored = self.topics.get(requested.topic.as_str());
                 let fetch = |partition: i32| FetchedPartition {
                     partition,
                     offset: stored
                         .and_then(|partitions| partitions.get(&partition))
-                        .filter(|offset| !other_topic(offset.topic_id, wanted.topic_id))
+                        .filter(|offset| !topic_ids_differ(offset.topic_id, requested.topic_id))
                         .cloned(),
                     is_unstable: false,
                 };
-                let partitions = wanted.partitions.iter().map(|&p| fetch(p)).collect();
-                FetchedTopic { topic: wanted.topic, topic_id: wanted.topic_id, partitions }
+                let partitions =
+                    requested.partitions.iter().map(|&partition| fetch(partition)).collect();
+                FetchedTopic { topic: requested.topic, topic_id: requested.topic_id, partitions }
             })
             .collect()
     }
 
-    /// Every offset.
-    pub(crate) fn all(&self) -> Vec<FetchedTopic> {
+    /// Every committed offset of the group, by topic, for an OffsetFetch response.
+    pub(crate) fn fetch_all(&self) -> Vec<FetchedTopic> {
         self.topics
             .iter()
             .map(|(topic, partitions)| FetchedTopic {
@@ -99,23 +101,22 @@ impl GroupOffsets {
             .collect()
     }
 
-    /// Removes the offsets that `selects` selects. Stops once their records reach `bytes_max`. Returns
-    /// how many were removed, and whether the limit stopped it.
+    /// Removes the offsets that `should_remove` selects, and adds their tombstones to `records`. Stops once the tombstones reach `bytes_max`. Returns how many offsets were removed, and whether the limit was reached.
     pub(crate) fn remove_where(
         &mut self,
         group: &str,
         bytes_max: usize,
         records: &mut Vec<CoordinatorRecord>,
-        mut selects: impl FnMut(&str, &CommittedOffset) -> bool,
+        mut should_remove: impl FnMut(&str, &CommittedOffset) -> bool,
     ) -> (usize, bool) {
         let mut bytes = 0;
         let mut removed = 0;
         self.topics.retain(|topic, partitions| {
             partitions.retain(|&partition, offset| {
-                if bytes >= bytes_max || !selects(topic, offset) {
+                if bytes >= bytes_max || !should_remove(topic, offset) {
                     return true;
                 }
-                let record = tombstone(group, topic, partition);
+                let record = offset_tombstone(group, topic, partition);
                 bytes += record.key.len();
                 removed += 1;
                 records.push(record);
@@ -128,12 +129,12 @@ impl GroupOffsets {
 }
 
 /// Whether both topic ids are known and differ.
-pub(crate) fn other_topic(a: Option<[u8; 16]>, b: Option<[u8; 16]>) -> bool {
+pub(crate) fn topic_ids_differ(a: Option<[u8; 16]>, b: Option<[u8; 16]>) -> bool {
     matches!((a, b), (Some(a), Some(b)) if a != b)
 }
 
 /// The record that stores an offset.
-pub(crate) fn record(
+pub(crate) fn offset_record(
     group: &str,
     topic: &str,
     partition: i32,
@@ -146,6 +147,6 @@ pub(crate) fn record(
 }
 
 /// The record that removes an offset.
-pub(crate) fn tombstone(group: &str, topic: &str, partition: i32) -> CoordinatorRecord {
+pub(crate) fn offset_tombstone(group: &str, topic: &str, partition: i32) -> CoordinatorRecord {
     CoordinatorRecord { key: offset_commit::offset_key(group, topic, partition), value: None }
 }

@@ -14,21 +14,21 @@
 //! with the leader.
 
 pub mod anchored;
+mod dead_letters;
 mod engine;
+mod in_flight;
+mod key_order;
 pub mod keyed;
-mod ledger;
-mod letters;
 pub mod limits;
-mod lines;
-mod open;
+mod progress;
 mod schema;
 mod shard;
 mod terms;
 
+pub use dead_letters::DeadLetterBatch;
 pub use engine::Queue;
-pub use ledger::unfinished;
-pub use letters::DeadLetterBatch;
-pub use lines::Line;
+pub use key_order::Line;
+pub use progress::unfinished;
 pub use shard::{StateEffects, StateRequest, StateShard};
 pub use terms::{
     Allowance, Cause, DeadRange, Delivery, Extension, Holder, LastAttempt, Lease, NotHeld,

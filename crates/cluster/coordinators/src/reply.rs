@@ -3,8 +3,8 @@
 use crate::error::GroupError;
 use crate::group::state::GroupState;
 use crate::managed::description::Description;
+use crate::managed::error::Refused;
 use crate::managed::messages::HeartbeatReply;
-use crate::managed::refused::Refused;
 use crate::managed::share_topics::ShareTopics;
 use crate::member_list;
 use records::{LeaderEpoch, Offset, Timestamp};
@@ -45,6 +45,7 @@ pub enum GroupReply {
 
 /// A member joined a generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:2692446:Joined:JoinResponse"]
 pub struct Joined {
     /// The generation.
     pub generation: i32,
@@ -73,8 +74,9 @@ pub struct JoinedMember {
     pub metadata: Arc<[u8]>,
 }
 
-/// A join that was refused, or has to be repeated with the given member id.
+/// A join that was rejected, or has to be repeated with the given member id.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:2975169:JoinRefused:JoinError"]
 pub struct JoinRefused {
     /// The reason.
     pub error: GroupError,
@@ -84,6 +86,7 @@ pub struct JoinRefused {
 
 /// A member's part of the assignment.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:450499:Synced:SyncResponse"]
 pub struct Synced {
     /// The group's protocol type.
     pub protocol_type: Option<Arc<str>>,
@@ -153,6 +156,7 @@ pub struct ListedGroup {
     /// The number of its members.
     pub members: usize,
     /// Empty unless the filter has asked for them.
+    #[deprecated = "RN:pub:8685111:interests:subscriptions"]
     pub interests: GroupSubscriptions,
 }
 
@@ -162,6 +166,7 @@ pub struct GroupSubscriptions {
     /// The topics that any member names, in order.
     pub topics: Vec<Arc<str>>,
     /// How the members differ.
+    #[deprecated = "RN:pub:2761786:mixture:mismatch"]
     pub mixture: Option<SubscriptionMismatch>,
     /// The topics and the texts of their filters.
     pub filters: Vec<(Arc<str>, String)>,
@@ -170,7 +175,7 @@ pub struct GroupSubscriptions {
 /// How the subscriptions of a group's members differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SubscriptionMismatch {
-    /// Guests (consumers of queues) use the same group id as the members, but store their progress elsewhere.
+    /// Observers (consumers of queues) use the same group id as the members, but store their progress elsewhere.
     Protocols,
     /// They have different filters for one topic.
     Filters,
@@ -230,6 +235,7 @@ pub struct CommittedOffset {
     /// The leader epoch of the last record read, `LeaderEpoch::NONE` if unknown.
     pub leader_epoch: LeaderEpoch,
     /// The epoch that the partition was in at the commit, `LeaderEpoch::NONE` if unknown. Clients never see it.
+    #[deprecated = "RN:pub:107439:committed_in:commit_leader_epoch"]
     pub committed_in: LeaderEpoch,
     /// The client's metadata string.
     pub metadata: Box<str>,
@@ -242,8 +248,9 @@ pub struct CommittedOffset {
 }
 
 impl GroupReply {
-    /// Replaces the outcome by `error`, because the records could not be made durable. Keeps errors.
+    /// Replaces a successful outcome by `error`, because the request's records could not be made durable. An outcome that is an error already stays.
     #[must_use]
+    #[deprecated = "RN:pub:2880759:replaced_by:into_error"]
     pub fn replaced_by(self, error: GroupError) -> Self {
         match self {
             Self::Join(Ok(joined)) => {
@@ -278,7 +285,7 @@ impl GroupReply {
             Self::DescribeManaged(outcome) => Self::DescribeManaged(outcome.and(Err(error.into()))),
             Self::ShareTopics(outcome) => Self::ShareTopics(outcome.and(Err(error))),
             Self::MemberList(outcome) => Self::MemberList(outcome.and(Err(error))),
-            refused @ (Self::Join(Err(_))
+            failed @ (Self::Join(Err(_))
             | Self::Sync(Err(_))
             | Self::Heartbeat(Err(_))
             | Self::Leave(Err(_))
@@ -286,7 +293,7 @@ impl GroupReply {
             | Self::List(Err(_))
             | Self::Delete(Err(_))
             | Self::FetchOffsets(Err(_))
-            | Self::DeleteOffsets(Err(_))) => refused,
+            | Self::DeleteOffsets(Err(_))) => failed,
         }
     }
 }

@@ -162,6 +162,7 @@ pub struct ListFilter {
     /// Group types: `classic`, `consumer`, `share` or `streams`.
     pub types: Vec<String>,
     /// Whether to fill in what the members subscribe to.
+    #[deprecated = "RN:pub:2704935:has_interests:includes_subscriptions"]
     pub has_interests: bool,
 }
 
@@ -217,7 +218,7 @@ pub struct FetchOffsets {
     pub group_id: String,
     /// The partitions to read; `None` for all.
     pub topics: Option<Vec<TopicPartitions>>,
-    /// Whether offsets that an open transaction may change are refused.
+    /// Whether offsets that an open transaction may change are rejected.
     pub require_stable: bool,
     /// The id and epoch of the member that asks. Only managed groups check them.
     pub member: Option<(String, i32)>,
@@ -248,20 +249,20 @@ impl GroupRequest {
     #[must_use]
     pub fn group_id(&self) -> Option<&str> {
         match self {
-            Self::Join(r) => Some(&r.group_id),
-            Self::Sync(r) => Some(&r.group_id),
-            Self::Heartbeat(r) => Some(&r.group_id),
-            Self::Leave(r) => Some(&r.group_id),
+            Self::Join(request) => Some(&request.group_id),
+            Self::Sync(request) => Some(&request.group_id),
+            Self::Heartbeat(request) => Some(&request.group_id),
+            Self::Leave(request) => Some(&request.group_id),
             Self::Describe { group_id }
             | Self::DescribeManaged { group_id, .. }
             | Self::ShareTopics { group_id, .. }
             | Self::MemberList { group_id, .. }
             | Self::Delete { group_id } => Some(group_id),
-            Self::ManagedHeartbeat(r) => Some(&r.group_id),
+            Self::ManagedHeartbeat(request) => Some(&request.group_id),
             Self::List(_) => None,
-            Self::CommitOffsets(r) => Some(&r.group_id),
-            Self::FetchOffsets(r) => Some(&r.group_id),
-            Self::DeleteOffsets(r) => Some(&r.group_id),
+            Self::CommitOffsets(request) => Some(&request.group_id),
+            Self::FetchOffsets(request) => Some(&request.group_id),
+            Self::DeleteOffsets(request) => Some(&request.group_id),
         }
     }
 
@@ -289,13 +290,15 @@ impl GroupRequest {
         }
     }
 
-    /// The reply that refuses the request with `error`. Drivers use it while they have no shard.
+    /// The reply that rejects the request with `error`. It is also used while the coordinator is loading or closed.
     #[must_use]
+    #[deprecated = "RN:pub:2993150:refuse:error_reply"]
     pub fn refuse(&self, error: GroupError) -> GroupReply {
         match self {
-            Self::Join(r) => {
-                GroupReply::Join(Err(JoinRefused { error, member_id: r.member_id.as_str().into() }))
-            }
+            Self::Join(request) => GroupReply::Join(Err(JoinRefused {
+                error,
+                member_id: request.member_id.as_str().into(),
+            })),
             // As in Kafka: the members have to rejoin anyway, and older clients treat `CoordinatorLoadInProgress` as fatal.
             Self::Sync(_) if error == GroupError::CoordinatorLoadInProgress => {
                 GroupReply::Sync(Err(GroupError::RebalanceInProgress))
@@ -317,7 +320,9 @@ impl GroupRequest {
             }),
             Self::List(_) => GroupReply::List(Err(error)),
             Self::Delete { .. } => GroupReply::Delete(Err(error)),
-            Self::CommitOffsets(r) => GroupReply::CommitOffsets(commit_refused(r, error)),
+            Self::CommitOffsets(request) => {
+                GroupReply::CommitOffsets(commit_error_results(request, error))
+            }
             Self::FetchOffsets(_) => GroupReply::FetchOffsets(Err(error)),
             Self::DeleteOffsets(_) => GroupReply::DeleteOffsets(Err(error)),
             Self::ManagedHeartbeat(_) => GroupReply::ManagedHeartbeat(Err(error.into())),
@@ -328,8 +333,8 @@ impl GroupRequest {
     }
 }
 
-/// Sets `error` for every partition, as a commit has no error for the whole request.
-pub(crate) fn commit_refused(request: &CommitOffsets, error: GroupError) -> Vec<TopicResult> {
+/// The results of a rejected offset commit. Sets `error` for every partition, as the response has no error for the whole request.
+pub(crate) fn commit_error_results(request: &CommitOffsets, error: GroupError) -> Vec<TopicResult> {
     request
         .topics
         .iter()
@@ -339,7 +344,10 @@ pub(crate) fn commit_refused(request: &CommitOffsets, error: GroupError) -> Vec<
             partitions: topic
                 .partitions
                 .iter()
-                .map(|p| PartitionResult { partition: p.partition, error: Some(error) })
+                .map(|requested| PartitionResult {
+                    partition: requested.partition,
+                    error: Some(error),
+                })
                 .collect(),
         })
         .collect()

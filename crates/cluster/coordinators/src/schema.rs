@@ -34,7 +34,7 @@ pub enum Key {
     Unknown(i16),
 }
 
-/// Decodes a key.
+/// Decodes the key of a record in `__consumer_offsets`.
 ///
 /// # Errors
 /// The key has a known version and is malformed.

@@ -7,33 +7,33 @@
 //!
 //! The driver guards a shard with one lock.
 
+mod capacity;
 mod groups;
 mod managed;
 mod member_lists;
 mod offsets;
+mod pending_offsets;
 mod replay;
-mod room;
-mod unsettled;
 
 use crate::config::GroupConfig;
-use crate::effects::record::{CoordinatorRecord, weight};
+use crate::effects::record::{CoordinatorRecord, records_size};
 use crate::effects::{Effects, Token};
 use crate::error::GroupError;
 use crate::group::Group;
-use crate::group::turn::Context;
+use crate::group::context::Context;
 use crate::managed::cluster::{Cluster, NoTopics};
 use crate::reply::GroupReply;
 use crate::request::GroupRequest;
 use crate::timers::{TimerKey, Timers};
+use pending_offsets::PendingOffsets;
 use records::Timestamp;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use unsettled::PendingOffsets;
 
 /// Whether the shard takes requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
+enum ShardState {
     Loading,
     Loaded,
     Closed(GroupError),
@@ -44,21 +44,22 @@ enum Phase {
 pub struct GroupShard {
     config: GroupConfig,
     cluster: Arc<dyn Cluster>,
-    phase: Phase,
+    state: ShardState,
     groups: BTreeMap<Arc<str>, Group>,
     /// Number of offsets in all groups.
-    offsets: usize,
+    offset_count: usize,
     /// Offsets of open transactions.
-    unsettled: PendingOffsets,
+    pending_offsets: PendingOffsets,
     timers: Timers,
     replayed: ReplayCounts,
     /// Tombstones that complete the group conversions which the previous coordinator did not finish.
-    leftovers: Vec<CoordinatorRecord>,
-    doubt_ms: i64,
+    pending_tombstones: Vec<CoordinatorRecord>,
+    clock_uncertainty_ms: i64,
 }
 
 impl GroupShard {
-    /// For each consumer group that reads a partition, the first offset that it has not committed, and the leader epoch of that commit.
+    /// For each consumer group that reads a partition, the first offset that it has not committed, and the partition's leader epoch at that commit. A group that subscribes to the topic and has no commit yet is at offset zero.
+    #[deprecated = "RN:pub:9539834:unread:consumer_positions"]
     pub fn unread(
         &self,
         topic: &str,
@@ -67,73 +68,76 @@ impl GroupShard {
         self.groups.values().filter_map(move |group| match group.offsets.get(topic, partition) {
             Some(committed) => Some((committed.offset, committed.committed_in)),
             None => group
-                .reads_without_queue(topic)
+                .commits_offsets_for(topic)
                 .then_some((records::Offset::ZERO, records::LeaderEpoch::NONE)),
         })
     }
 
-    /// An empty shard, to replay a log into. Refuses requests until [`GroupShard::loaded`] is called.
+    /// An empty shard, to replay a log into. Rejects requests until [`GroupShard::loaded`] is called.
     #[must_use]
     pub fn new(config: GroupConfig) -> Self {
         Self {
             config,
             cluster: Arc::new(NoTopics),
-            phase: Phase::Loading,
+            state: ShardState::Loading,
             groups: BTreeMap::new(),
-            offsets: 0,
-            unsettled: PendingOffsets::default(),
+            offset_count: 0,
+            pending_offsets: PendingOffsets::default(),
             timers: Timers::default(),
             replayed: ReplayCounts::default(),
-            leftovers: Vec::new(),
-            doubt_ms: 0,
+            pending_tombstones: Vec::new(),
+            clock_uncertainty_ms: 0,
         }
     }
 
     /// Sets where managed groups find topics and their settings. Without it they see no topics.
     #[must_use]
+    #[deprecated = "RN:pub:4529255:in_cluster:with_cluster"]
     pub fn in_cluster(self, cluster: Arc<dyn Cluster>) -> Self {
         Self { cluster, ..self }
     }
 
     /// Sets by how many milliseconds the wall clock may be behind. Records get the latest possible time, and offsets expire by
     /// the earliest.
+    #[deprecated = "RN:pub:3252239:doubt_time:set_clock_uncertainty"]
     pub fn doubt_time(&mut self, ms: i64) {
-        self.doubt_ms = ms;
+        self.clock_uncertainty_ms = ms;
     }
 
-    /// Handles a request. The reply is in these effects or in later ones.
+    /// Handles a request to the group coordinator. The reply is in the returned effects, or in later ones if the request has to wait.
     ///
-    /// `now` is monotonic. `wall` is the time of day, for records.
+    /// `now` is monotonic. `wall_time` is the time of day, for records.
     pub fn handle(
         &mut self,
         now: Duration,
-        wall: Timestamp,
+        wall_time: Timestamp,
         token: Token,
         request: GroupRequest,
     ) -> Effects {
-        let wall = wall.plus_ms(self.doubt_ms);
+        let wall_time = wall_time.plus_ms(self.clock_uncertainty_ms);
         let mut effects = Effects::default();
-        let refused = match self.phase {
-            Phase::Loaded => self.refusal_by_member_list(&request),
-            Phase::Loading => Some(GroupError::CoordinatorLoadInProgress),
-            Phase::Closed(error) => Some(error),
+        let rejection = match self.state {
+            ShardState::Loaded => self.rocketmq_conflict_error(&request),
+            ShardState::Loading => Some(GroupError::CoordinatorLoadInProgress),
+            ShardState::Closed(error) => Some(error),
         };
-        if let Some(error) = refused {
+        if let Some(error) = rejection {
             effects.replies.push((token, request.refuse(error)));
             return effects;
         }
 
         let group = request.group_id().and_then(|id| self.groups.get_mut(id));
-        if let Some(group) = group.filter(|it| it.managed.is_none() && !it.has_member_list()) {
+        if let Some(group) =
+            group.filter(|group| group.managed.is_none() && !group.has_rocketmq_members_or_locks())
+        {
             let config = &self.config;
             let timers = &mut self.timers;
             let effects = &mut effects;
-            let context = &mut Context { config, timers, now, wall, effects };
-            group.follow_recoveries(context, &*self.cluster.topics());
+            let context = &mut Context { config, timers, now, wall_time, effects };
+            group.evict_members_after_recovery(context, &*self.cluster.topics());
         }
 
-        // `follow_recoveries` has written a record. A commit may clear the records of its effects or put them into a transaction,
-        // which must not happen to that one.
+        // The members' eviction has written a record. A commit may clear the records of its effects or put them into a transaction, which must not happen to that one.
         if !effects.records.is_empty() && matches!(request, GroupRequest::CommitOffsets(_)) {
             effects.replies.push((token, request.refuse(GroupError::UnknownMemberId)));
             return effects;
@@ -141,19 +145,19 @@ impl GroupShard {
 
         let reply = match request {
             GroupRequest::Join(request) => {
-                self.join(now, wall, token, request, &mut effects);
+                self.join(now, wall_time, token, request, &mut effects);
                 None
             }
             GroupRequest::Sync(request) => {
-                self.sync(now, wall, token, request, &mut effects);
+                self.sync(now, wall_time, token, request, &mut effects);
                 None
             }
             GroupRequest::Heartbeat(request) => {
-                let outcome = self.heartbeat(now, wall, &request, &mut effects);
+                let outcome = self.heartbeat(now, wall_time, &request, &mut effects);
                 Some(GroupReply::Heartbeat(outcome))
             }
             GroupRequest::Leave(request) => {
-                Some(GroupReply::Leave(self.leave(now, wall, request, &mut effects)))
+                Some(GroupReply::Leave(self.leave(now, wall_time, request, &mut effects)))
             }
             GroupRequest::Describe { group_id } => {
                 effects.barrier = true;
@@ -167,14 +171,14 @@ impl GroupShard {
                 Some(GroupReply::Delete(self.delete(&group_id, &mut effects)))
             }
             GroupRequest::CommitOffsets(request) => {
-                Some(GroupReply::CommitOffsets(self.commit(now, wall, &request, &mut effects)))
+                Some(GroupReply::CommitOffsets(self.commit(now, wall_time, &request, &mut effects)))
             }
             GroupRequest::FetchOffsets(request) => {
                 effects.barrier = true;
                 Some(GroupReply::FetchOffsets(self.fetch(request)))
             }
             GroupRequest::ManagedHeartbeat(request) => {
-                let outcome = self.managed_heartbeat((now, wall), &request, &mut effects);
+                let outcome = self.managed_heartbeat((now, wall_time), &request, &mut effects);
                 Some(GroupReply::ManagedHeartbeat(outcome))
             }
             GroupRequest::DescribeManaged { group_id, kind } => {
@@ -183,14 +187,14 @@ impl GroupShard {
             }
             GroupRequest::ShareTopics { group_id, change } => {
                 effects.barrier = true;
-                let outcome = self.share_topics((now, wall), &group_id, change, &mut effects);
+                let outcome = self.share_topics((now, wall_time), &group_id, change, &mut effects);
                 Some(GroupReply::ShareTopics(outcome))
             }
             GroupRequest::MemberList { group_id, call } => {
                 effects.barrier = true;
-                Some(GroupReply::MemberList(self.call_member_list(
+                Some(GroupReply::MemberList(self.handle_member_list_request(
                     now,
-                    wall,
+                    wall_time,
                     &group_id,
                     *call,
                     &mut effects,
@@ -211,23 +215,33 @@ impl GroupShard {
         self.timers.next()
     }
 
-    /// Ends sessions and rebalances, and expires offsets. Stops when the records fill a batch; the rest
-    /// is due at once.
-    pub fn tick(&mut self, now: Duration, wall: Timestamp) -> Effects {
+    /// Handles the timers that are due: ends sessions and rebalances, and expires offsets. Stops when the records fill a batch; the rest is due at once.
+    pub fn tick(&mut self, now: Duration, wall_time: Timestamp) -> Effects {
         let mut effects = Effects::default();
-        effects.records.append(&mut self.leftovers);
+        effects.records.append(&mut self.pending_tombstones);
         let mut bytes = 0;
         while bytes < self.config.records_bytes_max {
             let Some(key) = self.timers.pop(now) else { break };
-            let before = effects.records.len();
-            self.fire(now, wall.plus_ms(self.doubt_ms), key, &mut effects);
-            bytes += weight(effects.records.get(before..).unwrap_or_default());
+            let records_before = effects.records.len();
+            self.dispatch_timer(
+                now,
+                wall_time.plus_ms(self.clock_uncertainty_ms),
+                key,
+                &mut effects,
+            );
+            bytes += records_size(effects.records.get(records_before..).unwrap_or_default());
         }
         effects
     }
 
-    /// Passes a popped timer to its group, member or member list. Does nothing if the timer was postponed or its owner is gone.
-    fn fire(&mut self, now: Duration, wall: Timestamp, key: TimerKey, effects: &mut Effects) {
+    /// Passes a due timer to its group, its member, or the group's list of RocketMQ consumers. Does nothing if the timer was postponed or its owner is gone.
+    fn dispatch_timer(
+        &mut self,
+        now: Duration,
+        wall_time: Timestamp,
+        key: TimerKey,
+        effects: &mut Effects,
+    ) {
         let (TimerKey::Session { group, .. }
         | TimerKey::Rebalance { group, .. }
         | TimerKey::Join { group }
@@ -243,11 +257,11 @@ impl GroupShard {
         let Some(group) = self.groups.get_mut(&group_id) else { return };
         let config = &self.config;
         let timers = &mut self.timers;
-        let context = &mut Context { config, timers, now, wall, effects };
+        let context = &mut Context { config, timers, now, wall_time, effects };
         if let Some(managed) = &mut group.managed
             && let TimerKey::Session { member, .. } | TimerKey::Rebalance { member, .. } = &key
         {
-            managed.fire(context, member, &key);
+            managed.on_member_timeout(context, member, &key);
             return group.downgrade_if_all_classic(context, &*self.cluster);
         }
 
@@ -260,17 +274,23 @@ impl GroupShard {
         };
 
         let Some(timer) = timer else { return };
-        if !context.timers.fires(timer, now, key.clone()) {
+        if !context.timers.confirm_due(timer, now, key.clone()) {
             return;
         }
 
         match key {
             TimerKey::Rebalance { .. } | TimerKey::MemberList { .. } => {}
-            TimerKey::Session { member, .. } => group.session_expired(context, &member),
-            TimerKey::Join { .. } => group.join_expired(context),
-            TimerKey::Sync { .. } => group.sync_expired(context),
+            TimerKey::Session { member, .. } => group.on_session_timeout(context, &member),
+            TimerKey::Join { .. } => group.on_join_timeout(context),
+            TimerKey::Sync { .. } => group.on_sync_timeout(context),
             TimerKey::Offsets { .. } => {
-                self.expire_offsets(now, wall.plus_ms(-self.doubt_ms), &group_id, effects);
+                // Offsets expire by the earliest time that it can be.
+                self.expire_offsets(
+                    now,
+                    wall_time.plus_ms(-self.clock_uncertainty_ms),
+                    &group_id,
+                    effects,
+                );
             }
         }
     }
@@ -280,24 +300,24 @@ impl GroupShard {
     /// new shard that the driver loads from the log.
     ///
     /// The driver converts the replies of the failed append with [`GroupReply::replaced_by`].
+    #[deprecated = "RN:pub:5271111:failed:close_after_failure"]
     pub fn failed(&mut self) -> Vec<(Token, GroupReply)> {
         self.close(GroupError::CoordinatorNotAvailable)
     }
 
-    /// Closes the shard. Answers all parked and all later requests with `error`, which is
-    /// `NotCoordinator` if the partition has moved.
+    /// Closes the shard, and returns the replies that fail all waiting requests with `error`. All later requests fail with it too. It is `NotCoordinator` if the partition has moved.
     pub fn close(&mut self, error: GroupError) -> Vec<(Token, GroupReply)> {
         let mut replies = Vec::new();
         for group in self.groups.values_mut() {
-            group.release(error, &mut replies);
+            group.fail_waiting_requests(error, &mut replies);
         }
 
         self.groups.clear();
-        self.leftovers.clear();
+        self.pending_tombstones.clear();
         self.timers.clear();
-        self.offsets = 0;
-        self.unsettled = PendingOffsets::default();
-        self.phase = Phase::Closed(error);
+        self.offset_count = 0;
+        self.pending_offsets = PendingOffsets::default();
+        self.state = ShardState::Closed(error);
         replies
     }
 
@@ -310,7 +330,7 @@ impl GroupShard {
     /// The number of committed offsets.
     #[must_use]
     pub fn offset_count(&self) -> usize {
-        self.offsets
+        self.offset_count
     }
 }
 

@@ -56,13 +56,13 @@ impl Timer {
 }
 
 impl<K> Timers<K> {
-    /// Sets `timer` to `due`.
+    /// Sets `timer` to expire at `due`. If it has an entry for an earlier time, that entry stays and is moved only when it comes due, which makes postponing cheap.
     pub(crate) fn arm(&mut self, timer: &mut Timer, due: Duration, key: impl FnOnce() -> K) {
         timer.due = Some(due);
         match timer.entry {
-            Some((at, _)) if at <= due => {}
-            Some((later, number)) => {
-                self.entries.cancel(later, number);
+            Some((scheduled, _)) if scheduled <= due => {}
+            Some((later, sequence)) => {
+                self.entries.cancel(later, sequence);
                 timer.entry = Some(self.insert(due, key()));
             }
             None => timer.entry = Some(self.insert(due, key())),
@@ -72,24 +72,24 @@ impl<K> Timers<K> {
     /// Cancels `timer`.
     pub(crate) fn cancel(&mut self, timer: &mut Timer) {
         timer.due = None;
-        if let Some((at, number)) = timer.entry.take() {
-            self.entries.cancel(at, number);
+        if let Some((scheduled, sequence)) = timer.entry.take() {
+            self.entries.cancel(scheduled, sequence);
         }
     }
 
     /// The earliest time at which [`Timers::pop`] can return an entry.
     pub(crate) fn next(&self) -> Option<Duration> {
-        self.entries.first().map(|(at, _)| at)
+        self.entries.first().map(|(scheduled, _)| scheduled)
     }
 
     /// Takes the earliest entry that is due at `now`. Its timer must go through
-    /// [`Timers::fires`] next.
+    /// [`Timers::confirm_due`] next.
     pub(crate) fn pop(&mut self, now: Duration) -> Option<K> {
         self.entries.pop_due(now).map(|(_, key)| key)
     }
 
-    /// Whether `timer`, whose entry was popped, is due. If it was postponed, inserts a new entry.
-    pub(crate) fn fires(&mut self, timer: &mut Timer, now: Duration, key: K) -> bool {
+    /// Whether `timer`, whose entry was just popped, has really expired. If it was postponed meanwhile, inserts a new entry and returns false.
+    pub(crate) fn confirm_due(&mut self, timer: &mut Timer, now: Duration, key: K) -> bool {
         timer.entry = None;
         match timer.due {
             Some(due) if due <= now => {
@@ -114,10 +114,10 @@ impl<K> Timers<K> {
         self.entries.due(Duration::MAX).count()
     }
 
-    fn insert(&mut self, at: Duration, key: K) -> Entry {
+    fn insert(&mut self, due: Duration, key: K) -> Entry {
         self.sequence += 1;
-        self.entries.set_with(at, self.sequence, key);
-        (at, self.sequence)
+        self.entries.set_with(due, self.sequence, key);
+        (due, self.sequence)
     }
 }
 

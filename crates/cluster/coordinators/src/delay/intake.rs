@@ -9,14 +9,17 @@ use records::{Batch, Record, Timestamp, check_records};
 
 use super::limits::{DELAY_MS_MAX, RECORD_BYTES_MAX};
 use super::stored::{
-    Content, DELIVER_AFTER, DELIVER_AT, HIDDEN, assemble, has_hidden, waiting_label, with_bytes,
+    BatchVisibility, Content, DELIVER_AFTER, DELIVER_AT, HIDDEN_HEADER, assemble_batch, has_hidden,
+    records_with_bytes, waiting_label,
 };
 
 /// Why a batch is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[deprecated = "RN:pub:7124464:HoldRefusal:DelayError"]
 pub enum HoldRefusal {
     /// A header has no valid number.
     #[error("the header {0} must hold milliseconds as decimal digits, such as \"1500\"")]
+    #[deprecated = "RN:pub:6444882:NoNumber:NotANumber"]
     NoNumber(&'static str),
     /// The delay is too long.
     #[error("the header {0} asks for a delay of more than 366 days; its unit is milliseconds")]
@@ -30,29 +33,32 @@ pub enum HoldRefusal {
     #[error("a delayed record can have at most {RECORD_BYTES_MAX} bytes before compression")]
     TooLarge,
     /// The batch looks like one that the broker wrote.
-    #[error("the header {HIDDEN} and bit 14 of a batch's attributes are reserved for the broker")]
+    #[error(
+        "the header {HIDDEN_HEADER} and bit 14 of a batch's attributes are reserved for the broker"
+    )]
     Reserved,
     /// The converted batch cannot be built.
     #[error("the batch cannot be stored with its delays: {0}")]
     Unwritable(String),
 }
 
-/// Returns the batch to store in place of `bytes`, or a refusal with the index of the record to blame.
+/// Rewrites a produced batch so that the records with a delay header are hidden from consumers until they are due. Returns the batch to store in place of `bytes`, or an error with the index of the offending record.
 ///
-/// `None` if no record has to wait. Also `None` if `bytes` is not one valid batch that unpacks to at most
-/// `section_bytes_max`: the log refuses that with its own errors.
+/// `None` if no record has to change. Also `None` if `bytes` is not one valid batch that decompresses to at most `section_bytes_max`: the log rejects that with its own errors.
 ///
-/// A waiting record keeps its author: `batch_author`, or else its header [`AUTHOR`]. No record keeps
-/// that header.
+/// A delayed record keeps its author (the user that produced it): `batch_author`, or else its header [`AUTHOR`]. No record keeps that header.
+#[deprecated = "RN:pub:7983798:hold:hide_delayed_records"]
 pub fn hold(
     bytes: &[u8],
     now: Timestamp,
     section_bytes_max: usize,
     batch_author: Option<&[u8]>,
 ) -> Result<Option<Vec<u8>>, (i32, HoldRefusal)> {
-    let is_whole =
+    let is_single_valid_batch =
         |batch: &Batch<'_>| batch.bytes.len() == bytes.len() && batch.check_crc().is_ok();
-    let Some(batch) = Batch::parse(bytes).ok().filter(is_whole) else { return Ok(None) };
+    let Some(batch) = Batch::parse(bytes).ok().filter(is_single_valid_batch) else {
+        return Ok(None);
+    };
     if has_hidden(&batch.header) {
         return Err((0, HoldRefusal::Reserved));
     }
@@ -62,32 +68,35 @@ pub fn hold(
         return Ok(None);
     }
 
-    // Invariant: `stored` has the converted form of `section[..copied]`. It stays empty until a
-    // record changes.
-    let mut stored = Vec::new();
-    let mut copied = 0;
+    // Invariant: `rewritten` has the converted form of `section[..copied_up_to]`. It stays empty until a record changes.
+    let mut rewritten = Vec::new();
+    let mut copied_up_to = 0;
     let mut position = 0;
-    let mut has_waiting = false;
-    for (record, bytes) in with_bytes(&batch, &section).flatten() {
+    let mut has_delayed = false;
+    for (record, bytes) in records_with_bytes(&batch, &section).flatten() {
         let start = position;
         position += bytes.len();
 
         let index = record.offset_delta;
-        let due = delay(&record, now).map_err(|refusal| (index, refusal))?;
+        let due = parse_due_time(&record, now).map_err(|error| (index, error))?;
         let is_author = |name: &[u8]| name == AUTHOR.as_bytes();
         let author_header = record.headers.filter(|(name, _)| is_author(name)).last();
         if due.is_none() && author_header.is_none() {
             continue;
         }
 
-        if stored.is_empty() {
-            stored.reserve(section.len());
+        if rewritten.is_empty() {
+            rewritten.reserve(section.len());
         }
-        stored.extend_from_slice(section.get(copied..start).unwrap_or_default());
-        copied = position;
+        rewritten.extend_from_slice(section.get(copied_up_to..start).unwrap_or_default());
+        copied_up_to = position;
 
         let Some(due) = due else {
-            write_record(&mut stored, &record, record.headers.filter(|(name, _)| !is_author(name)));
+            write_record(
+                &mut rewritten,
+                &record,
+                record.headers.filter(|(name, _)| !is_author(name)),
+            );
             continue;
         };
         if bytes.len() > RECORD_BYTES_MAX {
@@ -95,33 +104,35 @@ pub fn hold(
         }
 
         let author = batch_author.or(author_header.and_then(|(_, value)| value));
-        // Otherwise an inbox would skip a reminder that its consumer has scheduled again.
-        let removed: &[&str] = if has_id_of_delivery(&record, now) {
+        // Drop the old message id. Otherwise a deduplicating consumer would skip a reminder that it has scheduled again.
+        let removed_headers: &[&str] = if has_id_from_earlier_delivery(&record, now) {
             &[DELIVER_AT, DELIVER_AFTER, AUTHOR, FIRST_ID]
         } else {
             &[DELIVER_AT, DELIVER_AFTER, AUTHOR]
         };
-        Content::without(&record, removed).write(
-            &mut stored,
+        Content::without_headers(&record, removed_headers).write_with_header(
+            &mut rewritten,
             record.timestamp_delta,
             index,
-            HIDDEN,
+            HIDDEN_HEADER,
             &waiting_label(due, author),
         );
-        has_waiting = true;
+        has_delayed = true;
     }
 
-    if stored.is_empty() {
+    if rewritten.is_empty() {
         return Ok(None);
     }
 
-    stored.extend_from_slice(section.get(copied..).unwrap_or_default());
-    let built = assemble(batch.header, &stored, has_waiting);
-    built.map(Some).map_err(|error| (0, HoldRefusal::Unwritable(error.to_string())))
+    rewritten.extend_from_slice(section.get(copied_up_to..).unwrap_or_default());
+    let visibility =
+        if has_delayed { BatchVisibility::HasHidden } else { BatchVisibility::AllVisible };
+    let rewritten_batch = assemble_batch(batch.header, &rewritten, visibility);
+    rewritten_batch.map(Some).map_err(|error| (0, HoldRefusal::Unwritable(error.to_string())))
 }
 
-/// Whether a record's id came with an earlier delivery, which puts it right before the due time.
-fn has_id_of_delivery(record: &Record<'_>, now: Timestamp) -> bool {
+/// Whether the broker added the record's message id header when it delivered the record after an earlier delay. The broker puts that header directly before a [`DELIVER_AT`] header, whose time has passed.
+fn has_id_from_earlier_delivery(record: &Record<'_>, now: Timestamp) -> bool {
     let mut is_from_delivery = false;
     let mut follows_id = false;
     for (name, value) in record.headers {
@@ -137,18 +148,20 @@ fn has_id_of_delivery(record: &Record<'_>, now: Timestamp) -> bool {
 /// Reads a record's delay header, and returns the delivery time if that is after `now`.
 ///
 /// A time in the past does not count. So a consumer can send a delivered record again with one more header.
-fn delay(record: &Record<'_>, now: Timestamp) -> Result<Option<Timestamp>, HoldRefusal> {
+fn parse_due_time(record: &Record<'_>, now: Timestamp) -> Result<Option<Timestamp>, HoldRefusal> {
     let mut due_at = None;
     for (name, value) in record.headers {
-        let (header, since) = match std::str::from_utf8(name) {
+        let (header, base_time) = match std::str::from_utf8(name) {
             Ok(DELIVER_AT) => (DELIVER_AT, Timestamp(0)),
             Ok(DELIVER_AFTER) => (DELIVER_AFTER, now),
-            Ok(HIDDEN) => return Err(HoldRefusal::Reserved),
+            // Only the broker may write this header.
+            Ok(HIDDEN_HEADER) => return Err(HoldRefusal::Reserved),
             _ => continue,
         };
 
-        let number = value.and_then(|value| std::str::from_utf8(value).ok()?.parse::<i64>().ok());
-        let due = since.plus_ms(number.filter(|ms| *ms >= 0).ok_or(HoldRefusal::NoNumber(header))?);
+        let millis = value.and_then(|value| std::str::from_utf8(value).ok()?.parse::<i64>().ok());
+        let due =
+            base_time.plus_ms(millis.filter(|ms| *ms >= 0).ok_or(HoldRefusal::NoNumber(header))?);
         if due.ms_since(now) > DELAY_MS_MAX {
             return Err(HoldRefusal::TooFar(header));
         }

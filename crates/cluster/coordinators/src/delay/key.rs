@@ -6,10 +6,13 @@ use crate::schema::cursor::{Malformed, Reader};
 
 /// Timers fire in the order of their keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[deprecated = "RN:pub:5603918:Key:FiringKey"]
 pub struct Key {
     /// When the timer fires.
+    #[deprecated = "RN:pub:5039911:due:due_time"]
     pub due: Timestamp,
     /// The offset at which it was first stored.
+    #[deprecated = "RN:pub:3658690:origin:original_offset"]
     pub origin: Offset,
 }
 

@@ -8,44 +8,44 @@ use std::ops::Bound;
 use access::share::{self, Holdings};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Owners<K> {
+pub(super) struct EntryOwners<K> {
     by_key: BTreeMap<K, Box<str>>,
-    counts: Holdings,
+    entries_per_owner: Holdings,
     /// The lower bound of the keys whose owners have not been read from the log yet.
     unread_from: Bound<K>,
 }
 
-impl<K> Default for Owners<K> {
+impl<K> Default for EntryOwners<K> {
     fn default() -> Self {
-        Owners {
+        EntryOwners {
             by_key: BTreeMap::new(),
-            counts: Holdings::default(),
+            entries_per_owner: Holdings::default(),
             unread_from: Bound::Unbounded,
         }
     }
 }
 
-impl<K: Copy + Ord> Owners<K> {
+impl<K: Copy + Ord> EntryOwners<K> {
     pub fn insert(&mut self, key: K, owner: &str) {
         self.remove(key);
-        self.counts.add(Some(owner), 1);
+        self.entries_per_owner.add(Some(owner), 1);
         self.by_key.insert(key, owner.into());
     }
 
     pub fn remove(&mut self, key: K) {
         if let Some(owner) = self.by_key.remove(&key) {
-            self.counts.remove(Some(&owner), 1);
+            self.entries_per_owner.remove(Some(&owner), 1);
         }
     }
 
     /// The range of keys whose owners have not been read from the log yet.
+    #[deprecated = "RN:pub:359672:unread:unread_key_range"]
     pub fn unread(&self) -> (Bound<K>, Bound<K>) {
         (self.unread_from, Bound::Unbounded)
     }
 
-    /// Whether `owner` may add one more entry while `used` of `max` are taken. Near the limit, that depends on how many
-    /// entries `owner` has. So this first takes some of `unread_keys`, whose owners have not been read from the log yet, and looks
-    /// each up with `read_owner`. The keys must ascend.
+    /// Whether the user `owner` may add one more entry while `used` of `max` entries are taken. Near the limit, that depends on how many entries the user has. A new leader does not know that yet, so this first looks up the owners of some `unread_keys` in the log, with `read_owner`. The keys must ascend.
+    #[deprecated = "RN:pub:550246:admit:is_within_user_limit"]
     pub fn admit(
         &mut self,
         owner: &str,
@@ -64,7 +64,7 @@ impl<K: Copy + Ord> Owners<K> {
                     self.insert(key, &key_owner);
                 }
             }
-            self.counts.of(owner)
+            self.entries_per_owner.of(owner)
         })
     }
 }

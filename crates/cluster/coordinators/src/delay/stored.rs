@@ -1,7 +1,7 @@
 //! Hidden records in a log: how they are written, found, and left out for consumers.
 //!
 //! An unused attribute bit flags a batch with hidden records. In such a batch, a record is hidden if its last
-//! header is [`HIDDEN`]. The header's value is a kind and big-endian numbers; docs/design/delayed-delivery.md
+//! header is [`HIDDEN_HEADER`]. The header's value is a kind and big-endian numbers; docs/design/delayed-delivery.md
 //! has the table. Records of an unknown kind stay hidden.
 
 use records::id::{FIRST_ID, derived_id, full_id, is_id};
@@ -14,29 +14,30 @@ use records::{
 use super::key::Key;
 use super::limits::{BATCH_BYTES, SECTION_BYTES_MAX};
 use super::pending::{End, Note};
-use super::round::{Purpose, SelectedTimer};
+use super::selection::{Purpose, SelectedTimer};
 use super::timers::{Mark, Timer, Timers};
 use crate::schema::cursor::Reader;
 
-/// Without an author, this header is no longer than the one it replaces.
-pub(crate) const HIDDEN: &str = "walser-held";
+/// The name of the header that hides a record from consumers. Its value is called the label. Without an author, this header is no longer than the one it replaces.
+pub(crate) const HIDDEN_HEADER: &str = "walser-held";
 
-const HAS_HIDDEN: i16 = 1 << 14;
+const HAS_HIDDEN_ATTRIBUTE: i16 = 1 << 14;
 
 /// A record whose author is denied waits for a second, and then twice as long each time, up to this.
 const POSTPONED_MS_MAX: i64 = 600_000;
 
-const WAITING: u8 = 0;
-const MOVED: u8 = 1;
-const MARK: u8 = 2;
-const SNAPSHOT: u8 = 3;
-const HALF: u8 = 4;
-const CHECKED: u8 = 5;
-const ENDED: u8 = 6;
-const RECALLED: u8 = 7;
+const KIND_WAITING: u8 = 0;
+const KIND_MOVED: u8 = 1;
+const KIND_CHECKPOINT: u8 = 2;
+const KIND_SNAPSHOT: u8 = 3;
+const KIND_HALF: u8 = 4;
+const KIND_CHECKED: u8 = 5;
+const KIND_ENDED: u8 = 6;
+const KIND_RECALLED: u8 = 7;
 
 /// Why a batch cannot be converted.
 #[derive(Debug, thiserror::Error)]
+#[deprecated = "RN:pub:9968985:Unreadable:BatchRewriteError"]
 pub enum Unreadable {
     /// Its header or checksum is wrong.
     #[error(transparent)]
@@ -54,102 +55,113 @@ pub enum Unreadable {
 
 /// A hidden record.
 #[derive(Debug)]
+#[deprecated = "RN:pub:3450421:Hidden:HiddenRecord"]
 pub enum Hidden<'a> {
     /// A delayed record.
     Waiting(Timer, Record<'a>),
-    /// A mark that names the delayed records that are done.
+    /// A checkpoint that names the delayed records that are done.
+    #[deprecated = "RN:pub:9520872:Mark:Checkpoint"]
     Mark(Mark),
     /// The input of [`Timers::restore`].
     Snapshot(&'a [u8], Offset),
     /// The input of [`Pending::apply`](super::Pending::apply).
+    #[deprecated = "RN:pub:6154741:Note:Change"]
     Note(Note, Offset),
 }
 
 /// Key, value and headers of a record, encoded up to one last header that is still missing.
 #[derive(Debug)]
+#[deprecated = "RN:pub:1721222:Content:RecordContent"]
 pub struct Content {
     bytes: Vec<u8>,
     codec: Codec,
     /// What follows the numbers in the label of a delayed record: nothing, or one byte that counts
     /// how often the record was postponed, and then its author.
-    trailer: Vec<u8>,
+    author_trailer: Vec<u8>,
     /// The record waits until this time instead of being delivered.
     postponed_until: Option<Timestamp>,
 }
 
 impl Content {
-    /// Stands for a recalled record, which gets a mark but no copy.
+    /// Stands for a recalled record, which gets a checkpoint but no copy.
     pub const RECALLED: Content = Content::new(Vec::new());
 
     const fn new(bytes: Vec<u8>) -> Content {
-        Content { bytes, codec: Codec::None, trailer: Vec::new(), postponed_until: None }
+        Content { bytes, codec: Codec::None, author_trailer: Vec::new(), postponed_until: None }
     }
 
-    /// Copies the delayed record at `offset` out of its batch. Also returns its size.
+    /// Copies the delayed record at `offset` out of its batch, without the header that hides it. Also returns the size of the copy in memory.
     ///
-    /// The copy gets the id that the record has here, so that the id does not depend on where and
-    /// when a leader delivers it.
+    /// The copy gets the message id that the record has here, so that the id does not depend on where and when a leader delivers it.
     #[must_use]
+    #[deprecated = "RN:pub:3785697:of:copy_delayed"]
     pub fn of(
         record: &Record<'_>,
         batch: &BatchHeader,
         (topic, partition): (&str, i32),
         offset: Offset,
     ) -> (Content, usize) {
-        let id = (!{ record.headers }.any(is_id)).then(|| {
+        let message_id = (!{ record.headers }.any(is_id)).then(|| {
             let derived = derived_id(topic, partition, offset.0, record.timestamp(batch).0);
             full_id(&derived, [record.key, record.value], record.headers)
         });
-        let content = Content::with_id(record, &[HIDDEN], id.as_deref());
+        let content = Content::with_message_id(record, &[HIDDEN_HEADER], message_id.as_deref());
 
-        let trailer = match label_of(record).and_then(<[u8]>::split_first) {
-            Some((&WAITING, rest)) => rest.get(size_of::<i64>()..),
-            Some((&MOVED, rest)) => rest.get(2 * size_of::<i64>()..),
+        // In the hiding header's value, the author follows the kind, the due time and, once the record was moved, its original offset.
+        let trailer = match hidden_label(record).and_then(<[u8]>::split_first) {
+            Some((&KIND_WAITING, rest)) => rest.get(size_of::<i64>()..),
+            Some((&KIND_MOVED, rest)) => rest.get(2 * size_of::<i64>()..),
             _ => None,
         };
         let trailer = trailer.unwrap_or_default().to_vec();
         let size = content.bytes.capacity() + trailer.len();
-        (Content { codec: batch.codec(), trailer, ..content }, size)
+        (Content { codec: batch.codec(), author_trailer: trailer, ..content }, size)
     }
 
     /// The encoded author of a delayed record, if it has one.
     #[must_use]
     pub fn author(&self) -> Option<&[u8]> {
-        self.trailer.get(1..)
+        self.author_trailer.get(1..)
     }
 
     /// Makes a due record that has an author wait again, instead of being delivered.
     pub fn postpone(&mut self, now: Timestamp) {
-        let Some(postponements) = self.trailer.first_mut() else { return };
+        let Some(postponements) = self.author_trailer.first_mut() else { return };
         let wait_ms = 2_i64.saturating_pow(u32::from(*postponements)).saturating_mul(1_000);
         self.postponed_until = Some(now.plus_ms(wait_ms.min(POSTPONED_MS_MAX)));
         *postponements = postponements.saturating_add(1);
     }
 
     /// The label for a copy of the record that stays hidden.
-    fn label(&self, kind: u8, numbers: &[i64]) -> Vec<u8> {
-        [&label(kind, numbers)[..], &self.trailer].concat()
+    fn label_with_author(&self, kind: u8, numbers: &[i64]) -> Vec<u8> {
+        [&encode_label(kind, numbers)[..], &self.author_trailer].concat()
     }
 
     /// Copies a record without the headers of these names.
-    pub(super) fn without(record: &Record<'_>, names: &[&str]) -> Content {
-        Content::with_id(record, names, None)
+    pub(super) fn without_headers(record: &Record<'_>, names: &[&str]) -> Content {
+        Content::with_message_id(record, names, None)
     }
 
-    /// Like [`Content::without`], and adds `id` after the other headers.
-    fn with_id(record: &Record<'_>, names: &[&str], id: Option<&str>) -> Content {
-        /// Room for the lengths of key and value, and the number of headers.
-        const LENGTHS: usize = 15;
-        let id = id.map(str::as_bytes);
-        let parts = [record.key, record.value, Some(record.headers.raw()), id];
+    /// Encodes the key, value and headers of `record`, leaving out `removed_headers` and adding a header with `message_id`. The header count includes one more header, which the caller appends when it writes the record.
+    fn with_message_id(
+        record: &Record<'_>,
+        removed_headers: &[&str],
+        message_id: Option<&str>,
+    ) -> Content {
+        /// Capacity for the lengths of key and value, and the number of headers.
+        const LENGTH_FIELDS_BYTES: usize = 15;
+        let message_id = message_id.map(str::as_bytes);
+        let parts = [record.key, record.value, Some(record.headers.raw()), message_id];
         let size: usize = parts.into_iter().flatten().map(<[u8]>::len).sum();
-        let mut bytes = Vec::with_capacity(size + LENGTHS + FIRST_ID.len());
+        let mut bytes = Vec::with_capacity(size + LENGTH_FIELDS_BYTES + FIRST_ID.len());
         put_bytes(&mut bytes, record.key);
         put_bytes(&mut bytes, record.value);
 
+        let headers = record
+            .headers
+            .filter(|(name, _)| removed_headers.iter().all(|removed| removed.as_bytes() != *name));
         let headers =
-            record.headers.filter(|(name, _)| names.iter().all(|it| it.as_bytes() != *name));
-        let headers = headers.chain(id.map(|id| (FIRST_ID.as_bytes(), Some(id))));
+            headers.chain(message_id.map(|message_id| (FIRST_ID.as_bytes(), Some(message_id))));
         put_len(&mut bytes, headers.clone().count() + 1);
         for (name, value) in headers {
             put_bytes(&mut bytes, Some(name));
@@ -158,24 +170,32 @@ impl Content {
         Content::new(bytes)
     }
 
-    /// Appends the record to the records section of a batch. `name` and `value` become its last header.
-    pub(super) fn write(
+    /// Appends the record to the records section of a batch, with `header_name` and `header_value` as its last header.
+    pub(super) fn write_with_header(
         &self,
         section: &mut Vec<u8>,
         timestamp_delta: i64,
         offset_delta: i32,
-        name: &str,
-        value: &[u8],
+        header_name: &str,
+        header_value: &[u8],
     ) {
-        let with_len = |len: usize| varint::len_i32(i32::try_from(len).unwrap_or(i32::MAX)) + len;
-        let front = 1 + varint::len_i64(timestamp_delta) + varint::len_i32(offset_delta);
-        put_len(section, front + self.bytes.len() + with_len(name.len()) + with_len(value.len()));
+        let prefixed_len =
+            |len: usize| varint::len_i32(i32::try_from(len).unwrap_or(i32::MAX)) + len;
+        let fixed_fields_len = 1 + varint::len_i64(timestamp_delta) + varint::len_i32(offset_delta);
+        put_len(
+            section,
+            fixed_fields_len
+                + self.bytes.len()
+                + prefixed_len(header_name.len())
+                + prefixed_len(header_value.len()),
+        );
+        // The record's attributes, which are unused.
         section.push(0);
         varint::write_i64(section, timestamp_delta);
         varint::write_i32(section, offset_delta);
         section.extend_from_slice(&self.bytes);
-        put_bytes(section, Some(name.as_bytes()));
-        put_bytes(section, Some(value));
+        put_bytes(section, Some(header_name.as_bytes()));
+        put_bytes(section, Some(header_value));
     }
 }
 
@@ -189,14 +209,14 @@ fn put_bytes(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
     out.extend_from_slice(bytes);
 }
 
-/// Encodes the value of a [`HIDDEN`] header: the kind, then the numbers in big-endian order.
-fn label(kind: u8, numbers: &[i64]) -> Vec<u8> {
+/// Encodes the value of a [`HIDDEN_HEADER`] header: the kind, then the numbers in big-endian order.
+fn encode_label(kind: u8, numbers: &[i64]) -> Vec<u8> {
     std::iter::once(kind).chain(numbers.iter().flat_map(|number| number.to_be_bytes())).collect()
 }
 
-/// The label of a record that begins to wait.
+/// The value of the header that hides a newly produced delayed record: its due time and, if it has an author (the user that produced it), a count of postponements and that author.
 pub(super) fn waiting_label(due: Timestamp, author: Option<&[u8]>) -> Vec<u8> {
-    let mut label = label(WAITING, &[due.0]);
+    let mut label = encode_label(KIND_WAITING, &[due.0]);
     if let Some(author) = author {
         // It has not been postponed yet.
         label.push(0);
@@ -205,51 +225,67 @@ pub(super) fn waiting_label(due: Timestamp, author: Option<&[u8]>) -> Vec<u8> {
     label
 }
 
-/// The value of a record's [`HIDDEN`] header. `None` if the record is visible.
-fn label_of<'a>(record: &Record<'a>) -> Option<&'a [u8]> {
-    record.headers.last().filter(|(name, _)| *name == HIDDEN.as_bytes())?.1
+/// The value of a record's [`HIDDEN_HEADER`] header. `None` if the record is visible.
+fn hidden_label<'a>(record: &Record<'a>) -> Option<&'a [u8]> {
+    record.headers.last().filter(|(name, _)| *name == HIDDEN_HEADER.as_bytes())?.1
 }
 
 /// Whether a batch has hidden records.
 #[must_use]
+#[deprecated = "RN:pub:1507841:has_hidden:has_hidden_records"]
 pub fn has_hidden(header: &BatchHeader) -> bool {
-    header.attributes.bits() & HAS_HIDDEN != 0
+    header.attributes.bits() & HAS_HIDDEN_ATTRIBUTE != 0
 }
 
-/// Builds a batch from a header and an uncompressed section.
-pub(super) fn assemble(
+/// Whether a batch has records that are hidden from consumers.
+#[derive(Clone, Copy)]
+pub(super) enum BatchVisibility {
+    AllVisible,
+    HasHidden,
+}
+
+/// Builds a batch from a header and an uncompressed records section. `visibility` sets the attribute bit that tells readers to look for records that are hidden from consumers.
+pub(super) fn assemble_batch(
     mut header: BatchHeader,
     section: &[u8],
-    has_hidden: bool,
+    visibility: BatchVisibility,
 ) -> Result<Vec<u8>, Unreadable> {
-    let bits = header.attributes.bits() & !HAS_HIDDEN;
-    header.attributes = Attributes::from_bits(if has_hidden { bits | HAS_HIDDEN } else { bits })?;
+    let bits = match visibility {
+        BatchVisibility::AllVisible => header.attributes.bits() & !HAS_HIDDEN_ATTRIBUTE,
+        BatchVisibility::HasHidden => header.attributes.bits() | HAS_HIDDEN_ATTRIBUTE,
+    };
+    header.attributes = Attributes::from_bits(bits)?;
     Ok(recompress_section(&Batch { header, bytes: &[] }, header.codec(), None, section)?)
 }
 
-/// The records of a section, each with its bytes.
-pub(super) fn with_bytes<'a>(
+/// Iterates over the records in the uncompressed records `section` of a batch, each with its encoded bytes.
+pub(super) fn records_with_bytes<'a>(
     batch: &Batch<'_>,
     section: &'a [u8],
 ) -> impl Iterator<Item = Result<(Record<'a>, &'a [u8]), RecordError>> + use<'a> {
     let mut records = batch.records(section);
     std::iter::from_fn(move || {
-        let before = records.rest();
+        let remaining_before = records.rest();
         let record = records.next()?;
-        let bytes = before.get(..before.len() - records.rest().len()).unwrap_or_default();
+        let bytes = remaining_before
+            .get(..remaining_before.len() - records.rest().len())
+            .unwrap_or_default();
         Some(record.map(|record| (record, bytes)))
     })
 }
 
-/// Visits the hidden records of a batch that has some.
+/// Calls `visit` for each record of the batch that is hidden from consumers: delayed records, and the broker's bookkeeping about them.
+#[deprecated = "RN:pub:3647442:each_hidden:for_each_hidden_record"]
 pub fn each_hidden(batch: &Batch<'_>, mut visit: impl FnMut(Hidden<'_>)) -> Result<(), Unreadable> {
     batch.check_crc()?;
     let section = batch.uncompressed_records(SECTION_BYTES_MAX)?;
-    for entry in with_bytes(batch, &section) {
+    for entry in records_with_bytes(batch, &section) {
         let (record, bytes) = entry?;
         let offset = batch.header.base_offset.plus(record.offset_delta.into());
+        // Estimate the record's part of the compressed batch.
         let stored_bytes = bytes.len().saturating_mul(batch.bytes.len()).div_ceil(section.len());
-        if let Some(hidden) = parse(record, offset, u32::try_from(stored_bytes).unwrap_or(u32::MAX))
+        if let Some(hidden) =
+            parse_hidden_record(record, offset, u32::try_from(stored_bytes).unwrap_or(u32::MAX))
         {
             visit(hidden);
         }
@@ -257,33 +293,48 @@ pub fn each_hidden(batch: &Batch<'_>, mut visit: impl FnMut(Hidden<'_>)) -> Resu
     Ok(())
 }
 
-/// Decodes a hidden record that takes about `bytes` in the log. `None` if the record is visible, malformed or of an unknown kind.
-fn parse(record: Record<'_>, offset: Offset, bytes: u32) -> Option<Hidden<'_>> {
-    let (&kind, numbers) = label_of(&record)?.split_first()?;
-    let mut reader = Reader::new(numbers);
+/// Decodes a record that a header hides from consumers: a delayed record, or the broker's bookkeeping about such records. `stored_bytes` is about what the record takes in the log. `None` if the record is visible, malformed or of an unknown kind.
+fn parse_hidden_record(
+    record: Record<'_>,
+    offset: Offset,
+    stored_bytes: u32,
+) -> Option<Hidden<'_>> {
+    let (&kind, fields) = hidden_label(&record)?.split_first()?;
+    let mut reader = Reader::new(fields);
     match kind {
-        WAITING | MOVED => {
+        KIND_WAITING | KIND_MOVED => {
             let due = Timestamp(reader.i64().ok()?);
-            let origin = if kind == MOVED { Offset(reader.i64().ok()?) } else { offset };
-            Some(Hidden::Waiting(Timer { key: Key { due, origin }, offset, bytes }, record))
+            let original_offset =
+                if kind == KIND_MOVED { Offset(reader.i64().ok()?) } else { offset };
+            Some(Hidden::Waiting(
+                Timer { key: Key { due, origin: original_offset }, offset, bytes: stored_bytes },
+                record,
+            ))
         }
-        MARK => Mark::decode(&mut reader).ok().filter(|it| it.below <= offset).map(Hidden::Mark),
-        SNAPSHOT => Some(Hidden::Snapshot(record.value?, offset)),
-        _ => Some(Hidden::Note(parse_note(kind, &mut reader)?, offset)),
+        // A checkpoint can only cover records before it.
+        KIND_CHECKPOINT => Mark::decode(&mut reader)
+            .ok()
+            .filter(|checkpoint| checkpoint.below <= offset)
+            .map(Hidden::Mark),
+        KIND_SNAPSHOT => Some(Hidden::Snapshot(record.value?, offset)),
+        _ => Some(Hidden::Note(parse_pending_change(kind, &mut reader)?, offset)),
     }
 }
 
-/// Parses the fields of a note, whose type is `kind`. `None` if the type is unknown or the fields are malformed.
-fn parse_note(kind: u8, reader: &mut Reader<'_>) -> Option<Note> {
+/// Parses a stored change to a half record (an uncommitted transactional message), or the recall of a delayed record. `None` if `kind` is unknown or the fields are malformed.
+fn parse_pending_change(kind: u8, reader: &mut Reader<'_>) -> Option<Note> {
     match kind {
-        HALF => Some(Note::Half(Timestamp(reader.i64().ok()?))),
-        CHECKED => Key::decode(reader).ok().map(Note::Checked),
-        RECALLED => Key::decode(reader).ok().map(Note::Recalled),
-        ENDED => {
-            let origin = Offset(reader.i64().ok()?);
-            let number = reader.i64().ok()?;
-            let mut ends = [End::Committed, End::RolledBack, End::SetAside].into_iter();
-            Some(Note::Ended(origin, ends.find(|end| *end as i64 == number)?))
+        KIND_HALF => Some(Note::Half(Timestamp(reader.i64().ok()?))),
+        KIND_CHECKED => Key::decode(reader).ok().map(Note::Checked),
+        KIND_RECALLED => Key::decode(reader).ok().map(Note::Recalled),
+        KIND_ENDED => {
+            let half_offset = Offset(reader.i64().ok()?);
+            let outcome_code = reader.i64().ok()?;
+            let mut outcomes = [End::Committed, End::RolledBack, End::SetAside].into_iter();
+            Some(Note::Ended(
+                half_offset,
+                outcomes.find(|outcome| *outcome as i64 == outcome_code)?,
+            ))
         }
         _ => None,
     }
@@ -292,44 +343,61 @@ fn parse_note(kind: u8, reader: &mut Reader<'_>) -> Option<Note> {
 /// Whether a record was stored with a delay that ends at this time.
 #[must_use]
 pub fn is_delayed_until(record: &Record<'_>, due: Timestamp) -> bool {
-    label_of(record).is_some_and(|stored| stored.starts_with(&label(WAITING, &[due.0])))
+    hidden_label(record)
+        .is_some_and(|stored_label| stored_label.starts_with(&encode_label(KIND_WAITING, &[due.0])))
 }
 
-/// Builds a batch that begins with a note. For [`Note::Half`], `record` is the half record. After any other
-/// note, it becomes a visible copy.
+/// Builds a batch that begins with a hidden record for `change`, which concerns a half record (an uncommitted transactional message) or recalls a delayed record. For [`Note::Half`], `record` is the half record, and is itself that hidden record. After any other change, `record` follows as a visible copy.
+#[deprecated = "RN:pub:788728:note_batch:build_change_batch"]
 pub fn note_batch(
-    what: Note,
+    change: Note,
     record: Option<&Record<'_>>,
     now: Timestamp,
 ) -> Result<Vec<u8>, Unreadable> {
-    let label = match what {
-        Note::Half(due) => label(HALF, &[due.0]),
-        Note::Checked(key) => label(CHECKED, &[key.due.0, key.origin.0]),
-        Note::Ended(origin, end) => label(ENDED, &[origin.0, end as i64]),
-        Note::Recalled(key) => label(RECALLED, &[key.due.0, key.origin.0]),
+    let label = match change {
+        Note::Half(due) => encode_label(KIND_HALF, &[due.0]),
+        Note::Checked(key) => encode_label(KIND_CHECKED, &[key.due.0, key.origin.0]),
+        Note::Ended(half_offset, outcome) => {
+            encode_label(KIND_ENDED, &[half_offset.0, outcome as i64])
+        }
+        Note::Recalled(key) => encode_label(KIND_RECALLED, &[key.due.0, key.origin.0]),
     };
 
     let mut section = Vec::new();
-    let mut last = 0;
-    match (what, record.map(|record| Content::without(record, &[HIDDEN]))) {
-        (_, None) => section = note(&label, None),
-        (Note::Half(_), Some(content)) => content.write(&mut section, 0, 0, HIDDEN, &label),
+    let mut last_offset_delta = 0;
+    match (change, record.map(|record| Content::without_headers(record, &[HIDDEN_HEADER]))) {
+        (_, None) => section = encode_hidden_record(&label, None),
+        (Note::Half(_), Some(content)) => {
+            content.write_with_header(&mut section, 0, 0, HIDDEN_HEADER, &label);
+        }
         (_, Some(content)) => {
-            section = note(&label, None);
-            last = 1;
-            content.write(&mut section, 0, last, DELIVER_AT, now.to_string().as_bytes());
+            section = encode_hidden_record(&label, None);
+            last_offset_delta = 1;
+            content.write_with_header(
+                &mut section,
+                0,
+                last_offset_delta,
+                DELIVER_AT,
+                now.to_string().as_bytes(),
+            );
         }
     }
-    assemble(own_header(Codec::None, last, now), &section, true)
+    assemble_batch(
+        broker_batch_header(Codec::None, last_offset_delta, now),
+        &section,
+        BatchVisibility::HasHidden,
+    )
 }
 
 /// Rebuilds a batch with only its visible records at or after `from`, as if compaction had removed the others. The result is
 /// empty if no record is left. Also returns how many bytes had to be decompressed.
+#[deprecated = "RN:pub:1213163:reveal:strip_hidden_records"]
 pub fn reveal(batch: &Batch<'_>, from: Offset) -> Result<(Vec<u8>, usize), Unreadable> {
-    select(batch, from, |record| label_of(record).is_none())
+    select(batch, from, |record| hidden_label(record).is_none())
 }
 
-/// Like [`reveal`], with `is_visible` choosing the records.
+/// Rebuilds a batch with only the records at or after `from` that `is_visible` accepts, as if compaction had removed the others. The result is empty if no record is left. Also returns how many bytes had to be decompressed.
+#[deprecated = "RN:pub:6067012:select:filter_records"]
 pub fn select(
     batch: &Batch<'_>,
     from: Offset,
@@ -340,8 +408,8 @@ pub fn select(
     let section = batch.uncompressed_records(SECTION_BYTES_MAX)?;
     let mut visible = Vec::new();
     let mut record_count = 0;
-    for found in with_bytes(batch, &section) {
-        let (record, bytes) = found?;
+    for entry in records_with_bytes(batch, &section) {
+        let (record, bytes) = entry?;
         let offset = batch.header.base_offset.plus(record.offset_delta.into());
         if offset >= from && is_visible(&record) {
             if record_count == 0 {
@@ -353,87 +421,108 @@ pub fn select(
     }
 
     if record_count > 0 {
-        let has_hidden = false;
-        visible = assemble(BatchHeader { record_count, ..batch.header }, &visible, has_hidden)?;
+        let header = BatchHeader { record_count, ..batch.header };
+        visible = assemble_batch(header, &visible, BatchVisibility::AllVisible)?;
     }
     Ok((visible, section.len()))
 }
 
-/// Builds a batch that moves a consumer past a batch of hidden records. It is a commit marker at the hidden batch's last offset,
-/// from a producer that does not exist. An empty batch would not do, because several clients fail on a response without any
-/// record.
-pub fn stand_in(hidden: &BatchHeader) -> Result<Vec<u8>, Unreadable> {
+/// Builds a batch that moves a consumer past a batch whose records are all hidden from it, such as delayed records. It is a commit marker at the hidden batch's last offset, from a producer that does not exist. An empty batch would not do, because several clients fail on a response without any record.
+#[deprecated = "RN:pub:5508000:stand_in:build_placeholder_batch"]
+pub fn stand_in(hidden_header: &BatchHeader) -> Result<Vec<u8>, Unreadable> {
     let marker = EndTxnMarker { committed: true, coordinator_epoch: 0 };
-    let nobody = ProducerId(i64::MAX);
-    let time = hidden.max_timestamp;
-    let bytes = BatchBuilder::end_txn(marker, nobody, ProducerEpoch(0), time)?;
+    let unused_producer_id = ProducerId(i64::MAX);
+    let time = hidden_header.max_timestamp;
+    let bytes = BatchBuilder::end_txn(marker, unused_producer_id, ProducerEpoch(0), time)?;
     let batch = Batch::parse(&bytes)?;
-    let base_offset = hidden.last_offset();
-    let leader_epoch = hidden.leader_epoch;
-    assemble(
+    let base_offset = hidden_header.last_offset();
+    let leader_epoch = hidden_header.leader_epoch;
+    assemble_batch(
         BatchHeader { base_offset, leader_epoch, ..batch.header },
         batch.record_section(),
-        false,
+        BatchVisibility::AllVisible,
     )
 }
 
-/// Builds a batch of the first records in `taken`, and removes them from it. `None` if there are none.
+/// Builds one batch with copies of the first delayed records in `selected_timers`, and removes them from that slice. `None` if it is empty.
+///
+/// A record that fires becomes visible, unless it was postponed. One that moves stays hidden. A hidden checkpoint in the same batch says that the originals are done.
+#[deprecated = "RN:pub:7977296:next_batch:build_next_batch"]
 pub fn next_batch(
-    taken: &mut &[SelectedTimer<Content>],
-    purpose: Purpose,
+    selected_timers: &mut &[SelectedTimer<Content>],
+    action: Purpose,
     now: Timestamp,
 ) -> Option<Result<Vec<u8>, Unreadable>> {
     /// Upper limit on the deltas and the last header of a record.
-    const OVERHEAD: usize = 48;
+    const RECORD_OVERHEAD_MAX: usize = 48;
     let mut size = 0;
-    let fitting = taken.iter().take_while(|next| {
-        size += next.content.bytes.len() + next.content.trailer.len() + OVERHEAD;
+    let fitting = selected_timers.iter().take_while(|next| {
+        size += next.content.bytes.len() + next.content.author_trailer.len() + RECORD_OVERHEAD_MAX;
         size <= BATCH_BYTES
     });
-    let records = taken.split_off(..fitting.count().max(1))?;
+    let records = selected_timers.split_off(..fitting.count().max(1))?;
 
-    // The mark comes first, so that a consumer that has seen every record has no lag.
-    let mut section = note(&label(MARK, &records.last()?.mark.numbers()), None);
-    section.reserve(records.iter().map(|it| it.content.bytes.len() + OVERHEAD).sum());
-    let mut last = 0;
+    // The checkpoint comes first, so that a consumer that has seen every record has no lag.
+    let mut section = encode_hidden_record(
+        &encode_label(KIND_CHECKPOINT, &records.last()?.mark.to_fields()),
+        None,
+    );
+    section.reserve(
+        records.iter().map(|selected| selected.content.bytes.len() + RECORD_OVERHEAD_MAX).sum(),
+    );
+    let mut last_offset_delta = 0;
+    // A recalled record has no content, and gets no copy.
     for SelectedTimer { timer, content, .. } in
-        records.iter().filter(|it| !it.content.bytes.is_empty())
+        records.iter().filter(|selected| !selected.content.bytes.is_empty())
     {
-        let Key { due, origin } = timer.key;
-        let (name, value) = match (purpose, content.postponed_until) {
+        let Key { due, origin: original_offset } = timer.key;
+        let (name, value) = match (action, content.postponed_until) {
             (Purpose::Fire(_), None) => (DELIVER_AT, due.to_string().into_bytes()),
-            (Purpose::Fire(_), Some(until)) => (HIDDEN, content.label(WAITING, &[until.0])),
-            (Purpose::Move(_), _) => (HIDDEN, content.label(MOVED, &[due.0, origin.0])),
+            (Purpose::Fire(_), Some(until)) => {
+                (HIDDEN_HEADER, content.label_with_author(KIND_WAITING, &[until.0]))
+            }
+            (Purpose::Move(_), _) => {
+                (HIDDEN_HEADER, content.label_with_author(KIND_MOVED, &[due.0, original_offset.0]))
+            }
         };
-        last += 1;
-        content.write(&mut section, 0, last, name, &value);
+        last_offset_delta += 1;
+        content.write_with_header(&mut section, 0, last_offset_delta, name, &value);
     }
 
-    let codec = records.iter().map(|it| it.content.codec).find(|codec| *codec != Codec::None);
-    Some(assemble(own_header(codec.unwrap_or(Codec::None), last, now), &section, true))
+    let codec =
+        records.iter().map(|selected| selected.content.codec).find(|codec| *codec != Codec::None);
+    Some(assemble_batch(
+        broker_batch_header(codec.unwrap_or(Codec::None), last_offset_delta, now),
+        &section,
+        BatchVisibility::HasHidden,
+    ))
 }
 
-/// Builds a batch with a mark alone. The timers that it covers never fire.
-pub fn mark_batch(mark: Mark, now: Timestamp) -> Result<Vec<u8>, Unreadable> {
-    assemble(own_header(Codec::None, 0, now), &note(&label(MARK, &mark.numbers()), None), true)
+/// Builds a batch with only a checkpoint. The timers that it covers never fire.
+#[deprecated = "RN:pub:9690588:mark_batch:build_checkpoint_batch"]
+pub fn mark_batch(checkpoint: Mark, now: Timestamp) -> Result<Vec<u8>, Unreadable> {
+    let section =
+        encode_hidden_record(&encode_label(KIND_CHECKPOINT, &checkpoint.to_fields()), None);
+    assemble_batch(broker_batch_header(Codec::None, 0, now), &section, BatchVisibility::HasHidden)
 }
 
 /// Builds a batch with a snapshot of the timers.
+#[deprecated = "RN:pub:4324957:snapshot_batch:build_snapshot_batch"]
 pub fn snapshot_batch(timers: &Timers, now: Timestamp) -> Result<Vec<u8>, Unreadable> {
-    let section = note(&[SNAPSHOT], Some(&timers.snapshot()));
-    assemble(own_header(Codec::Lz4, 0, now), &section, true)
+    let section = encode_hidden_record(&[KIND_SNAPSHOT], Some(&timers.snapshot()));
+    assemble_batch(broker_batch_header(Codec::Lz4, 0, now), &section, BatchVisibility::HasHidden)
 }
 
 /// A section with one hidden record of the broker.
-fn note(label: &[u8], value: Option<&[u8]>) -> Vec<u8> {
+fn encode_hidden_record(label: &[u8], value: Option<&[u8]>) -> Vec<u8> {
     let mut section = Vec::new();
-    let content = Content::without(&Record { value, ..Record::default() }, &[]);
-    content.write(&mut section, 0, 0, HIDDEN, label);
+    let content = Content::without_headers(&Record { value, ..Record::default() }, &[]);
+    content.write_with_header(&mut section, 0, 0, HIDDEN_HEADER, label);
     section
 }
 
 /// The header of a batch that the broker writes itself, without a producer.
-fn own_header(codec: Codec, last_offset_delta: i32, now: Timestamp) -> BatchHeader {
+fn broker_batch_header(codec: Codec, last_offset_delta: i32, now: Timestamp) -> BatchHeader {
     BatchHeader {
         base_offset: Offset::ZERO,
         batch_length: 0,

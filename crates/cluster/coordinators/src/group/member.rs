@@ -8,7 +8,7 @@ use crate::effects::Token;
 use crate::timers::Timer;
 
 #[derive(Debug)]
-pub(crate) struct Member {
+pub(crate) struct ClassicMember {
     pub(crate) id: Arc<str>,
     pub(crate) instance_id: Option<Arc<str>>,
     pub(super) client_id: Arc<str>,
@@ -19,16 +19,16 @@ pub(crate) struct Member {
     pub(super) assignment: Arc<[u8]>,
     /// The member has not got its first generation yet. It sends no heartbeats, so its join has a timeout.
     pub(super) is_new: bool,
-    pub(super) join: Option<Token>,
-    pub(super) sync: Option<Token>,
-    pub(super) session: Timer,
+    pub(super) waiting_join: Option<Token>,
+    pub(super) waiting_sync: Option<Token>,
+    pub(super) session_timer: Timer,
 }
 
-impl Member {
+impl ClassicMember {
     pub(super) fn metadata(&self, protocol: Option<&str>) -> Arc<[u8]> {
         protocol
-            .and_then(|name| self.protocols.iter().find(|p| &*p.name == name))
-            .map_or_else(|| Arc::from([]), |p| Arc::clone(&p.metadata))
+            .and_then(|name| self.protocols.iter().find(|offered| &*offered.name == name))
+            .map_or_else(|| Arc::from([]), |offered| Arc::clone(&offered.metadata))
     }
 
     pub(super) fn session_timeout(&self) -> Duration {
@@ -42,21 +42,21 @@ pub(crate) fn duration_ms(ms: i32) -> Duration {
 }
 
 /// The size of protocols, for the limit of the group.
-pub(super) fn protocols_len(protocols: &[Protocol]) -> usize {
-    protocols.iter().map(|p| p.name.len() + p.metadata.len()).sum()
+pub(super) fn protocols_size(protocols: &[Protocol]) -> usize {
+    protocols.iter().map(|protocol| protocol.name.len() + protocol.metadata.len()).sum()
 }
 
 /// Removes each protocol whose name repeats that of an earlier one.
 pub(crate) fn keep_first_of_each_name(protocols: &mut Vec<Protocol>) {
     let mut names = std::collections::BTreeSet::new();
-    protocols.retain(|p| names.insert(Arc::clone(&p.name)));
+    protocols.retain(|protocol| names.insert(Arc::clone(&protocol.name)));
 }
 
-/// `{prefix}-{uuid}`, with the version and variant of a random UUID.
+/// Generates a member id of the form `{prefix}-{uuid}`. The UUID consists of the `random` bits, with the version (4) and the variant of a random UUID.
 pub(crate) fn new_member_id(prefix: &str, random: u128) -> String {
-    const VERSION: u128 = 0xf << 76;
-    const VARIANT: u128 = 0b11 << 62;
-    let bits = (random & !VERSION & !VARIANT) | (0x4 << 76) | (0b10 << 62);
+    const VERSION_MASK: u128 = 0xf << 76;
+    const VARIANT_MASK: u128 = 0b11 << 62;
+    let bits = (random & !VERSION_MASK & !VARIANT_MASK) | (0x4 << 76) | (0b10 << 62);
     let hex = format!("{bits:032x}");
     let mut id = String::with_capacity(prefix.len() + 37);
     id.push_str(prefix);

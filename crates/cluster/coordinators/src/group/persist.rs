@@ -4,7 +4,7 @@
 //! member are unknown until it rejoins.
 
 use super::Group;
-use super::member::Member;
+use super::member::ClassicMember;
 use super::protocol::Protocol;
 use super::state::GroupState;
 use crate::effects::record::CoordinatorRecord;
@@ -17,13 +17,13 @@ impl Group {
     /// The group's record; `None` if it is larger than `bytes_max`.
     pub(super) fn to_record(&self, bytes_max: usize) -> Option<CoordinatorRecord> {
         let key = group_key(&self.id);
-        let value = self.metadata().encode();
+        let value = self.to_metadata().encode();
         (key.len() + value.len() <= bytes_max)
             .then_some(CoordinatorRecord { key, value: Some(value) })
     }
 
     /// The record of a new group, which has had no generation.
-    pub(crate) fn to_new_record(&self) -> CoordinatorRecord {
+    pub(crate) fn to_initial_record(&self) -> CoordinatorRecord {
         let metadata = GroupMetadata {
             protocol_type: String::new(),
             generation: 0,
@@ -40,18 +40,18 @@ impl Group {
         CoordinatorRecord { key: group_key(&self.id), value: None }
     }
 
-    /// The value of the group's record.
-    pub(crate) fn metadata(&self) -> GroupMetadata {
+    /// The group and its members as they are stored in the group's record of `__consumer_offsets`.
+    pub(crate) fn to_metadata(&self) -> GroupMetadata {
         let protocol = self.protocol_name.as_deref();
-        let members = self.members.values().map(|m| MemberMetadata {
-            member_id: Arc::clone(&m.id),
-            instance_id: m.instance_id.clone(),
-            client_id: Arc::clone(&m.client_id),
-            client_host: Arc::clone(&m.client_host),
-            rebalance_timeout_ms: m.rebalance_timeout_ms,
-            session_timeout_ms: m.session_timeout_ms,
-            subscription: m.metadata(protocol),
-            assignment: Arc::clone(&m.assignment),
+        let members = self.members.values().map(|member| MemberMetadata {
+            member_id: Arc::clone(&member.id),
+            instance_id: member.instance_id.clone(),
+            client_id: Arc::clone(&member.client_id),
+            client_host: Arc::clone(&member.client_host),
+            rebalance_timeout_ms: member.rebalance_timeout_ms,
+            session_timeout_ms: member.session_timeout_ms,
+            subscription: member.metadata(protocol),
+            assignment: Arc::clone(&member.assignment),
         });
         GroupMetadata {
             protocol_type: self.protocol_type.as_deref().unwrap_or("").to_owned(),
@@ -63,20 +63,22 @@ impl Group {
         }
     }
 
-    /// Replaces the state with that of a record. Keeps the offsets, which have records of their own.
+    /// Replaces the classic group's state with that of a stored record. Keeps the offsets, which have records of their own.
     pub(crate) fn restore(&mut self, timers: &mut Timers, metadata: GroupMetadata) {
-        self.reset(timers, metadata.state_since);
+        self.reset_classic_state(timers, metadata.state_since);
         self.state =
             if metadata.members.is_empty() { GroupState::Empty } else { GroupState::Stable };
-        self.previous = self.state;
+        self.previous_state = self.state;
         self.generation = metadata.generation;
-        self.protocol_type = Some(metadata.protocol_type).filter(|t| !t.is_empty()).map(Arc::from);
+        self.protocol_type = Some(metadata.protocol_type)
+            .filter(|protocol_type| !protocol_type.is_empty())
+            .map(Arc::from);
         self.protocol_name = metadata.protocol.map(Arc::from);
 
         let protocol = self.protocol_name.clone().unwrap_or_else(|| "".into());
         for member in metadata.members {
-            self.remove_duplicate(&member);
-            self.insert_member(Member {
+            self.remove_duplicate_member(&member);
+            self.insert_member(ClassicMember {
                 id: member.member_id,
                 instance_id: member.instance_id,
                 client_id: member.client_id,
@@ -89,9 +91,9 @@ impl Group {
                 }],
                 assignment: member.assignment,
                 is_new: false,
-                join: None,
-                sync: None,
-                session: Timer::default(),
+                waiting_join: None,
+                waiting_sync: None,
+                session_timer: Timer::default(),
             });
         }
 
@@ -100,11 +102,12 @@ impl Group {
         if let Some((leader, _)) = leader {
             self.leader = Some(Arc::clone(leader));
         }
-        self.subscribed = self.compute_subscribed();
+        self.subscribed_topics = self.compute_subscribed_topics();
     }
 
-    /// Resets the classic state. A deleted group may have offsets left.
-    pub(crate) fn reset(&mut self, timers: &mut Timers, state_since: Timestamp) {
+    /// Resets the classic group to one without members. Keeps the offsets, which a deleted group may have left, and the members of other protocols.
+    pub(crate) fn reset_classic_state(&mut self, timers: &mut Timers, state_since: Timestamp) {
+        // Take this timer out first, so that it is not cancelled.
         let offsets_timer = std::mem::take(&mut self.offsets_timer);
         self.cancel_timers(timers);
         let managed = self.managed.take();
@@ -113,21 +116,21 @@ impl Group {
             offsets,
             offsets_timer,
             managed,
-            member_list: self.member_list.take(),
+            rocketmq_members: self.rocketmq_members.take(),
             ..Self::new(Arc::clone(&self.id), state_since)
         };
     }
 
     /// Removes any member with the same member id or instance id as `member`. So if a record names one twice, the last entry
     /// wins.
-    fn remove_duplicate(&mut self, member: &MemberMetadata) {
+    fn remove_duplicate_member(&mut self, member: &MemberMetadata) {
         let same_instance =
-            member.instance_id.as_ref().and_then(|id| self.statics.get(id)).cloned();
+            member.instance_id.as_ref().and_then(|id| self.static_members.get(id)).cloned();
         for id in same_instance.iter().chain([&member.member_id]) {
-            if let Some(old) = self.members.remove(id) {
-                self.discount_protocols(&old.protocols);
-                if let Some(instance_id) = &old.instance_id {
-                    self.statics.remove(instance_id);
+            if let Some(duplicate) = self.members.remove(id) {
+                self.remove_protocol_support(&duplicate.protocols);
+                if let Some(instance_id) = &duplicate.instance_id {
+                    self.static_members.remove(instance_id);
                 }
                 if self.is_leader(id) {
                     self.leader = self.members.keys().next().cloned();
@@ -136,11 +139,11 @@ impl Group {
         }
     }
 
-    /// Starts a session for every member, after the shard was loaded.
-    pub(crate) fn begin_sessions(&mut self, context: &mut crate::group::turn::Context<'_>) {
+    /// Starts a session for every member, after the group was loaded or converted. Starts a rebalance if the stored record named no leader, or if the group is too large.
+    pub(crate) fn begin_sessions(&mut self, context: &mut crate::group::context::Context<'_>) {
         let ids: Vec<Arc<str>> = self.members.keys().cloned().collect();
         for id in ids {
-            self.touch(context, &id);
+            self.restart_session(context, &id);
         }
         let size_max = usize::try_from(context.config.group_size_max).unwrap_or(usize::MAX);
         // If the limit was lowered, a rebalance removes the surplus members.

@@ -1,8 +1,8 @@
 //! Rebalances: all members have to join, then the next generation begins. Removes members that do not
 //! join or sync in time.
 
+use super::context::Context;
 use super::state::GroupState;
-use super::turn::Context;
 use super::{Group, JoinPhase};
 use crate::error::GroupError;
 use crate::limits;
@@ -25,50 +25,57 @@ impl Group {
     /// delay.
     pub(super) fn complete_if_all_joined(&mut self, context: &mut Context<'_>) {
         if self.state == GroupState::PreparingRebalance
-            && self.previous != GroupState::Empty
+            && self.previous_state != GroupState::Empty
             && self.has_all_joined()
         {
             self.complete_join(context);
         }
     }
 
-    /// Starts a rebalance.
+    /// Starts a rebalance, in which all members have to join again. An empty group first waits for more members, for `group.initial.rebalance.delay.ms`.
     pub(crate) fn prepare_rebalance(&mut self, context: &mut Context<'_>) {
         if self.state == GroupState::CompletingRebalance {
+            // The assignment that the leader is computing is outdated.
             self.drop_assignment(context, GroupError::RebalanceInProgress);
         }
 
         self.pending_sync.clear();
         context.timers.cancel(&mut self.sync_timer);
-        let initial = self.state == GroupState::Empty;
-        self.transition(GroupState::PreparingRebalance, context.wall);
-        if initial {
+        let is_initial = self.state == GroupState::Empty;
+        self.transition_to(GroupState::PreparingRebalance, context.wall_time);
+        if is_initial {
             self.new_member_added = false;
             let delay = context.config.initial_rebalance_delay;
             if delay.is_zero() {
                 return self.complete_join(context);
             }
-            let left = self.rebalance_timeout().saturating_sub(delay);
-            self.arm_join(context, delay, JoinPhase::Initial { delay, left });
+            let remaining = self.rebalance_timeout().saturating_sub(delay);
+            self.arm_join_timer(context, delay, JoinPhase::Initial { delay, remaining });
         } else if self.has_all_joined() {
             self.complete_join(context);
         } else {
-            self.arm_join(context, self.rebalance_timeout(), JoinPhase::Deadline);
+            self.arm_join_timer(context, self.rebalance_timeout(), JoinPhase::Deadline);
         }
     }
 
-    /// The join timer has fired.
-    pub(crate) fn join_expired(&mut self, context: &mut Context<'_>) {
+    /// Handles the end of the join timer: extends the initial rebalance delay, or completes the join phase.
+    pub(crate) fn on_join_timeout(&mut self, context: &mut Context<'_>) {
         if self.state != GroupState::PreparingRebalance {
             return;
         }
         match self.join_phase {
             // Members joined during the delay, so more may follow: extend it.
-            JoinPhase::Initial { delay, left } if self.new_member_added && !left.is_zero() => {
+            JoinPhase::Initial { delay, remaining }
+                if self.new_member_added && !remaining.is_zero() =>
+            {
                 self.new_member_added = false;
-                let next = context.config.initial_rebalance_delay.min(left);
-                let left = left.saturating_sub(delay);
-                self.arm_join(context, next, JoinPhase::Initial { delay: next, left });
+                let next_delay = context.config.initial_rebalance_delay.min(remaining);
+                let remaining = remaining.saturating_sub(delay);
+                self.arm_join_timer(
+                    context,
+                    next_delay,
+                    JoinPhase::Initial { delay: next_delay, remaining },
+                );
             }
             JoinPhase::Initial { .. } | JoinPhase::Deadline => self.complete_join(context),
         }
@@ -78,14 +85,14 @@ impl Group {
     /// session ends, as they may be restarting.
     pub(super) fn complete_join(&mut self, context: &mut Context<'_>) {
         context.timers.cancel(&mut self.join_timer);
-        let missing: Vec<Arc<str>> = self
+        let missing_members: Vec<Arc<str>> = self
             .members
             .values()
-            .filter(|m| m.join.is_none() && m.instance_id.is_none())
-            .map(|m| Arc::clone(&m.id))
+            .filter(|member| member.waiting_join.is_none() && member.instance_id.is_none())
+            .map(|member| Arc::clone(&member.id))
             .collect();
 
-        for member_id in missing {
+        for member_id in missing_members {
             self.remove_member(context, &member_id, GroupError::UnknownMemberId);
         }
 
@@ -95,18 +102,20 @@ impl Group {
             self.begin_generation(context);
         } else {
             // Only static members are left, and none has joined. Wait for one, or for their sessions to end.
-            let again = self.rebalance_timeout().max(limits::JOIN_RETRY_MIN);
-            self.arm_join(context, again, JoinPhase::Deadline);
+            let retry_delay = self.rebalance_timeout().max(limits::JOIN_RETRY_MIN);
+            self.arm_join_timer(context, retry_delay, JoinPhase::Deadline);
         }
     }
 
-    /// Elects a leader that has joined. Returns false if no member has.
+    /// Makes sure that the group's leader is a member that has rejoined, and prefers the current leader. Returns false if no member has rejoined.
     fn elect_joined_leader(&mut self) -> bool {
-        let joined = |id: &Arc<str>| self.members.get(id).is_some_and(|m| m.join.is_some());
-        if self.leader.as_ref().is_some_and(joined) {
+        let has_joined = |id: &Arc<str>| {
+            self.members.get(id).is_some_and(|candidate| candidate.waiting_join.is_some())
+        };
+        if self.leader.as_ref().is_some_and(has_joined) {
             return true;
         }
-        match self.members.values().find(|m| m.join.is_some()) {
+        match self.members.values().find(|candidate| candidate.waiting_join.is_some()) {
             Some(member) => {
                 self.leader = Some(Arc::clone(&member.id));
                 true
@@ -119,46 +128,48 @@ impl Group {
     fn become_empty(&mut self, context: &mut Context<'_>) {
         self.generation = self.generation.saturating_add(1);
         self.protocol_name = None;
-        self.subscribed = self.compute_subscribed();
-        self.transition(GroupState::Empty, context.wall);
+        self.subscribed_topics = self.compute_subscribed_topics();
+        self.transition_to(GroupState::Empty, context.wall_time);
         self.pending_sync.clear();
         if let Some(record) = self.to_record(usize::MAX) {
-            context.record(record);
+            context.append_record(record);
         }
     }
 
-    /// Starts the next generation: selects its protocol, answers all parked joins, and starts the timer for the members' syncs.
+    /// Starts the next generation: selects its protocol, replies to all waiting JoinGroup requests, and starts the timeout for the members' SyncGroup requests.
     fn begin_generation(&mut self, context: &mut Context<'_>) {
         self.generation = self.generation.saturating_add(1);
         self.protocol_name = self.select_protocol();
-        self.subscribed = self.compute_subscribed();
-        self.transition(GroupState::CompletingRebalance, context.wall);
+        self.subscribed_topics = self.compute_subscribed_topics();
+        self.transition_to(GroupState::CompletingRebalance, context.wall_time);
         self.pending_sync = self.members.keys().cloned().collect();
 
         let ids: Vec<Arc<str>> = self.members.keys().cloned().collect();
         for id in ids {
             let Some(member) = self.members.get_mut(&id) else { continue };
             member.is_new = false;
-            let token = member.join.take();
-            self.touch(context, &id);
+            let token = member.waiting_join.take();
+            self.restart_session(context, &id);
             if let Some(token) = token {
                 self.awaiting_join -= 1;
-                let members = if self.is_leader(&id) { self.joined_members() } else { Vec::new() };
-                context.reply(token, GroupReply::Join(Ok(self.joined(id, members))));
+                let members =
+                    if self.is_leader(&id) { self.members_for_leader() } else { Vec::new() };
+                context.reply(token, GroupReply::Join(Ok(self.join_response(id, members))));
             }
         }
 
-        let due = context.at(self.rebalance_timeout());
+        let due = context.deadline_after(self.rebalance_timeout());
         let group = &self.id;
         context
             .timers
             .arm(&mut self.sync_timer, due, || TimerKey::Sync { group: Arc::clone(group) });
     }
 
-    /// The sync timer has fired. Removes members that have not fetched their assignment.
-    pub(crate) fn sync_expired(&mut self, context: &mut Context<'_>) {
-        let waiting = matches!(self.state, GroupState::CompletingRebalance | GroupState::Stable);
-        if !waiting || self.pending_sync.is_empty() {
+    /// Handles the end of the sync timer: removes the members that have not fetched their assignment with SyncGroup, and starts a rebalance.
+    pub(crate) fn on_sync_timeout(&mut self, context: &mut Context<'_>) {
+        let expects_syncs =
+            matches!(self.state, GroupState::CompletingRebalance | GroupState::Stable);
+        if !expects_syncs || self.pending_sync.is_empty() {
             return;
         }
         for member_id in std::mem::take(&mut self.pending_sync) {
@@ -167,27 +178,27 @@ impl Group {
         self.prepare_rebalance(context);
     }
 
-    /// Discards the assignment and answers parked syncs with `error`.
+    /// Discards the members' assignments, and fails their waiting SyncGroup requests with `error`.
     pub(super) fn drop_assignment(&mut self, context: &mut Context<'_>, error: GroupError) {
         let empty: Arc<[u8]> = Arc::from([]);
-        let mut answered = Vec::new();
+        let mut failed_members = Vec::new();
         for member in self.members.values_mut() {
             member.assignment = Arc::clone(&empty);
-            if let Some(token) = member.sync.take() {
+            if let Some(token) = member.waiting_sync.take() {
                 context.reply(token, GroupReply::Sync(Err(error)));
-                answered.push(Arc::clone(&member.id));
+                failed_members.push(Arc::clone(&member.id));
             }
         }
 
-        // Their sessions were suspended while the syncs were parked.
-        for member_id in answered {
-            self.touch(context, &member_id);
+        // Their sessions were suspended while their requests waited.
+        for member_id in failed_members {
+            self.restart_session(context, &member_id);
         }
     }
 
-    fn arm_join(&mut self, context: &mut Context<'_>, after: Duration, phase: JoinPhase) {
+    fn arm_join_timer(&mut self, context: &mut Context<'_>, timeout: Duration, phase: JoinPhase) {
         self.join_phase = phase;
-        let due = context.at(after);
+        let due = context.deadline_after(timeout);
         let group = &self.id;
         context
             .timers

@@ -7,31 +7,37 @@
 use records::LeaderEpoch;
 
 use super::Group;
-use super::turn::Context;
+use super::context::Context;
 use crate::managed::cluster::Topics;
 use crate::request::LeavingMember;
 
 impl Group {
-    /// Removes all members if a recovery has outdated a committed offset of a subscribed topic, once for each recovery. Must run
-    /// before a request can correct or replace that offset.
-    pub(crate) fn follow_recoveries(&mut self, context: &mut Context<'_>, topics: &dyn Topics) {
-        if self.recoveries.version.replace(topics.version()) == Some(topics.version()) {
+    /// Removes all members if a recovery (an unclean election, which may lose records) has outdated a committed offset of a subscribed topic. The members then rejoin and fetch the corrected offset. This happens once for each recovery, and must run before a request can correct or replace that offset.
+    pub(crate) fn evict_members_after_recovery(
+        &mut self,
+        context: &mut Context<'_>,
+        topics: &dyn Topics,
+    ) {
+        let seen_version = self.seen_recoveries.topics_version.replace(topics.version());
+        if seen_version == Some(topics.version()) {
             return;
         }
 
-        let mut epochs = 0;
+        let mut epoch_sum = 0;
         let mut is_outdated = false;
         for (topic, partition, offset) in self.offsets.iter() {
-            let recovery = topics.last_recovery(topic, partition);
-            epochs += i64::from(recovery.0);
-            is_outdated |=
-                offset.committed_in.max(LeaderEpoch::ZERO) < recovery && self.is_subscribed(topic);
+            let recovery_epoch = topics.last_recovery(topic, partition);
+            epoch_sum += i64::from(recovery_epoch.0);
+            is_outdated |= offset.committed_in.max(LeaderEpoch::ZERO) < recovery_epoch
+                && self.is_subscribed(topic);
         }
 
-        if std::mem::replace(&mut self.recoveries.epochs, epochs) != epochs && is_outdated {
+        // The sum of the recovery epochs changes with each new recovery.
+        let previous_epoch_sum = std::mem::replace(&mut self.seen_recoveries.epoch_sum, epoch_sum);
+        if previous_epoch_sum != epoch_sum && is_outdated {
             let ids = self.members.keys().map(ToString::to_string);
-            let all = ids.map(|member_id| LeavingMember { member_id, instance_id: None });
-            self.leave(context, all.collect());
+            let leaving = ids.map(|member_id| LeavingMember { member_id, instance_id: None });
+            self.leave(context, leaving.collect());
         }
     }
 }

@@ -1,15 +1,15 @@
 //! Heartbeats, members that leave, and sessions that expire.
 
 use super::Group;
+use super::context::Context;
 use super::state::GroupState;
-use super::turn::Context;
 use crate::error::GroupError;
 use crate::reply::LeftMember;
-use crate::request::{HeartbeatRequest, LeavingMember};
+use crate::request::{CommitOffsets, HeartbeatRequest, LeavingMember};
 use std::sync::Arc;
 
 impl Group {
-    /// Handles a heartbeat.
+    /// Handles a Heartbeat request: restarts the member's session, and tells it with `RebalanceInProgress` when it has to rejoin.
     pub(crate) fn heartbeat(
         &mut self,
         context: &mut Context<'_>,
@@ -20,7 +20,7 @@ impl Group {
             return Err(GroupError::IllegalGeneration);
         }
 
-        self.touch(context, &request.member_id);
+        self.restart_session(context, &request.member_id);
         match self.state {
             GroupState::PreparingRebalance => Err(GroupError::RebalanceInProgress),
             // Members send heartbeats as soon as their join is answered.
@@ -31,14 +31,15 @@ impl Group {
 
     /// Checks that an offset commit comes from a member of the current generation. It counts as a
     /// heartbeat.
-    pub(crate) fn accept_commit(
+    pub(crate) fn validate_commit(
         &mut self,
         context: &mut Context<'_>,
-        member_id: &str,
-        instance_id: Option<&str>,
-        generation: i32,
-        is_transactional: bool,
+        request: &CommitOffsets,
     ) -> Result<(), GroupError> {
+        let member_id = request.member_id.as_str();
+        let instance_id = request.instance_id.as_deref();
+        let generation = request.generation;
+        let is_transactional = request.transaction.is_some();
         if generation < 0 && self.state == GroupState::Empty {
             // From an administrator, or from a consumer that assigns its partitions itself.
             return Ok(());
@@ -56,32 +57,32 @@ impl Group {
             return Err(GroupError::RebalanceInProgress);
         }
 
-        self.touch(context, member_id);
+        self.restart_session(context, member_id);
         Ok(())
     }
 
-    /// Removes members. The result has one outcome for each entry of `leaving`.
+    /// Removes members, and starts or continues a rebalance if any has left. The result has one outcome for each entry of `leaving`.
     pub(crate) fn leave(
         &mut self,
         context: &mut Context<'_>,
         leaving: Vec<LeavingMember>,
     ) -> Vec<LeftMember> {
-        let left: Vec<LeftMember> = leaving
+        let results: Vec<LeftMember> = leaving
             .into_iter()
             .map(|member| LeftMember {
-                error: self.leave_one(context, &member).err(),
+                error: self.remove_leaving_member(context, &member).err(),
                 member_id: member.member_id,
                 instance_id: member.instance_id,
             })
             .collect();
-        if left.iter().any(|member| member.error.is_none()) {
-            self.after_removal(context);
+        if results.iter().any(|member| member.error.is_none()) {
+            self.rebalance_after_removal(context);
         }
-        left
+        results
     }
 
-    /// Removes one member, pending or joined, without starting a rebalance.
-    fn leave_one(
+    /// Removes one member of a LeaveGroup request, pending (KIP-394) or joined, without starting a rebalance. A group with server-side assignment (`managed`) handles the member itself.
+    fn remove_leaving_member(
         &mut self,
         context: &mut Context<'_>,
         leaving: &LeavingMember,
@@ -93,9 +94,9 @@ impl Group {
         let instance_id = leaving.instance_id.as_deref();
         let member_id: Arc<str> = if leaving.member_id.is_empty() {
             // An administrator removes a static member.
-            let member_id = instance_id.and_then(|id| self.statics.get(id));
+            let member_id = instance_id.and_then(|id| self.static_members.get(id));
             Arc::clone(member_id.ok_or(GroupError::UnknownMemberId)?)
-        } else if self.remove_pending(context.timers, &leaving.member_id) {
+        } else if self.remove_pending_member(context.timers, &leaving.member_id) {
             return Ok(());
         } else {
             self.validate_member(&leaving.member_id, instance_id)?;
@@ -105,9 +106,9 @@ impl Group {
         Ok(())
     }
 
-    /// The session timer of a member, joined or pending, has fired.
-    pub(crate) fn session_expired(&mut self, context: &mut Context<'_>, member_id: &str) {
-        if self.remove_pending(context.timers, member_id) {
+    /// Removes a member, joined or pending (KIP-394), whose session has timed out. Then starts a rebalance, or completes one that waited only for this member.
+    pub(crate) fn on_session_timeout(&mut self, context: &mut Context<'_>, member_id: &str) {
+        if self.remove_pending_member(context.timers, member_id) {
             if self.state == GroupState::PreparingRebalance && self.has_all_joined() {
                 self.complete_join(context);
             }
@@ -115,9 +116,9 @@ impl Group {
         }
 
         let Some(member) = self.members.get(member_id) else { return };
-        let waits_for_us = member.join.is_some() || member.sync.is_some();
-        if waits_for_us && !member.is_new {
-            // A member sends no heartbeats while its request is parked. The reply restarts its session.
+        let has_waiting_request = member.waiting_join.is_some() || member.waiting_sync.is_some();
+        if has_waiting_request && !member.is_new {
+            // A member sends no heartbeats while its request waits. The reply restarts its session.
             return;
         }
 
@@ -129,7 +130,7 @@ impl Group {
         }
     }
 
-    fn after_removal(&mut self, context: &mut Context<'_>) {
+    fn rebalance_after_removal(&mut self, context: &mut Context<'_>) {
         match self.state {
             GroupState::Stable | GroupState::CompletingRebalance => self.prepare_rebalance(context),
             GroupState::PreparingRebalance => self.complete_if_all_joined(context),

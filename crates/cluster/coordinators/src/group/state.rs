@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// The protocol type whose metadata names topics.
-pub(crate) const CONSUMER: &str = "consumer";
+pub(crate) const CONSUMER_PROTOCOL_TYPE: &str = "consumer";
 
 /// The state of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

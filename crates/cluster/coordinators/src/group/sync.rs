@@ -1,8 +1,8 @@
 //! SyncGroup: the leader sends the assignments of all members, and every member fetches its own.
 
 use super::Group;
+use super::context::Context;
 use super::state::GroupState;
-use super::turn::Context;
 use crate::effects::Token;
 use crate::error::GroupError;
 use crate::reply::{GroupReply, Synced};
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Group {
-    /// Handles a sync.
+    /// Handles a SyncGroup request. In a stable group, the member gets its assignment at once. Otherwise its request waits until the leader's request brings the assignments.
     pub(crate) fn sync(&mut self, context: &mut Context<'_>, token: Token, request: SyncRequest) {
         if let Err(error) = self.validate_sync(&request) {
             return context.reply(token, GroupReply::Sync(Err(error)));
@@ -23,20 +23,21 @@ impl Group {
             context.timers.cancel(&mut self.sync_timer);
         }
 
-        let leads = self.is_leader(member_id);
+        let is_leader = self.is_leader(member_id);
         let Some(member) = self.members.get_mut(member_id) else { return };
         if self.state == GroupState::Stable {
             let assignment = Arc::clone(&member.assignment);
+            // The record with the assignment may not be durable yet.
             context.effects.barrier = true;
-            return context.reply(token, GroupReply::Sync(Ok(self.synced(assignment))));
+            return context.reply(token, GroupReply::Sync(Ok(self.sync_response(assignment))));
         }
 
-        if let Some(old) = member.sync.replace(token) {
+        if let Some(old_token) = member.waiting_sync.replace(token) {
             // The earlier sync came over a connection that the member has closed.
-            context.reply(old, GroupReply::Sync(Err(GroupError::RebalanceInProgress)));
+            context.reply(old_token, GroupReply::Sync(Err(GroupError::RebalanceInProgress)));
         }
-        if leads {
-            self.assign(context, request.assignments);
+        if is_leader {
+            self.store_assignments(context, request.assignments);
         }
     }
 
@@ -52,7 +53,7 @@ impl Group {
             return Err(GroupError::IllegalGeneration);
         }
 
-        let differs = |sent: &Option<String>, ours: &Option<Arc<str>>| matches!((sent, ours), (Some(sent), Some(ours)) if **sent != **ours);
+        let differs = |requested: &Option<String>, current: &Option<Arc<str>>| matches!((requested, current), (Some(requested), Some(current)) if **requested != **current);
         if differs(&request.protocol_type, &self.protocol_type)
             || differs(&request.protocol_name, &self.protocol_name)
         {
@@ -66,37 +67,43 @@ impl Group {
         }
     }
 
-    /// Stores the assignment, writes the group's record and answers all parked syncs.
-    fn assign(&mut self, context: &mut Context<'_>, assignments: Vec<Assignment>) {
+    /// Stores the leader's assignments, writes the group's record, and replies to all waiting SyncGroup requests.
+    fn store_assignments(&mut self, context: &mut Context<'_>, assignments: Vec<Assignment>) {
         let mut by_member: BTreeMap<String, Arc<[u8]>> =
-            assignments.into_iter().map(|a| (a.member_id, a.assignment)).collect();
+            assignments.into_iter().map(|entry| (entry.member_id, entry.assignment)).collect();
         let empty: Arc<[u8]> = Arc::from([]);
         for member in self.members.values_mut() {
             member.assignment = by_member.remove(&*member.id).unwrap_or_else(|| Arc::clone(&empty));
         }
 
-        self.transition(GroupState::Stable, context.wall);
+        self.transition_to(GroupState::Stable, context.wall_time);
         let Some(record) = self.to_record(context.config.records_bytes_max) else {
             // The record is too large for the log. As in Kafka, the members rejoin, perhaps with less metadata.
             self.drop_assignment(context, GroupError::UnknownServerError);
             return self.prepare_rebalance(context);
         };
 
-        context.record(record);
-        let waiting: Vec<_> = self
+        context.append_record(record);
+        let waiting_syncs: Vec<_> = self
             .members
             .values_mut()
-            .filter_map(|m| Some((m.sync.take()?, Arc::clone(&m.id), Arc::clone(&m.assignment))))
+            .filter_map(|member| {
+                Some((
+                    member.waiting_sync.take()?,
+                    Arc::clone(&member.id),
+                    Arc::clone(&member.assignment),
+                ))
+            })
             .collect();
 
-        for (token, member_id, assignment) in waiting {
-            context.reply(token, GroupReply::Sync(Ok(self.synced(assignment))));
-            // The session was suspended while the sync was parked.
-            self.touch(context, &member_id);
+        for (token, member_id, assignment) in waiting_syncs {
+            context.reply(token, GroupReply::Sync(Ok(self.sync_response(assignment))));
+            // The session was suspended while the request waited.
+            self.restart_session(context, &member_id);
         }
     }
 
-    fn synced(&self, assignment: Arc<[u8]>) -> Synced {
+    fn sync_response(&self, assignment: Arc<[u8]>) -> Synced {
         Synced {
             protocol_type: self.protocol_type.clone(),
             protocol_name: self.protocol_name.clone(),

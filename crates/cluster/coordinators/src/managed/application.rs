@@ -5,89 +5,104 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::assignors::Tasks;
-use super::member::{Member, Profile, Source, TaskOffsets, Unit};
+use super::member::{ManagedMember, Profile, Source, TaskOffsets, Unit};
 use super::messages::EndpointPartitions;
-use super::topology::{Layout, Status, Subtopology, Topology};
+use super::topology::{Status, Subtopology, Topology, TopologyLayout};
 use crate::limits;
 
 /// The state of a Kafka Streams application. Only `topology` and `is_ready` are stored in records.
 #[derive(Debug, Default)]
-pub(super) struct Application {
+pub(super) struct StreamsApplication {
     /// Its subtopologies are sorted by id.
     pub(super) topology: Topology,
-    /// See [`Topology::readers`].
-    pub(super) readers: BTreeMap<Arc<str>, Vec<usize>>,
+    /// See [`Topology::subtopologies_by_topic`].
+    pub(super) subtopologies_by_topic: BTreeMap<Arc<str>, Vec<usize>>,
     /// All topics exist and have the right size.
     pub(super) is_ready: bool,
     /// The member that asked the whole application to shut down.
-    pub(super) shutdown_by: Option<Arc<str>>,
-    pub(super) layout: Layout,
+    pub(super) shutdown_requested_by: Option<Arc<str>>,
+    pub(super) layout: TopologyLayout,
     /// The version of the topics that `layout` is for.
     pub(super) layout_version: Option<u64>,
     /// The driver is not asked to create missing internal topics before this time.
-    pub(super) create_after: Duration,
+    pub(super) next_topic_creation: Duration,
     pub(super) endpoints_epoch: i32,
     /// Computed when the first member needs them.
     pub(super) endpoints: Option<Arc<[EndpointPartitions]>>,
 }
 
-impl Application {
+impl StreamsApplication {
     pub(super) fn set_topology(&mut self, topology: Topology) {
-        self.topology = sorted(topology);
-        self.readers = self.topology.readers();
+        self.topology = sort_subtopologies(topology);
+        self.subtopologies_by_topic = self.topology.subtopologies_by_topic();
         self.layout_version = None;
     }
 
     fn subtopology(&self, source: &Source) -> Option<&Subtopology> {
-        let all = &self.topology.subtopologies;
+        let subtopologies = &self.topology.subtopologies;
         let id = source.subtopology()?;
-        all.get(all.binary_search_by_key(&id, |sub| &sub.id).ok()?)
+        subtopologies
+            .get(subtopologies.binary_search_by_key(&id, |subtopology| &subtopology.id).ok()?)
     }
 
     /// Whether the group will become ready without the user's help, because it lacks only internal topics. `None` if nothing
     /// blocks it.
     pub(super) fn will_be_ready(&self) -> Option<bool> {
-        self.layout.obstacle.as_ref().map(|(status, _)| *status == Status::MissingInternalTopics)
+        self.layout
+            .blocking_status
+            .as_ref()
+            .map(|(status, _)| *status == Status::MissingInternalTopics)
     }
 
-    /// The stateful and stateless tasks to assign. There are none while the group is not ready.
-    pub(super) fn tasks(&self) -> Tasks {
+    /// The subtopologies to assign, each with its number of tasks. Those with a changelog are stateful. There are none while the group lacks topics.
+    pub(super) fn tasks_to_assign(&self) -> Tasks {
         let mut tasks = Tasks::default();
         if !self.is_ready {
             return tasks;
         }
 
-        for sub in &self.topology.subtopologies {
-            let list =
-                if sub.changelogs.is_empty() { &mut tasks.stateless } else { &mut tasks.stateful };
-            list.push((Source::Active(Arc::clone(&sub.id)), sub.task_count(&self.layout.sizes)));
+        for subtopology in &self.topology.subtopologies {
+            let list = if subtopology.changelogs.is_empty() {
+                &mut tasks.stateless
+            } else {
+                &mut tasks.stateful
+            };
+            list.push((
+                Source::Active(Arc::clone(&subtopology.id)),
+                subtopology.task_count(&self.layout.partition_counts),
+            ));
         }
         tasks
     }
 
     /// Invalidates the cached endpoints if the member with this profile has one. Call it when the member or its tasks have
     /// changed.
-    pub(super) fn outdate_endpoints(&mut self, profile: &Profile) {
+    pub(super) fn invalidate_endpoints_of(&mut self, profile: &Profile) {
         if profile.process.endpoint.is_some() {
-            self.next_endpoints_epoch();
+            self.bump_endpoints_epoch();
         }
     }
 
-    pub(super) fn next_endpoints_epoch(&mut self) {
+    pub(super) fn bump_endpoints_epoch(&mut self) {
         self.endpoints_epoch = self.endpoints_epoch.checked_add(1).unwrap_or(0);
         self.endpoints = None;
     }
 
-    /// The member's endpoint, with the input partitions of its active and standby tasks. `None` if it has no endpoint.
-    pub(super) fn partitions_of(&self, member: &Member) -> Option<EndpointPartitions> {
+    /// The member's endpoint for interactive queries, with the input partitions of its active and standby tasks. `None` if it has no endpoint.
+    pub(super) fn endpoint_partitions(&self, member: &ManagedMember) -> Option<EndpointPartitions> {
         let endpoint = member.profile.process.endpoint.clone()?;
         let mut active = Vec::new();
         let mut standby = Vec::new();
-        for (source, tasks) in Unit::by_source(member.progress.assigned.keys()) {
+        for (source, tasks) in Unit::by_source(member.current.assigned.keys()) {
             let list = if matches!(source, Source::Active(_)) { &mut active } else { &mut standby };
             for topic in self.subtopology(source).into_iter().flat_map(Subtopology::inputs) {
-                let size = self.layout.sizes.get(topic).copied().unwrap_or(0);
-                let partitions: Vec<i32> = tasks.iter().copied().filter(|&p| p < size).collect();
+                let partition_count = self.layout.partition_counts.get(topic).copied().unwrap_or(0);
+                // An input topic may have fewer partitions than the subtopology has tasks.
+                let partitions: Vec<i32> = tasks
+                    .iter()
+                    .copied()
+                    .filter(|&partition| partition < partition_count)
+                    .collect();
                 list.extend((!partitions.is_empty()).then(|| (Arc::clone(topic), partitions)));
             }
         }
@@ -96,16 +111,20 @@ impl Application {
 
     /// Filters the task offsets that a member has reported: drops those of unknown subtopologies, and keeps at most the member's
     /// part of the group's limit. To save memory, the result shares its subtopology ids with the topology.
-    pub(super) fn known_offsets(&self, offsets: &TaskOffsets, members: usize) -> TaskOffsets {
-        let known = offsets.iter().filter_map(|(task, offset)| {
+    pub(super) fn filter_task_offsets(
+        &self,
+        offsets: &TaskOffsets,
+        member_count: usize,
+    ) -> TaskOffsets {
+        let known_task_offsets = offsets.iter().filter_map(|(task, offset)| {
             let source = Source::Active(Arc::clone(&self.subtopology(&task.source)?.id));
             Some((Unit { source, partition: task.partition }, *offset))
         });
-        known.take(limits::TASK_OFFSETS_PER_GROUP / members.max(1)).collect()
+        known_task_offsets.take(limits::TASK_OFFSETS_PER_GROUP / member_count.max(1)).collect()
     }
 }
 
-pub(super) fn sorted(mut topology: Topology) -> Topology {
+pub(super) fn sort_subtopologies(mut topology: Topology) -> Topology {
     topology.subtopologies.sort_by(|a, b| a.id.cmp(&b.id));
     topology
 }

@@ -7,32 +7,31 @@ mod balance;
 pub(super) mod pool;
 mod sticky;
 
-pub(super) use sticky::{Tasks, sticky};
+pub(super) use sticky::{Tasks, assign_sticky};
 
-use self::pool::{Pool, add_loads, hand_out, previous};
-use super::member::{Member, Units};
+use self::pool::{TopicPool, add_loads, add_to_targets, index_previous_targets};
+use super::member::{ManagedMember, Units};
 use crate::limits;
 use balance::balance;
 use std::collections::BTreeMap;
 
-/// The `uniform` assignor: balances the number of partitions per member. It moves a partition only to a subscriber that has at
-/// least two fewer than the current owner.
-pub(super) fn uniform(members: &[&Member], pools: &[Pool]) -> Vec<Units> {
-    let previous = previous(members);
+/// The `uniform` assignor: balances the number of partitions per member, and returns the assignment of each of `members`. It moves a partition only to a subscriber that has at least two fewer than the current owner. A pool is a set of topics with the same subscribers.
+pub(super) fn assign_uniform(members: &[&ManagedMember], pools: &[TopicPool]) -> Vec<Units> {
+    let previous_targets = index_previous_targets(members);
     let mut loads = vec![0; members.len()];
     let mut plans = Vec::new();
     for pool in pools {
-        let units = pool.units();
-        let owners = pool.owners(&units, &previous);
+        let partitions = pool.units();
+        let owners = pool.previous_owners(&partitions, &previous_targets);
         add_loads(&mut loads, &owners);
-        plans.push((pool, units, owners));
+        plans.push((pool, partitions, owners));
     }
 
     // A move in one pool can unbalance another.
     for _ in 0..limits::BALANCE_PASSES_MAX {
         let mut has_moved = false;
         for (pool, _, owners) in &mut plans {
-            has_moved |= balance(&pool.slots, owners, &mut loads);
+            has_moved |= balance(&pool.member_indexes, owners, &mut loads);
         }
         if !has_moved || pools.len() == 1 {
             break;
@@ -40,54 +39,65 @@ pub(super) fn uniform(members: &[&Member], pools: &[Pool]) -> Vec<Units> {
     }
 
     let mut targets = vec![Units::new(); members.len()];
-    plans.iter().for_each(|(_, units, owners)| hand_out(&mut targets, units, owners));
+    plans
+        .iter()
+        .for_each(|(_, partitions, owners)| add_to_targets(&mut targets, partitions, owners));
     targets
 }
 
-/// The `range` assignor: cuts each topic into consecutive ranges, one for each subscriber.
-pub(super) fn range(slots: usize, pools: &[Pool]) -> Vec<Units> {
-    let mut targets = vec![Units::new(); slots];
+/// The `range` assignor: splits each topic into consecutive ranges of partitions, one for each subscriber. Returns the assignment of each member. A pool is a set of topics with the same subscribers.
+pub(super) fn assign_range(member_count: usize, pools: &[TopicPool]) -> Vec<Units> {
+    let mut targets = vec![Units::new(); member_count];
     for pool in pools {
-        for (source, count) in &pool.sources {
-            let mut unassigned = 0..*count;
-            for (served, &slot) in pool.slots.iter().enumerate().take(unassigned.len()) {
-                let range_len = unassigned.len().div_ceil(pool.slots.len() - served);
-                targets[slot].extend(source.clone().units(unassigned.by_ref().take(range_len)));
+        for (topic, partition_count) in &pool.sources {
+            let mut unassigned = 0..*partition_count;
+            for (served_count, &member_index) in
+                pool.member_indexes.iter().enumerate().take(unassigned.len())
+            {
+                let range_len = unassigned.len().div_ceil(pool.member_indexes.len() - served_count);
+                targets[member_index]
+                    .extend(topic.clone().units(unassigned.by_ref().take(range_len)));
             }
         }
     }
     targets
 }
 
-/// For share groups: gives every partition a member, and every member a partition of each of its pools.
-pub(super) fn simple(members: &[&Member], pools: &[Pool]) -> Vec<Units> {
-    let previous = previous(members);
+/// The `simple` assignor of share groups. In each pool (a set of topics with the same subscribers), it gives every partition a member and every member a partition. Returns the assignment of each of `members`.
+pub(super) fn assign_simple(members: &[&ManagedMember], pools: &[TopicPool]) -> Vec<Units> {
+    let previous = index_previous_targets(members);
     let mut targets = vec![Units::new(); members.len()];
     let mut loads = vec![0; members.len()];
     for pool in pools {
-        let units = pool.units();
-        if units.len() >= pool.slots.len() {
-            let mut owners = pool.owners(&units, &previous);
-            pool.slots.iter().for_each(|&slot| loads[slot] = 0);
+        let partitions = pool.units();
+        if partitions.len() >= pool.member_indexes.len() {
+            let mut owners = pool.previous_owners(&partitions, &previous);
+            pool.member_indexes.iter().for_each(|&member_index| loads[member_index] = 0);
             add_loads(&mut loads, &owners);
-            balance(&pool.slots, &mut owners, &mut loads);
-            hand_out(&mut targets, &units, &owners);
+            balance(&pool.member_indexes, &mut owners, &mut loads);
+            add_to_targets(&mut targets, &partitions, &owners);
             continue;
         }
 
         // With more members than partitions, the members are spread over the partitions.
-        let mut unit_of_slot = BTreeMap::new();
-        for (index, unit) in units.iter().enumerate() {
-            unit_of_slot.extend(pool.holders(unit, &previous).map(|slot| (slot, index)));
+        let mut partition_of_member = BTreeMap::new();
+        for (index, partition) in partitions.iter().enumerate() {
+            partition_of_member.extend(
+                pool.previous_holders(partition, &previous)
+                    .map(|member_index| (member_index, index)),
+            );
         }
 
-        let mut unit_indexes: Vec<_> =
-            pool.slots.iter().map(|slot| unit_of_slot.get(slot).copied()).collect();
-        let mut member_counts = vec![0; units.len()];
-        add_loads(&mut member_counts, &unit_indexes);
-        balance(&Vec::from_iter(0..units.len()), &mut unit_indexes, &mut member_counts);
-        for (&slot, index) in pool.slots.iter().zip(unit_indexes) {
-            targets[slot].extend(index.map(|index| units[index].clone()));
+        let mut partition_indexes: Vec<_> = pool
+            .member_indexes
+            .iter()
+            .map(|member_index| partition_of_member.get(member_index).copied())
+            .collect();
+        let mut member_counts = vec![0; partitions.len()];
+        add_loads(&mut member_counts, &partition_indexes);
+        balance(&Vec::from_iter(0..partitions.len()), &mut partition_indexes, &mut member_counts);
+        for (&member_index, index) in pool.member_indexes.iter().zip(partition_indexes) {
+            targets[member_index].extend(index.map(|index| partitions[index].clone()));
         }
     }
     targets

@@ -4,35 +4,39 @@
 //! returns its assignment, and Heartbeat tells it when to join again. Its generation is its member epoch.
 //! It is never the leader.
 
-use super::cluster::View;
+use super::cluster::ClusterView;
+use super::error::Refused;
 use super::group::ManagedGroup;
 use super::kind::Kind;
 use super::member::{
-    Classic, HeldUnits, Member, Profile, Progress, Source, Subscription, Unit, Units, sorted_names,
+    Classic, CurrentAssignment, ManagedMember, Profile, Source, Subscription, Unit, UnitEpochs,
+    Units, sorted_names,
 };
-use super::refused::Refused;
+use super::reconcile::TargetChange;
 use crate::error::GroupError;
+use crate::group::context::Context;
 use crate::group::member::{keep_first_of_each_name, new_member_id};
 use crate::group::protocol::Protocol;
-use crate::group::state::CONSUMER;
-use crate::group::turn::Context;
+use crate::group::state::CONSUMER_PROTOCOL_TYPE;
 use crate::limits;
 use crate::reply::{JoinRefused, Joined, Synced};
 use crate::request::{HeartbeatRequest, JoinRequest, LeavingMember, SyncRequest};
 use crate::schema::group_metadata::{GroupMetadata, MemberMetadata};
-use crate::schema::subscription::{self, NamedPartitions};
+use crate::schema::subscription::{self, PartitionsByTopic};
 use std::sync::Arc;
 
 /// Client assignors whose members work without the user data in an assignment.
-const PLAIN_ASSIGNORS: [&str; 4] = ["range", "roundrobin", "sticky", "cooperative-sticky"];
+const ASSIGNORS_WITHOUT_USER_DATA: [&str; 4] =
+    ["range", "roundrobin", "sticky", "cooperative-sticky"];
 
-impl Member {
+impl ManagedMember {
     /// Encodes the member's assigned partitions as a `ConsumerProtocolAssignment`.
-    pub(super) fn classic_assignment(&self, view: &View) -> Arc<[u8]> {
-        let topics = Unit::by_source(self.progress.assigned.keys()).into_iter();
-        let named =
-            topics.filter_map(|(s, numbers)| Some((view.topics.name(s.topic()?)?, numbers)));
-        subscription::encode_assignment(&named.collect()).into()
+    pub(super) fn classic_assignment(&self, view: &ClusterView) -> Arc<[u8]> {
+        let topics = Unit::by_source(self.current.assigned.keys()).into_iter();
+        let partitions_by_name = topics.filter_map(|(source, partitions)| {
+            Some((view.topics.name(source.topic()?)?, partitions))
+        });
+        subscription::encode_assignment(&partitions_by_name.collect()).into()
     }
 
     fn protocols(&self) -> &[Protocol] {
@@ -40,74 +44,75 @@ impl Member {
     }
 }
 
-/// Converts partitions by topic name to units, leaving out those that do not exist.
-fn units(view: &View, named: NamedPartitions) -> Units {
-    let topics = named.into_iter().filter_map(|(name, mut numbers)| {
-        let shape = view.topics.shape(&name)?;
-        numbers.retain(|number| (0..shape.partitions).contains(number));
-        Some(Source::Topic(shape.id).units(numbers))
+/// Resolves partitions that are given by topic name to topic ids, leaving out those that do not exist.
+fn resolve_partitions(view: &ClusterView, partitions_by_name: PartitionsByTopic) -> Units {
+    let topics = partitions_by_name.into_iter().filter_map(|(name, mut partitions)| {
+        let topic = view.topics.shape(&name)?;
+        partitions.retain(|partition| (0..topic.partitions).contains(partition));
+        Some(Source::Topic(topic.id).units(partitions))
     });
     topics.flatten().collect()
 }
 
-/// A classic member's profile, and what it owned when it joined. `None` if its metadata has another format.
-fn read_member(
-    view: &View,
+/// Decodes a classic consumer's subscription from its first protocol. Returns the member's profile (settings and subscription), and the partitions that it owned when it joined. `None` if the metadata is no `ConsumerProtocolSubscription`.
+fn decode_classic_member(
+    view: &ClusterView,
     metadata: &MemberMetadata,
     protocols: Vec<Protocol>,
 ) -> Option<(Profile, Units)> {
-    let subscribed = subscription::decode_subscription(&protocols.first()?.metadata).ok()?;
+    let decoded = subscription::decode_subscription(&protocols.first()?.metadata).ok()?;
     let profile = Profile {
         instance_id: metadata.instance_id.clone(),
-        rack_id: subscribed.rack_id,
+        rack_id: decoded.rack_id,
         client_id: Arc::clone(&metadata.client_id),
         client_host: Arc::clone(&metadata.client_host),
         rebalance_timeout_ms: metadata.rebalance_timeout_ms,
-        subscription: Subscription { names: sorted_names(subscribed.topics), regex: None },
+        subscription: Subscription { names: sorted_names(decoded.topics), regex: None },
         classic: Some(Classic { session_timeout_ms: metadata.session_timeout_ms, protocols }),
         ..Profile::default()
     };
-    Some((profile, units(view, subscribed.owned)))
+    Some((profile, resolve_partitions(view, decoded.owned)))
 }
 
 impl ManagedGroup {
-    /// Handles a classic member's JoinGroup: enrolls or updates the member, and takes its next step towards its target. Unlike in
-    /// a classic group, the reply is immediate.
+    /// Handles the JoinGroup request of a classic member in a consumer group (KIP-848): adds or updates the member, and moves it one step towards its target assignment. Unlike in a classic group, the reply is immediate.
     pub(crate) fn classic_join(
         &mut self,
         context: &mut Context<'_>,
-        view: &View,
+        view: &ClusterView,
         mut request: JoinRequest,
     ) -> Result<Joined, JoinRefused> {
-        let sent_id: Arc<str> = request.member_id.as_str().into();
-        let refuse = |error| JoinRefused { error, member_id: Arc::clone(&sent_id) };
+        let requested_id: Arc<str> = request.member_id.as_str().into();
+        let join_error = |error| JoinRefused { error, member_id: Arc::clone(&requested_id) };
         keep_first_of_each_name(&mut request.protocols);
         let protocol_name = request.protocols.first().map(|protocol| Arc::clone(&protocol.name));
-        if self.kind != Kind::Consumer
-            || request.protocol_type != CONSUMER
+        if self.group_type != Kind::Consumer
+            || request.protocol_type != CONSUMER_PROTOCOL_TYPE
             || request.protocols.len() > limits::PROTOCOLS_PER_MEMBER_MAX
             || self.common_protocol(&request.protocols).is_none()
-            || !(view.rules.upgrades
-                || view.rules.downgrades
-                || self.roster.index.classic_members > 0)
+            || !(view.group_config.upgrades
+                || view.group_config.downgrades
+                || self.membership.index.classic_member_count > 0)
         {
-            return Err(refuse(GroupError::InconsistentGroupProtocol));
+            return Err(join_error(GroupError::InconsistentGroupProtocol));
         }
 
         let instance_id = request.instance_id.as_deref();
-        let id = if sent_id.is_empty() {
+        let id = if requested_id.is_empty() {
             new_member_id(instance_id.unwrap_or(&request.client_id), request.random).into()
         } else {
-            Arc::clone(&sent_id)
+            Arc::clone(&requested_id)
         };
-        let existing = match (sent_id.is_empty(), instance_id) {
-            _ if id.len() > limits::ID_BYTES_MAX => return Err(refuse(GroupError::InvalidRequest)),
+        let existing = match (requested_id.is_empty(), instance_id) {
+            _ if id.len() > limits::ID_BYTES_MAX => {
+                return Err(join_error(GroupError::InvalidRequest));
+            }
             (true, None) if request.requires_known_member_id => {
                 return Err(JoinRefused { error: GroupError::MemberIdRequired, member_id: id });
             }
-            (true, _) => self.roster.by_instance(instance_id),
-            (false, None) => self.roster.get(&id),
-            (false, Some(_)) => Some(self.roster.find(&id, instance_id).map_err(refuse)?),
+            (true, _) => self.membership.by_instance(instance_id),
+            (false, None) => self.membership.get(&id),
+            (false, Some(_)) => Some(self.membership.find(&id, instance_id).map_err(join_error)?),
         };
 
         let metadata = MemberMetadata {
@@ -121,29 +126,28 @@ impl ManagedGroup {
             assignment: Arc::default(),
         };
 
-        let (profile, owned) = read_member(view, &metadata, request.protocols)
-            .ok_or_else(|| refuse(GroupError::InconsistentGroupProtocol))?;
-        let known_epoch = existing.map_or(0, |member| member.progress.epoch);
+        let (profile, owned) = decode_classic_member(view, &metadata, request.protocols)
+            .ok_or_else(|| join_error(GroupError::InconsistentGroupProtocol))?;
+        let previous_epoch = existing.map_or(0, |member| member.current.epoch);
         if existing.is_none_or(|member| member.id != id || member.profile != profile) {
-            self.check_room(context, &view.rules, existing, &profile)
-                .map_err(|r| refuse(r.error))?;
-            let known_id = existing.map(|member| Arc::clone(&member.id));
-            self.enroll(context, view, known_id.as_deref(), &id, profile);
+            self.check_capacity(context, &view.group_config, existing, &profile)
+                .map_err(|rejection| join_error(rejection.error))?;
+            let existing_id = existing.map(|member| Arc::clone(&member.id));
+            self.upsert_member(context, view, existing_id.as_deref(), &id, profile);
         }
 
-        self.touch(context, &view.rules, &id);
-        self.update_target(context, view).map_err(|refused| refuse(refused.error))?;
-        let target_may_have_changed = true;
-        self.reconcile(context, &id, known_epoch, Some(&owned), target_may_have_changed);
+        self.restart_session(context, &view.group_config, &id);
+        self.update_target_assignment(context, view)
+            .map_err(|rejection| join_error(rejection.error))?;
+        self.reconcile(context, &id, previous_epoch, Some(&owned), TargetChange::Possible);
 
         // The member has joined in time. Restart its rebalance timeout, within which it now has to sync.
-        for is_awaited in [false, true] {
-            self.await_member(context, &id, is_awaited);
-        }
+        self.cancel_rebalance_timeout(context, &id);
+        self.start_rebalance_timeout(context, &id);
         context.effects.barrier = true;
         Ok(Joined {
-            generation: self.roster.find(&id, None).map_err(refuse)?.progress.epoch,
-            protocol_type: Some(CONSUMER.into()),
+            generation: self.membership.find(&id, None).map_err(join_error)?.current.epoch,
+            protocol_type: Some(CONSUMER_PROTOCOL_TYPE.into()),
             protocol_name,
             leader: Arc::default(),
             member_id: id,
@@ -154,83 +158,99 @@ impl ManagedGroup {
 
     /// The first of `protocols` that all classic members offer.
     fn common_protocol<'a>(&self, protocols: &'a [Protocol]) -> Option<&'a Arc<str>> {
-        let index = &self.roster.index;
+        let index = &self.membership.index;
         let mut names = protocols.iter().map(|protocol| &protocol.name);
-        names.find(|name| index.protocols.get(*name).copied().unwrap_or(0) == index.classic_members)
+        names.find(|name| {
+            index.protocols.get(*name).copied().unwrap_or(0) == index.classic_member_count
+        })
     }
 
     /// Finds a classic member, and checks that `generation` is its member epoch.
-    fn classic_member(
+    fn find_classic_member(
         &self,
         id: &str,
         instance_id: Option<&str>,
         generation: i32,
-    ) -> Result<&Member, GroupError> {
-        let member = self.roster.find(id, instance_id)?;
+    ) -> Result<&ManagedMember, GroupError> {
+        let member = self.membership.find(id, instance_id)?;
         match member.profile.classic {
             None => Err(GroupError::UnknownMemberId),
-            Some(_) if member.progress.epoch != generation => Err(GroupError::IllegalGeneration),
+            Some(_) if member.current.epoch != generation => Err(GroupError::IllegalGeneration),
             Some(_) => Ok(member),
         }
     }
 
-    /// Handles a classic member's SyncGroup. Returns its assignment, or `RebalanceInProgress` if it has to rejoin for a newer
-    /// target.
+    /// Handles the SyncGroup request of a classic member in a consumer group (KIP-848). Returns its assignment, or `RebalanceInProgress` if it has to rejoin for a newer target assignment.
     pub(crate) fn classic_sync(
         &mut self,
         context: &mut Context<'_>,
-        view: &View,
+        view: &ClusterView,
         request: &SyncRequest,
     ) -> Result<Synced, GroupError> {
         let id = request.member_id.as_str();
-        let member = self.classic_member(id, request.instance_id.as_deref(), request.generation)?;
-        let named = request.protocol_name.as_deref();
-        let protocol =
-            member.protocols().iter().find(|p| named.is_none_or(|name| name == &*p.name));
-        if protocol.is_none() || request.protocol_type.as_deref().is_some_and(|t| t != CONSUMER) {
+        let member =
+            self.find_classic_member(id, request.instance_id.as_deref(), request.generation)?;
+        let requested_protocol = request.protocol_name.as_deref();
+        let protocol = member
+            .protocols()
+            .iter()
+            .find(|offered| requested_protocol.is_none_or(|name| name == &*offered.name));
+        if protocol.is_none()
+            || request
+                .protocol_type
+                .as_deref()
+                .is_some_and(|protocol_type| protocol_type != CONSUMER_PROTOCOL_TYPE)
+        {
             return Err(GroupError::InconsistentGroupProtocol);
         }
 
-        let is_revoking = !member.progress.revoking.is_empty();
-        let is_behind = member.progress.epoch < self.target_epoch && !is_revoking;
-        let synced = Synced {
-            protocol_type: Some(CONSUMER.into()),
+        let is_revoking = !member.current.revoking.is_empty();
+        let is_behind = member.current.epoch < self.target_epoch && !is_revoking;
+        let response = Synced {
+            protocol_type: Some(CONSUMER_PROTOCOL_TYPE.into()),
             protocol_name: protocol.map(|protocol| Arc::clone(&protocol.name)),
             assignment: member.classic_assignment(view),
         };
-        self.touch(context, &view.rules, id);
-        self.await_member(context, id, is_behind || is_revoking);
+        self.restart_session(context, &view.group_config, id);
+        if is_behind || is_revoking {
+            // The member has to rejoin within its rebalance timeout.
+            self.start_rebalance_timeout(context, id);
+        } else {
+            self.cancel_rebalance_timeout(context, id);
+        }
         context.effects.barrier = true;
-        if is_behind { Err(GroupError::RebalanceInProgress) } else { Ok(synced) }
+        if is_behind { Err(GroupError::RebalanceInProgress) } else { Ok(response) }
     }
 
-    /// Handles a classic member's Heartbeat. Returns `RebalanceInProgress` to make the member rejoin whenever it can move towards
-    /// its target.
+    /// Handles the Heartbeat request of a classic member in a consumer group (KIP-848). Returns `RebalanceInProgress` to make the member rejoin whenever it can move towards its target assignment.
     pub(crate) fn classic_heartbeat(
         &mut self,
         context: &mut Context<'_>,
-        view: &View,
+        view: &ClusterView,
         request: &HeartbeatRequest,
     ) -> Result<(), GroupError> {
         let id = request.member_id.as_str();
-        self.classic_member(id, request.instance_id.as_deref(), request.generation)?;
-        self.touch(context, &view.rules, id);
-        self.update_target(context, view).map_err(|refused| refused.error)?;
+        self.find_classic_member(id, request.instance_id.as_deref(), request.generation)?;
+        self.restart_session(context, &view.group_config, id);
+        self.update_target_assignment(context, view).map_err(|rejection| rejection.error)?;
 
-        let member = self.roster.find(id, None)?;
-        let Progress { epoch, assigned, revoking, is_waiting, .. } = &member.progress;
+        let member = self.membership.find(id, None)?;
+        let CurrentAssignment {
+            epoch, assigned, revoking, has_unreleased_units: is_waiting, ..
+        } = &member.current;
         // A rejoin may stop all of the member's work, so ask for one only when the whole rest of its target is free.
-        let is_ready = |unit| assigned.contains_key(unit) || self.roster.is_free(member, unit);
-        let can_finish = *is_waiting && member.target.iter().all(is_ready);
+        let is_ready = |partition| {
+            assigned.contains_key(partition) || self.membership.is_available_to(member, partition)
+        };
+        let can_finish = *is_waiting && member.target_assignment.iter().all(is_ready);
         if *epoch < self.target_epoch || !revoking.is_empty() || can_finish {
-            let is_awaited = true;
-            self.await_member(context, id, is_awaited);
+            self.start_rebalance_timeout(context, id);
             return Err(GroupError::RebalanceInProgress);
         }
         Ok(())
     }
 
-    /// LeaveGroup. Administrators also use it to remove members of the other protocols.
+    /// Removes one member of a LeaveGroup request. An empty member id selects a static member by its instance id. Administrators also use this to remove members of the newer protocols.
     pub(crate) fn classic_leave(
         &mut self,
         context: &mut Context<'_>,
@@ -238,31 +258,31 @@ impl ManagedGroup {
     ) -> Result<(), GroupError> {
         let instance_id = leaving.instance_id.as_deref();
         let member = match leaving.member_id.as_str() {
-            "" => self.roster.by_instance(instance_id).ok_or(GroupError::UnknownMemberId)?,
-            id => self.roster.find(id, instance_id)?,
+            "" => self.membership.by_instance(instance_id).ok_or(GroupError::UnknownMemberId)?,
+            id => self.membership.find(id, instance_id)?,
         };
-        self.remove(context, &Arc::clone(&member.id));
+        self.remove_member(context, &Arc::clone(&member.id));
         Ok(())
     }
 
-    /// Takes over the members of a classic group, with their partitions. Writes no record.
-    pub(crate) fn adopt_classic(
+    /// Takes over the members of a classic group with their partitions, when the group is upgraded to the consumer protocol (KIP-848). `protocols_of` gives a member's protocols. Writes no record. Fails with `GroupIdNotFound` if the group cannot be upgraded.
+    pub(crate) fn adopt_classic_members(
         &mut self,
         context: &Context<'_>,
-        view: &View,
+        view: &ClusterView,
         classic: &GroupMetadata,
-        protocols: impl Fn(&str) -> Vec<Protocol>,
+        protocols_of: impl Fn(&str) -> Vec<Protocol>,
     ) -> Result<(), Refused> {
-        let refuse = |reason: &str| {
+        let cannot_upgrade = |reason: &str| {
             GroupError::GroupIdNotFound
                 .because(format!("the group has classic members, and {reason}"))
         };
-        let foreign = || refuse("they use an assignor with a format of its own");
-        if self.kind != Kind::Consumer || classic.protocol_type != CONSUMER {
-            return Err(refuse("they have to stop before it can change its type"));
+        let custom_format = || cannot_upgrade("they use an assignor with a format of its own");
+        if self.group_type != Kind::Consumer || classic.protocol_type != CONSUMER_PROTOCOL_TYPE {
+            return Err(cannot_upgrade("they have to stop before it can change its type"));
         }
-        if !view.rules.upgrades {
-            return Err(refuse("group.consumer.migration.policy allows no upgrade"));
+        if !view.group_config.upgrades {
+            return Err(cannot_upgrade("group.consumer.migration.policy allows no upgrade"));
         }
 
         let epoch = classic.generation;
@@ -270,57 +290,77 @@ impl ManagedGroup {
         self.epoch = epoch.max(1).saturating_add(1);
         self.target_epoch = epoch.max(1);
 
-        let is_plain = classic.protocol.as_deref().is_some_and(|p| PLAIN_ASSIGNORS.contains(&p));
+        let ignores_user_data = classic
+            .protocol
+            .as_deref()
+            .is_some_and(|assignor| ASSIGNORS_WITHOUT_USER_DATA.contains(&assignor));
         for metadata in &classic.members {
             let (profile, owned) =
-                read_member(view, metadata, protocols(&metadata.member_id)).ok_or_else(foreign)?;
-            let (named, has_user_data) =
-                subscription::decode_assignment(&metadata.assignment).map_err(|_| foreign())?;
-            if has_user_data && !is_plain {
-                return Err(foreign());
+                decode_classic_member(view, metadata, protocols_of(&metadata.member_id))
+                    .ok_or_else(custom_format)?;
+            let (assigned_by_name, has_user_data) =
+                subscription::decode_assignment(&metadata.assignment)
+                    .map_err(|_| custom_format())?;
+            if has_user_data && !ignores_user_data {
+                return Err(custom_format());
             }
 
-            self.check_room(context, &view.rules, None, &profile)?;
-            let target = units(view, named);
-            let bytes = super::schema::size_bound(&(&target | &owned));
-            super::schema::check_size(context.config, "a member's assignment", bytes)?;
+            self.check_capacity(context, &view.group_config, None, &profile)?;
+            let target = resolve_partitions(view, assigned_by_name);
+            let bytes = super::schema::assignment_size_bound(&(&target | &owned));
+            super::schema::check_record_size(context.config, "a member's assignment", bytes)?;
 
-            let held = |units: &Units| {
-                units.iter().map(|unit| (unit.clone(), epoch)).collect::<HeldUnits>()
+            let with_epoch = |units: &Units| {
+                units.iter().map(|unit| (unit.clone(), epoch)).collect::<UnitEpochs>()
             };
             // A cooperative member may still work on partitions that its last assignment took away.
-            let assigned = held(&target);
-            let revoking = held(&(&owned - &target));
-            let progress =
-                Progress { epoch, previous_epoch: epoch, assigned, revoking, is_waiting: false };
-            let member = Member::new(Arc::clone(&metadata.member_id));
-            self.roster.insert(Box::new(Member { profile, target, progress, ..member }));
+            let assigned = with_epoch(&target);
+            let revoking = with_epoch(&(&owned - &target));
+            let progress = CurrentAssignment {
+                epoch,
+                previous_epoch: epoch,
+                assigned,
+                revoking,
+                has_unreleased_units: false,
+            };
+            let member = ManagedMember::new(Arc::clone(&metadata.member_id));
+            self.membership.insert(Box::new(ManagedMember {
+                profile,
+                target_assignment: target,
+                current: progress,
+                ..member
+            }));
         }
         Ok(())
     }
 
     /// Whether the group has members, and all of them are classic.
     pub(crate) fn is_all_classic(&self) -> bool {
-        !self.is_empty() && self.roster.index.classic_members == self.roster.members.len()
+        !self.is_empty()
+            && self.membership.index.classic_member_count == self.membership.members.len()
     }
 
-    /// The group as a classic one without a leader. `None` while the members differ in their epochs: a
-    /// classic group has one generation, and would refuse the commits of the others.
-    pub(crate) fn to_classic(&self, context: &Context<'_>, view: &View) -> Option<GroupMetadata> {
-        let first = self.roster.iter().next();
-        let generation = first.map_or(0, |member| member.progress.epoch);
+    /// The consumer group as the stored form of a classic group without a leader, for a downgrade. `None` while a member is revoking partitions, or the members differ in their epochs: a classic group has one generation, and would reject the commits of the others.
+    pub(crate) fn to_classic_metadata(
+        &self,
+        context: &Context<'_>,
+        view: &ClusterView,
+    ) -> Option<GroupMetadata> {
+        let first_member = self.membership.iter().next();
+        let generation = first_member.map_or(0, |member| member.current.epoch);
         if self
-            .roster
+            .membership
             .iter()
-            .any(|m| m.progress.epoch != generation || !m.progress.revoking.is_empty())
+            .any(|member| member.current.epoch != generation || !member.current.revoking.is_empty())
         {
             return None;
         }
 
-        let protocol = first.and_then(|member| self.common_protocol(member.protocols()));
-        let members = self.roster.iter().map(|member| {
+        let protocol = first_member.and_then(|member| self.common_protocol(member.protocols()));
+        let members = self.membership.iter().map(|member| {
             let profile = &member.profile;
-            let chosen = member.protocols().iter().find(|p| Some(&p.name) == protocol)?;
+            let chosen =
+                member.protocols().iter().find(|offered| Some(&offered.name) == protocol)?;
             Some(MemberMetadata {
                 member_id: Arc::clone(&member.id),
                 instance_id: profile.instance_id.clone(),
@@ -334,11 +374,11 @@ impl ManagedGroup {
         });
 
         Some(GroupMetadata {
-            protocol_type: CONSUMER.to_owned(),
+            protocol_type: CONSUMER_PROTOCOL_TYPE.to_owned(),
             generation,
             protocol: protocol.map(ToString::to_string),
             leader: None,
-            state_since: context.wall,
+            state_since: context.wall_time,
             members: members.collect::<Option<_>>()?,
         })
     }

@@ -13,9 +13,11 @@ pub trait Cluster: Debug + Send + Sync {
     fn topics(&self) -> Arc<dyn Topics>;
 
     /// The settings of a group.
+    #[deprecated = "RN:pub:3885395:rules:group_config"]
     fn rules(&self, group_id: &str, kind: Kind) -> Rules;
 
     /// The prefix of the group ids that share a limit with this group, because one ACL allows them all: [`access::Acls::scope`].
+    #[deprecated = "RN:pub:5287892:scope:acl_scope"]
     fn scope<'a>(&self, _group_id: &'a str) -> Option<&'a str> {
         None
     }
@@ -27,9 +29,11 @@ pub trait Topics: Debug + Send + Sync {
     fn version(&self) -> u64;
 
     /// A topic by name.
+    #[deprecated = "RN:pub:9392261:shape:topic_info"]
     fn shape(&self, name: &str) -> Option<TopicShape>;
 
     /// The name of a topic.
+    #[deprecated = "RN:pub:4957700:name:topic_name"]
     fn name(&self, id: [u8; 16]) -> Option<Arc<str>>;
 
     /// The leader epoch that a partition is in.
@@ -43,21 +47,25 @@ pub trait Topics: Debug + Send + Sync {
     }
 
     /// The leader epoch of the last recovery in which a partition may have lost its newest records; zero if there was none.
+    #[deprecated = "RN:pub:3002987:last_recovery:last_recovery_epoch"]
     fn last_recovery(&self, _topic: &str, _partition: i32) -> records::LeaderEpoch {
         records::LeaderEpoch::ZERO
     }
 
     /// Like [`Topics::last_recovery`], for the partition that stores a share group's queues.
+    #[deprecated = "RN:pub:4651375:last_state_recovery:last_share_state_recovery_epoch"]
     fn last_state_recovery(&self, _group: &str) -> records::LeaderEpoch {
         records::LeaderEpoch::ZERO
     }
 
     /// The names that a regular expression may match.
+    #[deprecated = "RN:pub:181208:names:topic_names"]
     fn names(&self) -> Box<dyn Iterator<Item = &str> + '_>;
 }
 
 /// What an assignor knows about a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:9159053:TopicShape:AssignorTopicInfo"]
 pub struct TopicShape {
     /// Its id.
     pub id: [u8; 16],
@@ -67,6 +75,7 @@ pub struct TopicShape {
 
 /// The settings of one managed group.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:549929:Rules:ManagedGroupConfig"]
 pub struct Rules {
     /// A member is removed after this time without a heartbeat.
     pub session_timeout: Duration,
@@ -81,8 +90,10 @@ pub struct Rules {
     /// The assignors that consumers may ask for. The first is the default.
     pub assignors: Arc<[Assignor]>,
     /// Whether a classic group with members may become a consumer group.
+    #[deprecated = "RN:pub:5480342:upgrades:allows_upgrade"]
     pub upgrades: bool,
     /// Whether a consumer group with members may become a classic group.
+    #[deprecated = "RN:pub:4065713:downgrades:allows_downgrade"]
     pub downgrades: bool,
     /// Standby copies of each stateful task.
     pub standby_replicas: usize,
@@ -106,14 +117,14 @@ impl Default for Rules {
 }
 
 /// The cluster as one transition of one group sees it.
-pub(crate) struct View {
+pub(crate) struct ClusterView {
     pub(crate) topics: Arc<dyn Topics>,
-    pub(crate) rules: Rules,
+    pub(crate) group_config: Rules,
 }
 
-impl View {
-    pub(crate) fn of(cluster: &dyn Cluster, group_id: &str, kind: Kind) -> Self {
-        Self { topics: cluster.topics(), rules: cluster.rules(group_id, kind) }
+impl ClusterView {
+    pub(crate) fn for_group(cluster: &dyn Cluster, group_id: &str, kind: Kind) -> Self {
+        Self { topics: cluster.topics(), group_config: cluster.rules(group_id, kind) }
     }
 }
 
@@ -150,14 +161,14 @@ impl Topics for NoTopics {
 }
 
 /// The existing topics that a group reads.
-pub(super) type Shapes = BTreeMap<Arc<str>, TopicShape>;
+pub(super) type TopicInfos = BTreeMap<Arc<str>, TopicShape>;
 
 /// What targets depend on, besides the members.
 #[derive(Debug)]
-pub(super) struct Inputs {
-    pub(super) version: u64,
-    pub(super) shapes: Shapes,
-    pub(super) rules: Rules,
+pub(super) struct AssignorInputs {
+    pub(super) topics_version: u64,
+    pub(super) topic_infos: TopicInfos,
+    pub(super) group_config: Rules,
 }
 
 /// An assignor of consumer groups.
@@ -172,6 +183,7 @@ pub enum Assignor {
 impl Assignor {
     /// The assignor with this name.
     #[must_use]
+    #[deprecated = "RN:pub:9986312:named:from_name"]
     pub fn named(name: &str) -> Option<Self> {
         [Self::Uniform, Self::Range].into_iter().find(|assignor| assignor.name() == name)
     }

@@ -29,24 +29,27 @@ fn put_size(out: &mut Vec<u8>, size: usize) {
 }
 
 /// The tagged fields that end a structure. Only one tag is kept, whose number is below 128.
-pub(super) struct Tag<T, const NUMBER: u8 = 0>(pub(super) Option<T>);
+pub(super) struct TaggedField<T, const NUMBER: u8 = 0>(pub(super) Option<T>);
 
 /// Ends a structure without tagged fields.
-pub(super) const END: Tag<()> = Tag(None);
+pub(super) const NO_TAGS: TaggedField<()> = TaggedField(None);
 
-impl<T: Field, const NUMBER: u8> Field for Tag<T, NUMBER> {
+impl<T: Field, const NUMBER: u8> Field for TaggedField<T, NUMBER> {
+    /// Writes the tagged fields of a flexible structure: none, or the one with the tag `NUMBER`.
     fn put(&self, out: &mut Vec<u8>) {
         let Some(value) = &self.0 else { return out.push(0) };
         let mut bytes = Vec::new();
         value.put(&mut bytes);
+        // The number of tagged fields, and the tag.
         out.extend([1, NUMBER]);
         put_size(out, bytes.len());
         out.extend(bytes);
     }
 
+    /// Reads the tagged fields of a flexible structure, and keeps only the one with the tag `NUMBER`.
     fn get(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         let mut value = None;
-        reader.tagged(|tag, bytes| {
+        reader.tagged_fields(|tag, bytes| {
             // A single zero is null.
             if tag == u32::from(NUMBER) && bytes != [0] {
                 value = Some(get(&mut Reader::new(bytes))?);
@@ -151,11 +154,11 @@ tuples!((0 A, 1 B) (0 A, 1 B, 2 C) (0 A, 1 B, 2 C, 3 D));
 impl Field for BTreeMap<Arc<str>, Arc<str>> {
     fn put(&self, out: &mut Vec<u8>) {
         put_size(out, self.len() + 1);
-        self.iter().for_each(|(key, value)| put!(out; key, value, END));
+        self.iter().for_each(|(key, value)| put!(out; key, value, NO_TAGS));
     }
 
     fn get(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let pairs: Vec<(Arc<str>, Arc<str>, Tag<()>)> = get(reader)?;
+        let pairs: Vec<(Arc<str>, Arc<str>, TaggedField<()>)> = get(reader)?;
         Ok(pairs.into_iter().map(|(key, value, _)| (key, value)).collect())
     }
 }
@@ -177,12 +180,12 @@ macro_rules! structures {
     ($($name:ident { $($field:ident),+ })+) => {$(
         impl Field for $name {
             fn put(&self, out: &mut Vec<u8>) {
-                put!(out; $(self.$field),+, END);
+                put!(out; $(self.$field),+, NO_TAGS);
             }
 
             fn get(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
                 let value = Self { $($field: get(reader)?),+ };
-                get::<Tag<()>>(reader).map(|_| value)
+                get::<TaggedField<()>>(reader).map(|_| value)
             }
         }
     )+};

@@ -1,6 +1,6 @@
 //! Describes and lists a managed group.
 
-use super::cluster::View;
+use super::cluster::ClusterView;
 use super::description::{Description, MemberDescription};
 use super::group::ManagedGroup;
 use super::kind::Kind;
@@ -11,22 +11,25 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl ManagedGroup {
-    /// Describes the group and its members. The internal topics of a Streams topology get their computed partition counts.
-    pub(crate) fn describe(&self, view: &View) -> Description {
+    /// Describes a consumer, share or streams group and its members. The internal topics of a streams topology get their computed partition counts.
+    pub(crate) fn describe(&self, view: &ClusterView) -> Description {
         let mut topology = self.streams.topology.clone();
-        let sizes = topology.layout(&*view.topics).sizes;
-        for sub in &mut topology.subtopologies {
-            for topic in sub.changelogs.iter_mut().chain(&mut sub.repartition_sources) {
-                topic.partitions = sizes.get(&topic.name).copied().unwrap_or(topic.partitions);
+        let partition_counts = topology.layout(&*view.topics).partition_counts;
+        for subtopology in &mut topology.subtopologies {
+            for topic in
+                subtopology.changelogs.iter_mut().chain(&mut subtopology.repartition_sources)
+            {
+                topic.partitions =
+                    partition_counts.get(&topic.name).copied().unwrap_or(topic.partitions);
             }
         }
 
-        let members = self.roster.iter().map(|member| MemberDescription {
+        let members = self.membership.iter().map(|member| MemberDescription {
             id: Arc::clone(&member.id),
-            epoch: member.progress.epoch,
+            epoch: member.current.epoch,
             profile: member.profile.clone(),
-            assigned: member.progress.assigned.keys().cloned().collect(),
-            target: member.target.clone(),
+            assigned: member.current.assigned.keys().cloned().collect(),
+            target: member.target_assignment.clone(),
             task_offsets: member.task_offsets.clone(),
             task_end_offsets: member.task_end_offsets.clone(),
         });
@@ -35,8 +38,8 @@ impl ManagedGroup {
             state: self.state(),
             epoch: self.epoch,
             target_epoch: self.target_epoch,
-            assignor: match self.kind {
-                Kind::Consumer => self.assignor(&view.rules).name(),
+            assignor: match self.group_type {
+                Kind::Consumer => self.preferred_assignor(&view.group_config).name(),
                 Kind::Share => "simple",
                 Kind::Streams => "sticky",
             },
@@ -45,9 +48,9 @@ impl ManagedGroup {
         }
     }
 
-    /// A consumer group in the terms of the classic protocol, for tools that know no other.
-    pub(crate) fn describe_as_classic(&self, view: &View) -> GroupDescription {
-        let members = self.roster.iter().map(|member| DescribedMember {
+    /// Describes a consumer group (KIP-848) in the terms of the classic protocol, for tools that know no other.
+    pub(crate) fn describe_as_classic(&self, view: &ClusterView) -> GroupDescription {
+        let members = self.membership.iter().map(|member| DescribedMember {
             member_id: Arc::clone(&member.id),
             instance_id: member.profile.instance_id.clone(),
             client_id: Arc::clone(&member.profile.client_id),
@@ -63,25 +66,28 @@ impl ManagedGroup {
                 GroupState::Reconciling => GroupState::CompletingRebalance,
                 state => state,
             },
-            protocol_type: Some(self.kind.as_str().into()),
-            protocol_name: Some(self.assignor(&view.rules).name().into()),
+            protocol_type: Some(self.group_type.as_str().into()),
+            protocol_name: Some(self.preferred_assignor(&view.group_config).name().into()),
             members: members.collect(),
         }
     }
 
-    pub(crate) fn list(&self) -> ListedGroup {
+    /// The group's entry in a `ListGroups` response.
+    pub(crate) fn to_listed_group(&self) -> ListedGroup {
         ListedGroup {
             group_id: Arc::clone(&self.id),
-            protocol_type: Some(self.kind.as_str().into()),
+            protocol_type: Some(self.group_type.as_str().into()),
             state: self.state(),
-            group_type: self.kind.as_str(),
-            members: self.roster.iter().count(),
+            group_type: self.group_type.as_str(),
+            members: self.membership.iter().count(),
             interests: GroupSubscriptions::default(),
         }
     }
 
     /// The topics that each member names.
     pub(crate) fn subscribed_names(&self) -> impl Iterator<Item = BTreeSet<&str>> {
-        self.roster.iter().map(|it| it.profile.subscription.names.iter().map(|it| &**it).collect())
+        self.membership
+            .iter()
+            .map(|member| member.profile.subscription.names.iter().map(|topic| &**topic).collect())
     }
 }

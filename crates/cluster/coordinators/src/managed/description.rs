@@ -8,6 +8,7 @@ use crate::group::state::GroupState;
 
 /// A managed group.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:3854765:Description:ManagedGroupDescription"]
 pub struct Description {
     /// Its state.
     pub state: GroupState,

@@ -7,62 +7,70 @@ use std::time::Duration;
 use records::Timestamp;
 
 use super::kind::Kind;
-use super::pattern::Pattern;
-use super::roster::Roster;
+use super::membership::Membership;
+use super::pattern::TopicPattern;
 use super::share_topics::ShareTopic;
 use super::{application, cluster};
 use crate::group::state::GroupState;
 
+/// A group with server-side assignment: a consumer group (KIP-848), a share group (KIP-932) or a streams group (KIP-1071).
 #[derive(Debug)]
 pub(crate) struct ManagedGroup {
     pub(super) id: Arc<str>,
-    pub(crate) kind: Kind,
+    pub(crate) group_type: Kind,
     pub(super) epoch: i32,
     /// The group epoch for which the targets were computed.
     pub(super) target_epoch: i32,
     /// When they were computed. For an empty group, this is when its last member left.
     pub(crate) target_time: Timestamp,
-    pub(super) roster: Roster,
+    pub(super) membership: Membership,
     /// The members' regular expressions.
-    pub(super) patterns: BTreeMap<Arc<str>, Pattern>,
+    pub(super) patterns: BTreeMap<Arc<str>, TopicPattern>,
     /// What the targets were computed from; `None` after a replay.
-    pub(super) inputs: Option<cluster::Inputs>,
+    pub(super) assignor_inputs: Option<cluster::AssignorInputs>,
     /// The assignor does not run before this time.
-    pub(super) assign_after: Duration,
+    pub(super) next_assignment_time: Duration,
     /// The topics that a share group may have queue state for.
-    pub(super) used: BTreeMap<[u8; 16], ShareTopic>,
-    pub(super) streams: application::Application,
+    pub(super) share_topics: BTreeMap<[u8; 16], ShareTopic>,
+    pub(super) streams: application::StreamsApplication,
 }
 
 impl ManagedGroup {
-    /// A group without members. Its epochs start at 1, because a member sends 0 to join.
-    pub(crate) fn new(id: Arc<str>, kind: Kind) -> Self {
+    /// A group with server-side assignment that has no members yet. Its epochs start at 1, because a member sends 0 to join.
+    pub(crate) fn new(id: Arc<str>, group_type: Kind) -> Self {
         Self {
             id,
-            kind,
+            group_type,
             epoch: 1,
             target_epoch: 1,
             target_time: Timestamp::NONE,
-            roster: Roster::new(kind),
+            membership: Membership::new(group_type),
             patterns: BTreeMap::new(),
-            inputs: None,
-            assign_after: Duration::ZERO,
-            used: BTreeMap::new(),
-            streams: application::Application::default(),
+            assignor_inputs: None,
+            next_assignment_time: Duration::ZERO,
+            share_topics: BTreeMap::new(),
+            streams: application::StreamsApplication::default(),
         }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.roster.members.is_empty()
+        self.membership.members.is_empty()
     }
 
+    /// Derives the group's state from its epochs and its members. A share group is always stable while it has members.
     pub(crate) fn state(&self) -> GroupState {
-        match self.kind {
+        match self.group_type {
             _ if self.is_empty() => GroupState::Empty,
             Kind::Share => GroupState::Stable,
             Kind::Streams if !self.streams.is_ready => GroupState::NotReady,
             _ if self.epoch > self.target_epoch => GroupState::Assigning,
-            _ if self.roster.iter().all(|m| m.has_reached(self.target_epoch)) => GroupState::Stable,
+            _ if self
+                .membership
+                .iter()
+                .all(|member| member.is_reconciled_to(self.target_epoch)) =>
+            {
+                GroupState::Stable
+            }
             _ => GroupState::Reconciling,
         }
     }

@@ -1,96 +1,103 @@
 //! Membership: members join, change their profile, leave, and time out.
 
-use super::cluster::{Rules, View};
+use super::cluster::{ClusterView, Rules};
+use super::error::Refused;
 use super::group::ManagedGroup;
 use super::kind::Kind;
-use super::member::{AWAY, HeldUnits, Member, Profile, Progress};
+use super::member::{CurrentAssignment, ManagedMember, Profile, STATIC_LEAVE_EPOCH, UnitEpochs};
 use super::messages::{Heartbeat, HeartbeatReply};
-use super::pattern::Pattern;
-use super::refused::Refused;
-use super::schema::{self, Part};
+use super::pattern::TopicPattern;
+use super::reconcile::TargetChange;
+use super::schema::{self, RecordType};
 use crate::error::GroupError;
+use crate::group::context::Context;
 use crate::group::member::duration_ms;
-use crate::group::turn::Context;
 use crate::limits;
 use crate::timers::TimerKey;
 use std::sync::Arc;
 
 impl ManagedGroup {
-    /// Handles a heartbeat that [`Heartbeat::validate`] has accepted.
+    /// Handles the heartbeat of a member of a consumer, share or streams group, which [`Heartbeat::validate`] has accepted. It adds, updates or removes the member, runs the assignor if necessary, and moves the member one step towards its target assignment.
     pub(crate) fn heartbeat(
         &mut self,
         context: &mut Context<'_>,
-        view: &View,
+        view: &ClusterView,
         request: &Heartbeat,
     ) -> Result<HeartbeatReply, Refused> {
         let id = &request.member_id;
+        // A negative epoch means that the member leaves.
         if request.epoch < 0 {
-            self.leave(context, &view.rules, request)?;
+            self.leave(context, &view.group_config, request)?;
             return Ok(HeartbeatReply { epoch: request.epoch, ..HeartbeatReply::default() });
         }
-        let existing = self.sender(request)?;
-        let missed_reply = existing.is_none_or(|member| member.progress.epoch != request.epoch);
-        let profile = request.profile(existing.map(|member| &member.profile));
+        let existing = self.find_sender(request)?;
+        let missed_reply = existing.is_none_or(|member| member.current.epoch != request.epoch);
+        let profile = request.updated_profile(existing.map(|member| &member.profile));
         let is_changed =
             existing.is_none_or(|member| member.id != *id || member.profile != profile);
-        let known_id = existing.map(|member| Arc::clone(&member.id));
+        let existing_id = existing.map(|member| Arc::clone(&member.id));
         if is_changed {
-            self.check_room(context, &view.rules, existing, &profile)?;
+            self.check_capacity(context, &view.group_config, existing, &profile)?;
         }
         if let Some(topology) = &request.streams.topology {
             self.adopt_topology(context, topology)?;
         }
         if is_changed {
-            self.enroll(context, view, known_id.as_deref(), id, profile);
+            self.upsert_member(context, view, existing_id.as_deref(), id, profile);
         }
-        self.touch(context, &view.rules, id);
-        self.note_streams(request);
-        self.update_target(context, view)?;
+        self.restart_session(context, &view.group_config, id);
+        self.update_streams_fields(request);
+        self.update_target_assignment(context, view)?;
         let owned = request.owned.as_ref();
-        let is_reassigned = self.reconcile(context, id, request.epoch, owned, is_changed);
+        let target_change = if is_changed { TargetChange::Possible } else { TargetChange::None };
+        let is_reassigned = self.reconcile(context, id, request.epoch, owned, target_change);
 
         let streams = self.streams_reply(context, request);
-        let member = self.roster.find(id, None)?;
-        let assigned = || member.progress.assigned.keys();
+        let member = self.membership.find(id, None)?;
+        let assigned = || member.current.assigned.keys();
         // After a failed request, a client repeats its subscription and what it owns.
-        let may_not_know = missed_reply
+        let may_lack_assignment = missed_reply
             || request.topics.is_some()
             || owned.is_some_and(|owned| !owned.iter().eq(assigned()));
-        let assignment = (is_reassigned || may_not_know).then(|| assigned().cloned().collect());
+        let assignment =
+            (is_reassigned || may_lack_assignment).then(|| assigned().cloned().collect());
         context.effects.barrier |= assignment.is_some();
-        let expects_work = member.progress.is_waiting || self.epoch > self.target_epoch;
-        let mut interval = view.rules.heartbeat_interval;
+        let expects_work = member.current.has_unreleased_units || self.epoch > self.target_epoch;
+        let mut interval = view.group_config.heartbeat_interval;
+        // A member that is about to get work sends its next heartbeat sooner.
         if self.streams.will_be_ready().unwrap_or(expects_work) {
             interval = interval.min(limits::WAITING_HEARTBEAT_INTERVAL);
         }
-        Ok(HeartbeatReply { epoch: member.progress.epoch, interval, assignment, streams })
+        Ok(HeartbeatReply { epoch: member.current.epoch, interval, assignment, streams })
     }
 
     /// Finds the member that sent a heartbeat, or the static member that the sender replaces. `None` for a new member. Fails if
     /// the sender's epoch or instance id is fenced.
-    fn sender(&self, request: &Heartbeat) -> Result<Option<&Member>, Refused> {
+    fn find_sender(&self, request: &Heartbeat) -> Result<Option<&ManagedMember>, Refused> {
         let id = &request.member_id;
         let instance_id = request.instance_id.as_deref();
         if request.is_join() {
-            let same_id = self.roster.get(id);
-            return match self.roster.by_instance(instance_id).filter(|holder| holder.id != *id) {
+            let same_id = self.membership.get(id);
+            return match self.membership.by_instance(instance_id).filter(|holder| holder.id != *id)
+            {
                 None => Ok(same_id),
                 Some(_) if same_id.is_some() => Err(GroupError::FencedInstanceId.into()),
                 // The instance id is free in two more cases. A classic static member stops without leaving. And a member has
                 // epoch 0 if its replacement of an earlier one reached the log only in part.
-                Some(old) if old.progress.epoch <= 0 || old.profile.classic.is_some() => {
-                    Ok(Some(old))
+                Some(holder) if holder.current.epoch <= 0 || holder.profile.classic.is_some() => {
+                    Ok(Some(holder))
                 }
                 Some(_) => Err(GroupError::UnreleasedInstanceId.into()),
             };
         }
 
-        let member = self.roster.find(id, instance_id)?;
-        let Progress { epoch, previous_epoch, assigned, .. } = &member.progress;
+        let member = self.membership.find(id, instance_id)?;
+        let CurrentAssignment { epoch, previous_epoch, assigned, .. } = &member.current;
         let owns_no_more = || match &request.owned {
             Some(owned) => owned.iter().all(|unit| assigned.contains_key(unit)),
-            None => self.kind == Kind::Share,
+            None => self.group_type == Kind::Share,
         };
+        // A member that missed the last reply still has its previous epoch. That is safe if it owns nothing beyond its assignment.
         if request.epoch == *epoch || (request.epoch == *previous_epoch && owns_no_more()) {
             return Ok(Some(member));
         }
@@ -99,25 +106,25 @@ impl ManagedGroup {
         Err(GroupError::FencedMemberEpoch.because(message))
     }
 
-    /// Checks that the group's limits allow a member with `profile`. `known` is the member whose profile it replaces, if any.
-    pub(super) fn check_room(
+    /// Checks that the group's limits allow a member with `profile`, which is its settings and subscription. `existing` is the member whose profile it replaces, if any.
+    pub(super) fn check_capacity(
         &self,
         context: &Context<'_>,
-        rules: &Rules,
-        known: Option<&Member>,
+        group_config: &Rules,
+        existing: Option<&ManagedMember>,
         profile: &Profile,
     ) -> Result<(), Refused> {
-        let size = |profile| schema::encode_profile(self.kind, profile).len();
-        let bytes = size(profile);
-        let replaced = known.map_or(0, |member| size(&member.profile));
-        schema::check_size(context.config, "the member's subscription", bytes)?;
+        let encoded_size = |profile| schema::encode_profile(self.group_type, profile).len();
+        let bytes = encoded_size(profile);
+        let replaced_bytes = existing.map_or(0, |member| encoded_size(&member.profile));
+        schema::check_record_size(context.config, "the member's subscription", bytes)?;
 
-        let index = &self.roster.index;
-        let size_max = rules.size_max.min(limits::MANAGED_SIZE_MAX);
+        let index = &self.membership.index;
+        let size_max = group_config.size_max.min(limits::MANAGED_SIZE_MAX);
         let regex = profile.subscription.regex.as_ref();
-        let limit = if known.is_none() && self.roster.members.len() >= size_max {
+        let limit = if existing.is_none() && self.membership.members.len() >= size_max {
             format!("{size_max} members")
-        } else if index.profile_bytes + bytes > limits::PROFILES_BYTES_MAX + replaced {
+        } else if index.profile_bytes + bytes > limits::PROFILES_BYTES_MAX + replaced_bytes {
             format!("{} bytes of subscriptions", limits::PROFILES_BYTES_MAX)
         } else if index.regexes.len() >= limits::REGEXES_PER_GROUP_MAX
             && regex.is_some_and(|regex| !index.regexes.contains_key(regex))
@@ -130,30 +137,31 @@ impl ManagedGroup {
             .because(format!("the group is at its limit of {limit}")))
     }
 
-    /// Adds a member, or gives the member `known_id` a new id and profile.
-    pub(super) fn enroll(
+    /// Adds a member, or gives the member `existing_id` a new id and profile (settings and subscription), and writes its records. Bumps the group epoch if the change affects the assignment.
+    pub(super) fn upsert_member(
         &mut self,
         context: &mut Context<'_>,
-        view: &View,
-        known_id: Option<&str>,
+        view: &ClusterView,
+        existing_id: Option<&str>,
         id: &Arc<str>,
         profile: Profile,
     ) {
         if self.is_empty() {
-            self.assign_after = context.at(view.rules.initial_delay);
+            self.next_assignment_time = context.deadline_after(view.group_config.initial_delay);
         }
 
-        let known = known_id.and_then(|known_id| self.roster.remove(known_id));
-        let needs_target = known.as_ref().map(|member| &member.profile).is_none_or(|old| {
-            old.subscription != profile.subscription
-                || old.assignor != profile.assignor
-                || old.process != profile.process
-        });
+        let existing = existing_id.and_then(|existing_id| self.membership.remove(existing_id));
+        let needs_target =
+            existing.as_ref().map(|member| &member.profile).is_none_or(|old_profile| {
+                old_profile.subscription != profile.subscription
+                    || old_profile.assignor != profile.assignor
+                    || old_profile.process != profile.process
+            });
         if needs_target {
-            self.raise_epoch(context);
+            self.bump_group_epoch(context);
         }
 
-        let mut member = known.unwrap_or_else(|| Box::new(Member::new(Arc::clone(id))));
+        let mut member = existing.unwrap_or_else(|| Box::new(ManagedMember::new(Arc::clone(id))));
         let is_replaced = member.id != *id;
         if is_replaced {
             member.cancel_timers(context.timers);
@@ -161,125 +169,150 @@ impl ManagedGroup {
             member.id = Arc::clone(id);
         }
 
-        let has_moved = member.profile.process.id != profile.process.id;
-        self.streams.outdate_endpoints(&member.profile);
-        self.streams.outdate_endpoints(&profile);
+        let has_changed_process = member.profile.process.id != profile.process.id;
+        self.streams.invalidate_endpoints_of(&member.profile);
+        self.streams.invalidate_endpoints_of(&profile);
         member.profile = profile;
-        self.compile(member.profile.subscription.regex.as_ref());
+        self.add_pattern(member.profile.subscription.regex.as_ref());
 
         // The assignor may not run at once. Until then the member gets nothing that it cannot use.
-        let before = member.target.len();
-        let Member { target, profile, .. } = &mut *member;
+        let target_len_before = member.target_assignment.len();
+        let ManagedMember { target_assignment: target, profile, .. } = &mut *member;
         target.retain(|unit| match unit.source.topic() {
-            Some(topic) => view.topics.name(topic).is_some_and(|name| self.wants(profile, &name)),
-            None => !has_moved,
+            Some(topic) => {
+                view.topics.name(topic).is_some_and(|name| self.subscribes_to(profile, &name))
+            }
+            None => !has_changed_process,
         });
-        context.record(self.member_record(Part::Profile, &member));
-        if is_replaced || member.target.len() < before {
-            context.record(self.member_record(Part::Target, &member));
+        context.append_record(self.member_record(RecordType::Profile, &member));
+        if is_replaced || member.target_assignment.len() < target_len_before {
+            context.append_record(self.member_record(RecordType::Target, &member));
         }
         if is_replaced {
-            context.record(self.member_record(Part::Progress, &member));
+            context.append_record(self.member_record(RecordType::Progress, &member));
         }
 
-        self.roster.insert(member);
+        self.membership.insert(member);
         self.drop_unused_patterns();
     }
 
     /// Whether the profile subscribes to `topic`, by name or by regular expression.
-    fn wants(&self, profile: &Profile, topic: &Arc<str>) -> bool {
+    fn subscribes_to(&self, profile: &Profile, topic: &Arc<str>) -> bool {
         let pattern = profile.subscription.regex.as_ref().and_then(|text| self.patterns.get(text));
         profile.subscription.names.binary_search(topic).is_ok()
             || pattern.is_some_and(|pattern| pattern.is_match(topic))
     }
 
     /// Compiles a member's regular expression and adds it to `patterns`, unless it is there already.
-    pub(super) fn compile(&mut self, regex: Option<&Arc<str>>) {
+    pub(super) fn add_pattern(&mut self, regex: Option<&Arc<str>>) {
         if let Some(text) = regex.filter(|text| !self.patterns.contains_key(*text))
-            && let Ok(pattern) = Pattern::new(text)
+            && let Ok(pattern) = TopicPattern::new(text)
         {
             self.patterns.insert(Arc::clone(text), pattern);
         }
     }
 
     fn drop_unused_patterns(&mut self) {
-        self.patterns.retain(|text, _| self.roster.index.regexes.contains_key(text));
+        self.patterns.retain(|text, _| self.membership.index.regexes.contains_key(text));
     }
 
-    /// Handles a heartbeat with a negative epoch. A static member that will return keeps its assignment until its session ends.
-    /// Any other member is removed.
+    /// Handles a heartbeat with a negative epoch. A static member that will return keeps its assignment until its session ends. Any other member is removed.
     fn leave(
         &mut self,
         context: &mut Context<'_>,
-        rules: &Rules,
+        group_config: &Rules,
         request: &Heartbeat,
     ) -> Result<(), GroupError> {
         let id = &request.member_id;
-        let member = self.roster.find(id, request.instance_id.as_deref())?;
-        // Reset the units' epochs to 0, because the member's successor starts with whichever epoch the group has then.
-        let assigned: HeldUnits =
-            member.progress.assigned.keys().map(|unit| (unit.clone(), 0)).collect();
-        self.note_streams(request);
+        let member = self.membership.find(id, request.instance_id.as_deref())?;
+        // Reset the assignment's epochs to 0, because the member's successor starts with whichever epoch the group has then.
+        let assigned: UnitEpochs =
+            member.current.assigned.keys().map(|unit| (unit.clone(), 0)).collect();
+        self.update_streams_fields(request);
 
-        if request.epoch == AWAY {
-            self.advance(context, id, Progress { epoch: AWAY, assigned, ..Progress::default() });
-            self.touch(context, rules, id);
+        if request.epoch == STATIC_LEAVE_EPOCH {
+            self.set_current_assignment(
+                context,
+                id,
+                CurrentAssignment {
+                    epoch: STATIC_LEAVE_EPOCH,
+                    assigned,
+                    ..CurrentAssignment::default()
+                },
+            );
+            self.restart_session(context, group_config, id);
         } else {
-            self.remove(context, id);
+            self.remove_member(context, id);
         }
         Ok(())
     }
 
-    /// Removes a member, which frees its units.
-    pub(super) fn remove(&mut self, context: &mut Context<'_>, id: &str) {
-        let Some(mut member) = self.roster.remove(id) else { return };
+    /// Removes a member, which frees its partitions or tasks, and bumps the group epoch.
+    pub(super) fn remove_member(&mut self, context: &mut Context<'_>, id: &str) {
+        let Some(mut member) = self.membership.remove(id) else { return };
         member.cancel_timers(context.timers);
-        self.raise_epoch(context);
+        self.bump_group_epoch(context);
         context.effects.records.extend(self.member_tombstones(id));
-        self.streams.outdate_endpoints(&member.profile);
+        self.streams.invalidate_endpoints_of(&member.profile);
         self.drop_unused_patterns();
 
+        // An empty group has nothing to assign, so its target assignment is complete at once.
         if self.is_empty() {
-            self.streams.shutdown_by = None;
-            self.inputs = None;
-            self.complete_target(context);
+            self.streams.shutdown_requested_by = None;
+            self.assignor_inputs = None;
+            self.complete_target_assignment(context);
         }
     }
 
-    pub(super) fn raise_epoch(&mut self, context: &mut Context<'_>) {
+    pub(super) fn bump_group_epoch(&mut self, context: &mut Context<'_>) {
         self.epoch = self.epoch.saturating_add(1);
-        context.record(self.group_record(Part::Epoch));
+        context.append_record(self.group_record(RecordType::Epoch));
     }
 
-    /// Restarts a member's session.
-    pub(super) fn touch(&mut self, context: &mut Context<'_>, rules: &Rules, id: &str) {
-        let Some(member) = self.roster.members.get_mut(id) else { return };
+    /// Restarts a member's session timeout. A classic member has its own timeout instead of the group's.
+    pub(super) fn restart_session(
+        &mut self,
+        context: &mut Context<'_>,
+        group_config: &Rules,
+        id: &str,
+    ) {
+        let Some(member) = self.membership.members.get_mut(id) else { return };
         let classic_timeout =
-            member.profile.classic.as_ref().map(|c| duration_ms(c.session_timeout_ms));
-        let due = context.at(classic_timeout.unwrap_or(rules.session_timeout));
+            member.profile.classic.as_ref().map(|classic| duration_ms(classic.session_timeout_ms));
+        let due = context.deadline_after(classic_timeout.unwrap_or(group_config.session_timeout));
         let key = || TimerKey::Session { group: self.id.clone(), member: member.id.clone() };
-        context.timers.arm(&mut member.session, due, key);
+        context.timers.arm(&mut member.session_timer, due, key);
     }
 
-    /// If `is_awaited`, starts the member's rebalance timeout unless it is running. Otherwise cancels that timeout.
-    pub(super) fn await_member(&mut self, context: &mut Context<'_>, id: &str, is_awaited: bool) {
-        let Some(member) = self.roster.members.get_mut(id) else { return };
-        if !is_awaited {
-            context.timers.cancel(&mut member.rebalance);
-        } else if !member.rebalance.is_armed() {
-            let due = context.at(duration_ms(member.profile.rebalance_timeout_ms));
+    /// Starts the member's rebalance timeout, unless it is running. The member is removed when it expires.
+    pub(super) fn start_rebalance_timeout(&mut self, context: &mut Context<'_>, id: &str) {
+        let Some(member) = self.membership.members.get_mut(id) else { return };
+        if !member.rebalance_timer.is_armed() {
+            let due = context.deadline_after(duration_ms(member.profile.rebalance_timeout_ms));
             let key = || TimerKey::Rebalance { group: self.id.clone(), member: member.id.clone() };
-            context.timers.arm(&mut member.rebalance, due, key);
+            context.timers.arm(&mut member.rebalance_timer, due, key);
         }
     }
 
-    /// Handles a popped session or rebalance timer: removes the member, unless the timer was postponed or cancelled.
-    pub(crate) fn fire(&mut self, context: &mut Context<'_>, id: &str, key: &TimerKey) {
-        let Some(member) = self.roster.members.get_mut(id) else { return };
+    pub(super) fn cancel_rebalance_timeout(&mut self, context: &mut Context<'_>, id: &str) {
+        if let Some(member) = self.membership.members.get_mut(id) {
+            context.timers.cancel(&mut member.rebalance_timer);
+        }
+    }
+
+    /// Handles a member's session or rebalance timer: removes the member, unless the timer was postponed or cancelled meanwhile.
+    pub(crate) fn on_member_timeout(
+        &mut self,
+        context: &mut Context<'_>,
+        id: &str,
+        key: &TimerKey,
+    ) {
+        let Some(member) = self.membership.members.get_mut(id) else { return };
         let is_session = matches!(key, TimerKey::Session { .. });
-        let timer = if is_session { &mut member.session } else { &mut member.rebalance };
-        if context.timers.fires(timer, context.now, key.clone()) {
-            self.remove(context, id);
+        let timer =
+            if is_session { &mut member.session_timer } else { &mut member.rebalance_timer };
+        if context.timers.confirm_due(timer, context.now, key.clone()) {
+            self.remove_member(context, id);
         }
     }
 }

@@ -2,6 +2,7 @@
 
 /// The protocol of a managed group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[deprecated = "RN:pub:8605707:Kind:GroupType"]
 pub enum Kind {
     /// Each partition has one reader.
     #[default]

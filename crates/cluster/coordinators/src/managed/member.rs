@@ -8,13 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The epoch with which a member joins.
-pub(super) const JOINING: i32 = 0;
+pub(super) const JOIN_EPOCH: i32 = 0;
 
 /// The epoch of a static member that has left and will return.
-pub(super) const AWAY: i32 = -2;
+pub(super) const STATIC_LEAVE_EPOCH: i32 = -2;
 
 /// What a unit is a partition of.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[deprecated = "RN:pub:1009401:Source:UnitSource"]
 pub enum Source {
     /// A topic, by id.
     Topic([u8; 16]),
@@ -26,6 +27,7 @@ pub enum Source {
 
 /// What a member can be assigned: a partition or a task.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[deprecated = "RN:pub:8365788:Unit:AssignmentUnit"]
 pub struct Unit {
     /// The topic or subtopology.
     pub source: Source,
@@ -34,10 +36,11 @@ pub struct Unit {
 }
 
 /// An assignment.
+#[deprecated = "RN:pub:2919045:Units:AssignmentUnits"]
 pub type Units = BTreeSet<Unit>;
 
 /// Units, each with the member epoch in which the member got it.
-pub(super) type HeldUnits = BTreeMap<Unit, i32>;
+pub(super) type UnitEpochs = BTreeMap<Unit, i32>;
 
 impl Source {
     /// The topic's id; `None` for tasks.
@@ -65,12 +68,15 @@ impl Source {
 }
 
 impl Unit {
-    /// Groups sorted units by their source.
+    /// Groups sorted partitions or tasks by their topic or subtopology. Returns each of those with its partition indexes.
+    #[deprecated = "RN:pub:1198770:by_source:group_by_source"]
     pub fn by_source<'a>(units: impl IntoIterator<Item = &'a Self>) -> Vec<(&'a Source, Vec<i32>)> {
         let mut sources: Vec<(&Source, Vec<i32>)> = Vec::new();
         for unit in units {
             match sources.last_mut() {
-                Some((source, numbers)) if **source == unit.source => numbers.push(unit.partition),
+                Some((source, partitions)) if **source == unit.source => {
+                    partitions.push(unit.partition);
+                }
                 _ => sources.push((&unit.source, vec![unit.partition])),
             }
         }
@@ -86,6 +92,7 @@ impl Unit {
 
 /// The settings and the subscription that a member has sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[deprecated = "RN:pub:6535265:Profile:MemberProfile"]
 pub struct Profile {
     /// `group.instance.id` of a static member.
     pub instance_id: Option<Arc<str>>,
@@ -123,6 +130,7 @@ pub(super) fn sorted_names(names: impl IntoIterator<Item = Arc<str>>) -> Arc<[Ar
 
 /// The JoinGroup request of a classic member.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:4734883:Classic:ClassicMetadata"]
 pub struct Classic {
     /// Its own session timeout.
     pub session_timeout_ms: i32,
@@ -154,32 +162,32 @@ pub struct Endpoint {
 
 /// How far a member has come towards its target.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Progress {
+pub(super) struct CurrentAssignment {
     pub(super) epoch: i32,
     /// The epoch that the member still has if it missed the last reply.
     pub(super) previous_epoch: i32,
-    pub(super) assigned: HeldUnits,
+    pub(super) assigned: UnitEpochs,
     /// The units that the member was told to revoke. It has not confirmed that yet.
-    pub(super) revoking: HeldUnits,
+    pub(super) revoking: UnitEpochs,
     /// Other members still hold a part of its target.
-    pub(super) is_waiting: bool,
+    pub(super) has_unreleased_units: bool,
 }
 
-impl Progress {
-    pub(super) fn held(&self) -> impl Iterator<Item = &Unit> {
+impl CurrentAssignment {
+    pub(super) fn owned_units(&self) -> impl Iterator<Item = &Unit> {
         self.assigned.keys().chain(self.revoking.keys())
     }
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Member {
+pub(super) struct ManagedMember {
     pub(super) id: Arc<str>,
     pub(super) profile: Profile,
-    pub(super) target: Units,
-    pub(super) progress: Progress,
-    pub(super) session: Timer,
+    pub(super) target_assignment: Units,
+    pub(super) current: CurrentAssignment,
+    pub(super) session_timer: Timer,
     /// Runs while the group waits for the member to revoke, or for a classic one to join or sync.
-    pub(super) rebalance: Timer,
+    pub(super) rebalance_timer: Timer,
     /// The positions of its local state. No record has them.
     pub(super) task_offsets: TaskOffsets,
     pub(super) task_end_offsets: TaskOffsets,
@@ -188,19 +196,21 @@ pub(super) struct Member {
     pub(super) knows_endpoints: bool,
 }
 
-impl Member {
+impl ManagedMember {
     pub(super) fn new(id: Arc<str>) -> Self {
         Self { id, ..Self::default() }
     }
 
-    pub(super) fn has_reached(&self, target_epoch: i32) -> bool {
-        let progress = &self.progress;
-        progress.epoch == target_epoch && progress.revoking.is_empty() && !progress.is_waiting
+    pub(super) fn is_reconciled_to(&self, target_epoch: i32) -> bool {
+        let progress = &self.current;
+        progress.epoch == target_epoch
+            && progress.revoking.is_empty()
+            && !progress.has_unreleased_units
     }
 
     pub(super) fn cancel_timers(&mut self, timers: &mut Timers) {
-        timers.cancel(&mut self.session);
-        timers.cancel(&mut self.rebalance);
+        timers.cancel(&mut self.session_timer);
+        timers.cancel(&mut self.rebalance_timer);
     }
 }
 

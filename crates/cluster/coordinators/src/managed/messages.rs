@@ -1,10 +1,12 @@
 //! The heartbeat of all three protocols, its reply, and the checks that need no group.
 
 use super::cluster::Rules;
+use super::error::Refused;
 use super::kind::Kind;
-use super::member::{AWAY, Endpoint, JOINING, Profile, TaskOffsets, Units, sorted_names};
-use super::pattern::Pattern;
-use super::refused::Refused;
+use super::member::{
+    Endpoint, JOIN_EPOCH, Profile, STATIC_LEAVE_EPOCH, TaskOffsets, Units, sorted_names,
+};
+use super::pattern::TopicPattern;
 use super::topology::{InternalTopic, Status, Topology};
 use crate::error::GroupError;
 use crate::limits;
@@ -81,56 +83,67 @@ pub struct HeartbeatReply {
 
 impl Heartbeat {
     pub(crate) fn is_join(&self) -> bool {
-        self.epoch == JOINING
+        self.epoch == JOIN_EPOCH
     }
 
     /// Checks what needs no group state: the fields, the assignor's name, the regular expression and the topology.
-    pub(crate) fn validate(&self, rules: &Rules) -> Result<(), Refused> {
-        if let Some(fault) = self.fault() {
-            return Err(GroupError::InvalidRequest.because(fault));
+    pub(crate) fn validate(&self, group_config: &Rules) -> Result<(), Refused> {
+        if let Some(violation) = self.protocol_violation() {
+            return Err(GroupError::InvalidRequest.because(violation));
         }
 
-        let offered = || rules.assignors.iter().map(|assignor| assignor.name());
-        if let Some(name) = self.assignor.as_deref().filter(|name| !offered().any(|o| o == *name)) {
+        let offered = || group_config.assignors.iter().map(|assignor| assignor.name());
+        if let Some(name) = self
+            .assignor
+            .as_deref()
+            .filter(|name| !offered().any(|offered_name| offered_name == *name))
+        {
             let offered = offered().collect::<Vec<_>>().join(", ");
             let message = format!("there is no assignor {name:.100}; use one of: {offered}");
             return Err(GroupError::UnsupportedAssignor.because(message));
         }
 
         if let Some(regex) = self.regex.as_deref().filter(|regex| !regex.is_empty()) {
-            Pattern::new(regex)?;
+            TopicPattern::new(regex)?;
         }
         self.streams.topology.as_ref().map_or(Ok(()), Topology::validate)
     }
 
     /// The first protocol rule that the heartbeat's fields violate, as a message for the client.
-    fn fault(&self) -> Option<&'static str> {
+    fn protocol_violation(&self) -> Option<&'static str> {
         let streams = &self.streams;
         let ids = [&self.instance_id, &self.rack_id, &streams.process_id];
         let mut ids =
             ids.into_iter().flatten().map(|id| &**id).chain([&*self.group_id, &*self.member_id]);
-        let joins = self.is_join();
-        let revokes = joins && self.kind != Kind::Share;
-        let names_work = match self.kind {
+        let is_join = self.is_join();
+        // Members of a share group never have to revoke partitions.
+        let joins_with_revocation = is_join && self.kind != Kind::Share;
+        let has_subscription = match self.kind {
             Kind::Consumer => self.topics.is_some() || self.regex.is_some(),
             Kind::Share => self.topics.as_ref().is_some_and(|topics| !topics.is_empty()),
             Kind::Streams => streams.topology.is_some(),
         };
-        let faults = [
+        let violations = [
             (
                 ids.any(|id| id.trim().is_empty() || id.len() > limits::ID_BYTES_MAX),
                 "the id of the group, member, instance, rack or process is empty or too long",
             ),
-            (self.epoch < AWAY, "the member epoch is below -2"),
-            (self.epoch == AWAY && self.instance_id.is_none(), "epoch -2 needs an instance id"),
-            (joins && !names_work, "a member needs a subscription or a topology to join"),
-            (!joins && streams.topology.is_some(), "only a member that joins may send a topology"),
+            (self.epoch < STATIC_LEAVE_EPOCH, "the member epoch is below -2"),
             (
-                revokes && self.rebalance_timeout_ms.is_none(),
+                self.epoch == STATIC_LEAVE_EPOCH && self.instance_id.is_none(),
+                "epoch -2 needs an instance id",
+            ),
+            (is_join && !has_subscription, "a member needs a subscription or a topology to join"),
+            (
+                !is_join && streams.topology.is_some(),
+                "only a member that joins may send a topology",
+            ),
+            (
+                joins_with_revocation && self.rebalance_timeout_ms.is_none(),
                 "a member needs a rebalance timeout to join",
             ),
             (
-                revokes && !self.owned.as_ref().is_some_and(Units::is_empty),
+                joins_with_revocation && !self.owned.as_ref().is_some_and(Units::is_empty),
                 "a member must join with an empty assignment",
             ),
             (
@@ -138,21 +151,22 @@ impl Heartbeat {
                 "the member claims more partitions or tasks than it can have",
             ),
         ];
-        faults.into_iter().find_map(|(applies, fault)| applies.then_some(fault))
+        violations.into_iter().find_map(|(applies, message)| applies.then_some(message))
     }
 
-    /// The member's profile after this heartbeat.
-    pub(super) fn profile(&self, known: Option<&Profile>) -> Profile {
+    /// The member's profile (settings and subscription) after this heartbeat. A field that the heartbeat leaves out keeps its value from `current`.
+    pub(super) fn updated_profile(&self, current: Option<&Profile>) -> Profile {
         // A member that joins sends everything.
         let old =
-            if self.is_join() { Profile::default() } else { known.cloned().unwrap_or_default() };
+            if self.is_join() { Profile::default() } else { current.cloned().unwrap_or_default() };
         let mut subscription = old.subscription;
         let mut process = old.process;
         if let Some(topics) = &self.topics {
             subscription.names = sorted_names(topics.iter().cloned());
         }
 
-        subscription.regex = self.regex.clone().or(subscription.regex).filter(|r| !r.is_empty());
+        subscription.regex =
+            self.regex.clone().or(subscription.regex).filter(|regex| !regex.is_empty());
         if let Some(topology) = &self.streams.topology {
             process.topology_epoch = topology.epoch;
         }

@@ -4,7 +4,7 @@
 //! against each topic. The result has no record, because the next coordinator can compute it again.
 
 use super::cluster::Topics;
-use super::refused::Refused;
+use super::error::Refused;
 use crate::error::GroupError;
 use crate::limits;
 use regex_lite::{Regex, RegexBuilder};
@@ -12,14 +12,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 #[derive(Debug)]
-pub(super) struct Pattern {
+pub(super) struct TopicPattern {
     regex: Regex,
-    /// The topics of `seen` that match.
-    pub(super) matched: BTreeSet<Arc<str>>,
-    seen: Option<Arc<dyn Topics>>,
+    /// The topics of `last_topics` that match.
+    pub(super) matched_topics: BTreeSet<Arc<str>>,
+    last_topics: Option<Arc<dyn Topics>>,
 }
 
-impl Pattern {
+impl TopicPattern {
     /// Compiles a subscription's regular expression so that it has to match a whole topic name. Fails if it is invalid or too large.
     pub(super) fn new(text: &str) -> Result<Self, Refused> {
         let invalid = |reason: String| {
@@ -34,46 +34,49 @@ impl Pattern {
             let built = RegexBuilder::new(text).size_limit(limits::REGEX_PROGRAM_BYTES_MAX).build();
             built.map_err(|error| invalid(error.to_string()))
         };
-        let plain = unquote(text);
+        let unquoted = unquote(text);
 
         // Compiled alone first, or `a)(b` would become valid between the anchors.
-        compile(&plain)?;
-        let regex = compile(&format!(r"\A(?:{plain})\z"))?;
-        Ok(Self { regex, matched: BTreeSet::new(), seen: None })
+        compile(&unquoted)?;
+        let regex = compile(&format!(r"\A(?:{unquoted})\z"))?;
+        Ok(Self { regex, matched_topics: BTreeSet::new(), last_topics: None })
     }
 
     pub(super) fn is_match(&self, topic: &str) -> bool {
-        self.matched.contains(topic) || self.regex.is_match(topic)
+        self.matched_topics.contains(topic) || self.regex.is_match(topic)
     }
 
-    /// Brings `matched` up to date.
-    pub(super) fn follow(&mut self, topics: &Arc<dyn Topics>) {
-        let seen = self.seen.replace(Arc::clone(topics));
-        if seen.as_ref().is_some_and(|seen| seen.version() == topics.version()) {
+    /// Brings `matched_topics` up to date with the cluster's topics. Only topics that are new since the last call are matched against the expression.
+    pub(super) fn update_matches(&mut self, topics: &Arc<dyn Topics>) {
+        let last_topics = self.last_topics.replace(Arc::clone(topics));
+        if last_topics.as_ref().is_some_and(|last_topics| last_topics.version() == topics.version())
+        {
             return;
         }
-        self.matched.retain(|name| topics.shape(name).is_some());
-        let new =
-            topics.names().filter(|name| seen.as_ref().is_none_or(|s| s.shape(name).is_none()));
-        self.matched.extend(new.filter(|name| self.regex.is_match(name)).map(Arc::from));
+        self.matched_topics.retain(|name| topics.shape(name).is_some());
+        let new_topics = topics
+            .names()
+            .filter(|name| last_topics.as_ref().is_none_or(|last| last.shape(name).is_none()));
+        self.matched_topics
+            .extend(new_topics.filter(|name| self.regex.is_match(name)).map(Arc::from));
     }
 }
 
-/// Replaces `\Q...\E` with escaped text. Java's `Pattern.quote` writes it, and the engine lacks it.
+/// Replaces `\Q...\E` in a regular expression with escaped text. Java's `Pattern.quote` writes it, and the regex engine lacks it.
 fn unquote(mut text: &str) -> String {
-    let mut plain = String::new();
+    let mut unquoted = String::new();
     while let Some((before, after)) = text.split_once('\\') {
-        plain.push_str(before);
+        unquoted.push_str(before);
         if let Some(quoted) = after.strip_prefix('Q') {
             let (literal, rest) = quoted.split_once(r"\E").unwrap_or((quoted, ""));
-            plain.push_str(&regex_lite::escape(literal));
+            unquoted.push_str(&regex_lite::escape(literal));
             text = rest;
         } else {
             let mut rest = after.chars();
-            plain.push('\\');
-            plain.extend(rest.next());
+            unquoted.push('\\');
+            unquoted.extend(rest.next());
             text = rest.as_str();
         }
     }
-    plain + text
+    unquoted + text
 }

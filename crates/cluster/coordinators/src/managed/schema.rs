@@ -3,10 +3,12 @@
 //! Kafka also stores a hash of the subscribed topics, and the topics that match a regular expression (key
 //! 16). Both can be computed from the metadata, so the hash is written as 0 and key 16 is skipped.
 
-use super::codec::{END, Field, Tag, get, put};
+use super::codec::{Field, NO_TAGS, TaggedField, get, put};
+use super::error::Refused;
 use super::kind::Kind;
-use super::member::{Classic, HeldUnits, Profile, Progress, Source, Unit, Units, sorted_names};
-use super::refused::Refused;
+use super::member::{
+    Classic, CurrentAssignment, Profile, Source, Unit, UnitEpochs, Units, sorted_names,
+};
 use super::share_topics::ShareTopic;
 use super::topology::Topology;
 use crate::config::GroupConfig;
@@ -16,7 +18,7 @@ use std::sync::Arc;
 
 /// What a record holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Part {
+pub(super) enum RecordType {
     Epoch,
     TargetEpoch,
     /// The topics of a share group, or the topology of a streams group. For a consumer group only Kafka 4.0
@@ -27,13 +29,13 @@ pub(super) enum Part {
     Progress,
 }
 
-impl Part {
+impl RecordType {
     /// The records of a group and of a member, in the order in which they are created.
     pub(super) const OF_GROUP: [Self; 3] = [Self::Epoch, Self::TargetEpoch, Self::Topics];
     pub(super) const OF_MEMBER: [Self; 3] = [Self::Profile, Self::Target, Self::Progress];
 
-    /// The number with which the key begins.
-    fn number(self, kind: Kind) -> i16 {
+    /// The number with which Kafka begins the key of this record in `__consumer_offsets`. It differs by group type.
+    fn key_version(self, group_type: Kind) -> i16 {
         let (consumer, share, streams) = match self {
             Self::Epoch => (3, 11, 17),
             Self::TargetEpoch => (6, 12, 20),
@@ -42,7 +44,7 @@ impl Part {
             Self::Target => (7, 13, 21),
             Self::Progress => (8, 14, 22),
         };
-        match kind {
+        match group_type {
             Kind::Consumer => consumer,
             Kind::Share => share,
             Kind::Streams => streams,
@@ -51,67 +53,75 @@ impl Part {
 }
 
 pub(crate) struct RecordKey<'a> {
-    pub(crate) kind: Kind,
-    pub(super) part: Part,
+    pub(crate) group_type: Kind,
+    pub(super) record_type: RecordType,
     pub(crate) group: &'a str,
     /// Empty in the records of the group itself.
     pub(super) member: &'a str,
 }
 
 impl<'a> RecordKey<'a> {
-    /// `None` for the keys of other records.
+    /// Decodes the key of a record of a consumer, share or streams group. `None` for the keys of other records.
     pub(crate) fn decode(bytes: &'a [u8]) -> Result<Option<Self>, Malformed> {
         let mut reader = Reader::new(bytes);
-        let number = reader.i16()?;
-        let parts = Part::OF_MEMBER.into_iter().chain(Part::OF_GROUP);
-        let mut all =
-            parts.flat_map(|p| [Kind::Consumer, Kind::Share, Kind::Streams].map(|k| (k, p)));
-        let Some((kind, part)) = all.find(|(kind, part)| part.number(*kind) == number) else {
+        let key_version = reader.i16()?;
+        let record_types = RecordType::OF_MEMBER.into_iter().chain(RecordType::OF_GROUP);
+        let mut candidates = record_types.flat_map(|candidate| {
+            [Kind::Consumer, Kind::Share, Kind::Streams].map(|group_type| (group_type, candidate))
+        });
+        let Some((group_type, record_type)) = candidates
+            .find(|(group_type, record_type)| record_type.key_version(*group_type) == key_version)
+        else {
             return Ok(None);
         };
 
         let group = reader.string()?;
-        let member = if Part::OF_MEMBER.contains(&part) { reader.string()? } else { "" };
-        Ok(Some(Self { kind, part, group, member }))
+        let member =
+            if RecordType::OF_MEMBER.contains(&record_type) { reader.string()? } else { "" };
+        Ok(Some(Self { group_type, record_type, group, member }))
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut out = self.part.number(self.kind).to_be_bytes().to_vec();
+        let mut out = self.record_type.key_version(self.group_type).to_be_bytes().to_vec();
         put_string(&mut out, self.group);
-        if Part::OF_MEMBER.contains(&self.part) {
+        if RecordType::OF_MEMBER.contains(&self.record_type) {
             put_string(&mut out, self.member);
         }
         out
     }
 }
 
-/// Refuses a record value of `bytes` that might not fit into one batch. A third of the batch is reserved for the records before
-/// it.
-pub(super) fn check_size(config: &GroupConfig, what: &str, bytes: usize) -> Result<(), Refused> {
+/// Rejects a record value of `bytes` that might not fit into one batch. A third of the batch is reserved for the records before it. `description` names the value in the error message.
+pub(super) fn check_record_size(
+    config: &GroupConfig,
+    description: &str,
+    bytes: usize,
+) -> Result<(), Refused> {
     let bytes_max = config.records_bytes_max / 3 * 2;
     if bytes <= bytes_max {
         return Ok(());
     }
-    let message = format!("{what} takes {bytes} bytes; the limit is {bytes_max}");
+    let message = format!("{description} takes {bytes} bytes; the limit is {bytes_max}");
     Err(GroupError::InvalidRequest.because(message))
 }
 
-/// An upper bound for the progress record of a member with these units. A source may be in two lists.
-pub(super) fn size_bound(units: &Units) -> usize {
-    let names =
-        Unit::by_source(units).into_iter().map(|(s, _)| s.subtopology().map_or(16, |s| s.len()));
-    32 + 8 * units.len() + names.map(|name| 2 * (name + 12)).sum::<usize>()
+/// An upper bound for the size of the current-assignment record of a member with these units. A source may be in two lists.
+pub(super) fn assignment_size_bound(units: &Units) -> usize {
+    let id_sizes = Unit::by_source(units)
+        .into_iter()
+        .map(|(source, _)| source.subtopology().map_or(16, |source| source.len()));
+    32 + 8 * units.len() + id_sizes.map(|id_size| 2 * (id_size + 12)).sum::<usize>()
 }
 
 /// A value: the version, then what `fill` appends.
-pub(super) fn value(fill: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+pub(super) fn encode_value(fill: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut out = vec![0, 0];
     fill(&mut out);
     out
 }
 
 /// A reader for the fields of a value.
-pub(super) fn open(value: &[u8]) -> Result<Reader<'_>, Malformed> {
+pub(super) fn value_reader(value: &[u8]) -> Result<Reader<'_>, Malformed> {
     let mut reader = Reader::new(value);
     match reader.i16()? {
         0 => Ok(reader),
@@ -120,35 +130,38 @@ pub(super) fn open(value: &[u8]) -> Result<Reader<'_>, Malformed> {
 }
 
 /// Encodes the record value with a member's metadata and subscription. Its fields depend on the kind of group.
-pub(super) fn encode_profile(kind: Kind, profile: &Profile) -> Vec<u8> {
+pub(super) fn encode_profile(group_type: Kind, profile: &Profile) -> Vec<u8> {
     let Profile { subscription, process, rebalance_timeout_ms, .. } = profile;
-    value(|out| {
-        if kind != Kind::Share {
+    encode_value(|out| {
+        if group_type != Kind::Share {
             profile.instance_id.put(out);
         }
         put!(out; profile.rack_id, profile.client_id, profile.client_host);
-        match kind {
+        match group_type {
             Kind::Consumer => {
                 put!(out; subscription.names, subscription.regex, rebalance_timeout_ms);
                 // The 1 says that the structure is not null.
-                put!(out; profile.assignor, Tag::<_>(profile.classic.clone().map(|c| (1_u8, c))));
+                put!(out; profile.assignor, TaggedField::<_>(profile.classic.clone().map(|classic| (1_u8, classic))));
             }
-            Kind::Share => put!(out; subscription.names, END),
+            Kind::Share => put!(out; subscription.names, NO_TAGS),
             Kind::Streams => {
                 put!(out; rebalance_timeout_ms, process.topology_epoch, process.id);
-                put!(out; process.endpoint, process.tags, END);
+                put!(out; process.endpoint, process.tags, NO_TAGS);
             }
         }
     })
 }
 
-/// Reads what [`encode_profile`] wrote.
-pub(super) fn decode_profile(kind: Kind, reader: &mut Reader<'_>) -> Result<Profile, Malformed> {
-    let instance_id = if kind == Kind::Share { None } else { get(reader)? };
+/// Decodes the record value with a member's metadata and subscription. Its fields depend on the type of group.
+pub(super) fn decode_profile(
+    group_type: Kind,
+    reader: &mut Reader<'_>,
+) -> Result<Profile, Malformed> {
+    let instance_id = if group_type == Kind::Share { None } else { get(reader)? };
     let (rack_id, client_id, client_host) = get(reader)?;
     let mut profile =
         Profile { instance_id, rack_id, client_id, client_host, ..Profile::default() };
-    if kind == Kind::Streams {
+    if group_type == Kind::Streams {
         let process = &mut profile.process;
         profile.rebalance_timeout_ms = get(reader)?;
         (process.topology_epoch, process.id, process.endpoint, process.tags) = get(reader)?;
@@ -156,31 +169,33 @@ pub(super) fn decode_profile(kind: Kind, reader: &mut Reader<'_>) -> Result<Prof
         profile.subscription.names = sorted_names(get::<Vec<_>>(reader)?);
     }
 
-    if kind == Kind::Consumer {
-        profile.subscription.regex = get::<Option<Arc<str>>>(reader)?.filter(|r| !r.is_empty());
+    if group_type == Kind::Consumer {
+        profile.subscription.regex =
+            get::<Option<Arc<str>>>(reader)?.filter(|regex| !regex.is_empty());
         (profile.rebalance_timeout_ms, profile.assignor) = get(reader)?;
-        profile.classic = get::<Tag<(u8, Classic)>>(reader)?.0.map(|(_, classic)| classic);
+        profile.classic = get::<TaggedField<(u8, Classic)>>(reader)?.0.map(|(_, classic)| classic);
     }
     Ok(profile)
 }
 
 /// Topics or subtopologies, each with partitions and perhaps their epochs.
-type Lists<Id> = Vec<(Id, Vec<i32>, Tag<Vec<i32>>)>;
+type PartitionLists<Id> = Vec<(Id, Vec<i32>, TaggedField<Vec<i32>>)>;
 
-/// Appends one list of partitions, or the lists of active, standby and warm-up tasks.
+/// Encodes an assignment: one list of partitions by topic, or for a streams group the lists of active, standby and warm-up tasks. `unit_epochs` has the epoch in which each of `units` was assigned, in the same order; a target assignment has none.
 fn put_units<'a>(
     out: &mut Vec<u8>,
-    kind: Kind,
+    group_type: Kind,
     units: impl Iterator<Item = &'a Unit>,
-    held: Option<&HeldUnits>,
+    unit_epochs: Option<&UnitEpochs>,
 ) {
-    let mut topics = Lists::new();
-    let mut active = Lists::new();
-    let mut standby = Lists::new();
-    let mut epochs = held.map(|held| held.values().copied());
+    let mut topics = PartitionLists::new();
+    let mut active = PartitionLists::new();
+    let mut standby = PartitionLists::new();
+    let mut epochs = unit_epochs.map(|unit_epochs| unit_epochs.values().copied());
     for (source, partitions) in Unit::by_source(units) {
         let epochs = epochs.as_mut().map(|epochs| epochs.take(partitions.len()).collect());
-        let epochs: Tag<_> = Tag(epochs.filter(|_| kind.commits(source)));
+        let epochs: TaggedField<_> =
+            TaggedField(epochs.filter(|_| group_type.commits_offsets_for(source)));
         match source.clone() {
             Source::Topic(id) => topics.push((id, partitions, epochs)),
             Source::Active(id) => active.push((id, partitions, epochs)),
@@ -188,38 +203,49 @@ fn put_units<'a>(
         }
     }
 
-    match kind {
+    match group_type {
         Kind::Consumer | Kind::Share => topics.put(out),
-        Kind::Streams => put!(out; active, standby, Lists::<Arc<str>>::new()),
+        // This coordinator assigns no warm-up tasks.
+        Kind::Streams => put!(out; active, standby, PartitionLists::<Arc<str>>::new()),
     }
 }
 
-/// Decodes what [`put_units`] wrote. Units without an epoch of their own get `epoch`. Warm-up tasks become standby tasks.
-fn get_units(reader: &mut Reader<'_>, kind: Kind, epoch: i32) -> Result<HeldUnits, Malformed> {
-    let mut held = HeldUnits::new();
-    let mut add = |source: Source, partitions: Vec<i32>, epochs: Tag<Vec<i32>>| {
-        let otherwise = std::iter::repeat(if kind.commits(&source) { epoch.max(0) } else { 0 });
-        held.extend(source.units(partitions).zip(epochs.0.into_iter().flatten().chain(otherwise)));
+/// Decodes an assignment: partitions by topic, or for a streams group the active, standby and warm-up tasks. Returns each unit with the epoch in which it was assigned, which is `default_epoch` if none is stored. Warm-up tasks become standby tasks.
+fn get_units(
+    reader: &mut Reader<'_>,
+    group_type: Kind,
+    default_epoch: i32,
+) -> Result<UnitEpochs, Malformed> {
+    let mut unit_epochs = UnitEpochs::new();
+    let mut add = |source: Source, partitions: Vec<i32>, epochs: TaggedField<Vec<i32>>| {
+        let default_epochs = std::iter::repeat(if group_type.commits_offsets_for(&source) {
+            default_epoch.max(0)
+        } else {
+            0
+        });
+        unit_epochs.extend(
+            source.units(partitions).zip(epochs.0.into_iter().flatten().chain(default_epochs)),
+        );
     };
 
-    if kind == Kind::Streams {
+    if group_type == Kind::Streams {
         for role in [Source::Active, Source::Standby, Source::Standby] {
-            for (id, partitions, epochs) in get::<Lists<_>>(reader)? {
+            for (id, partitions, epochs) in get::<PartitionLists<_>>(reader)? {
                 add(role(id), partitions, epochs);
             }
         }
     } else {
-        for (id, partitions, epochs) in get::<Lists<_>>(reader)? {
+        for (id, partitions, epochs) in get::<PartitionLists<_>>(reader)? {
             add(Source::Topic(id), partitions, epochs);
         }
     }
-    Ok(held)
+    Ok(unit_epochs)
 }
 
 pub(super) fn encode_target(kind: Kind, target: &Units) -> Vec<u8> {
-    value(|out| {
+    encode_value(|out| {
         put_units(out, kind, target.iter(), None);
-        END.put(out);
+        NO_TAGS.put(out);
     })
 }
 
@@ -228,62 +254,76 @@ pub(super) fn decode_target(kind: Kind, reader: &mut Reader<'_>) -> Result<Units
 }
 
 /// The numbers of the states stable, revoking and waiting.
-fn states(kind: Kind) -> [i8; 3] {
-    if kind == Kind::Streams { [1, 2, 3] } else { [0, 1, 2] }
+fn member_state_codes(group_type: Kind) -> [i8; 3] {
+    if group_type == Kind::Streams { [1, 2, 3] } else { [0, 1, 2] }
 }
 
-/// Encodes the record value with a member's current assignment: its epochs, its state, and what it owns or has to give back.
-pub(super) fn encode_progress(kind: Kind, progress: &Progress) -> Vec<u8> {
-    let [stable, revoking, waiting] = states(kind);
-    let state = match (progress.revoking.is_empty(), progress.is_waiting) {
+/// Encodes the record value with a member's current assignment: its epochs, its state, and what it owns or has to revoke.
+pub(super) fn encode_current_assignment(
+    group_type: Kind,
+    assignment: &CurrentAssignment,
+) -> Vec<u8> {
+    let [stable, revoking, waiting] = member_state_codes(group_type);
+    let state = match (assignment.revoking.is_empty(), assignment.has_unreleased_units) {
         (false, _) => revoking,
         (true, true) => waiting,
         (true, false) => stable,
     };
-    value(|out| {
-        put!(out; progress.epoch, progress.previous_epoch, state);
-        put_units(out, kind, progress.assigned.keys(), Some(&progress.assigned));
-        if kind != Kind::Share {
-            put_units(out, kind, progress.revoking.keys(), Some(&progress.revoking));
+    encode_value(|out| {
+        put!(out; assignment.epoch, assignment.previous_epoch, state);
+        put_units(out, group_type, assignment.assigned.keys(), Some(&assignment.assigned));
+        if group_type != Kind::Share {
+            put_units(out, group_type, assignment.revoking.keys(), Some(&assignment.revoking));
         }
-        END.put(out);
+        NO_TAGS.put(out);
     })
 }
 
-pub(super) fn decode_progress(kind: Kind, reader: &mut Reader<'_>) -> Result<Progress, Malformed> {
+/// Decodes the record value with a member's current assignment. A share group stores nothing to revoke.
+pub(super) fn decode_current_assignment(
+    group_type: Kind,
+    reader: &mut Reader<'_>,
+) -> Result<CurrentAssignment, Malformed> {
     let (epoch, previous_epoch, state): (i32, i32, i8) = get(reader)?;
-    let assigned = get_units(reader, kind, epoch)?;
-    let revoking =
-        if kind == Kind::Share { HeldUnits::new() } else { get_units(reader, kind, epoch)? };
-    let [stable, ..] = states(kind);
-    let is_waiting = state != stable && revoking.is_empty();
-    Ok(Progress { epoch, previous_epoch, assigned, revoking, is_waiting })
+    let assigned = get_units(reader, group_type, epoch)?;
+    let revoking = if group_type == Kind::Share {
+        UnitEpochs::new()
+    } else {
+        get_units(reader, group_type, epoch)?
+    };
+    let [stable, ..] = member_state_codes(group_type);
+    let has_unreleased_units = state != stable && revoking.is_empty();
+    Ok(CurrentAssignment { epoch, previous_epoch, assigned, revoking, has_unreleased_units })
 }
 
 pub(super) fn encode_topology(topology: &Topology) -> Vec<u8> {
-    value(|out| topology.put(out))
+    encode_value(|out| topology.put(out))
 }
 
 /// The tagged field is our own, and Kafka skips it: [`ShareTopic::state_recovery`].
-type UsedTopics = Vec<([u8; 16], Arc<str>, Vec<i32>, Tag<i32, 100>)>;
+type UsedTopics = Vec<([u8; 16], Arc<str>, Vec<i32>, TaggedField<i32, 100>)>;
 
 /// Writes all topics as initialized, and none as initializing or deleting.
-pub(super) fn encode_used<'a>(topics: impl Iterator<Item = &'a ShareTopic>) -> Vec<u8> {
-    let recovery = |topic: &ShareTopic| Tag(Some(topic.state_recovery.0).filter(|it| *it > 0));
-    let topics: UsedTopics =
-        topics.map(|t| (t.id, t.name.clone(), (0..t.partitions).collect(), recovery(t))).collect();
-    value(|out| put!(out; UsedTopics::new(), topics, UsedTopics::new(), END))
+pub(super) fn encode_share_topics<'a>(topics: impl Iterator<Item = &'a ShareTopic>) -> Vec<u8> {
+    let recovery =
+        |topic: &ShareTopic| TaggedField(Some(topic.state_recovery.0).filter(|epoch| *epoch > 0));
+    let topics: UsedTopics = topics
+        .map(|topic| {
+            (topic.id, topic.name.clone(), (0..topic.partitions).collect(), recovery(topic))
+        })
+        .collect();
+    encode_value(|out| put!(out; UsedTopics::new(), topics, UsedTopics::new(), NO_TAGS))
 }
 
 /// Decodes the topics that a share group has used. A topic that is gaining partitions appears twice, the larger entry last.
-pub(super) fn decode_used(reader: &mut Reader<'_>) -> Result<Vec<ShareTopic>, Malformed> {
+pub(super) fn decode_share_topics(reader: &mut Reader<'_>) -> Result<Vec<ShareTopic>, Malformed> {
     let (initializing, initialized): (UsedTopics, UsedTopics) = get(reader)?;
-    let topics = initialized.into_iter().chain(initializing).map(|(id, name, numbers, tag)| {
+    let topics = initialized.into_iter().chain(initializing).map(|(id, name, partitions, tag)| {
         let state_recovery = records::LeaderEpoch(tag.0.unwrap_or(0));
-        let last = numbers.into_iter().max().unwrap_or(-1);
-        let is_sane = last < crate::limits::SHARE_PARTITIONS_MAX;
-        is_sane
-            .then(|| ShareTopic { id, name, partitions: last + 1, state_recovery })
+        let last_partition = partitions.into_iter().max().unwrap_or(-1);
+        let is_plausible = last_partition < crate::limits::SHARE_PARTITIONS_MAX;
+        is_plausible
+            .then(|| ShareTopic { id, name, partitions: last_partition + 1, state_recovery })
             .ok_or(Malformed::OutOfRange)
     });
     topics.collect()

@@ -3,77 +3,84 @@
 //! The state of a queue is in another topic, by partition. This list says where to look when the group is
 //! described or deleted. A topic is recorded before any member gets one of its partitions.
 
-use super::cluster::{Shapes, View};
+use super::cluster::{ClusterView, TopicInfos};
+use super::error::Refused;
 use super::group::ManagedGroup;
-use super::refused::Refused;
-use super::schema::{self, Part};
+use super::schema::{self, RecordType};
 use super::share_topics::{ShareChange, ShareTopic, ShareTopics};
 use crate::error::GroupError;
-use crate::group::turn::Context;
+use crate::group::context::Context;
 use std::sync::Arc;
 
 impl ManagedGroup {
     /// Applies `change` to the topics that a share group has used, and returns those that still exist. Only an empty group can be
     /// changed.
-    pub(crate) fn change_share(
+    pub(crate) fn change_share_topics(
         &mut self,
         context: &mut Context<'_>,
-        view: &View,
+        view: &ClusterView,
         change: ShareChange,
     ) -> Result<ShareTopics, Refused> {
         match change {
             ShareChange::None => {}
             _ if !self.is_empty() => return Err(GroupError::NonEmptyGroup.into()),
             ShareChange::Add(topics) => {
-                self.use_topics(context, view, topics)?;
-                self.raise_epoch(context);
+                self.add_share_topics(context, view, topics)?;
+                self.bump_group_epoch(context);
             }
             ShareChange::Remove(ids) => {
                 for id in &ids {
-                    self.used.remove(id);
+                    self.share_topics.remove(id);
                 }
-                context.record(self.group_record(Part::Topics));
+                context.append_record(self.group_record(RecordType::Topics));
             }
         }
 
-        let topics = self.used.values().filter(|topic| view.topics.name(topic.id).is_some());
+        let topics =
+            self.share_topics.values().filter(|topic| view.topics.name(topic.id).is_some());
         let topics = topics.cloned().collect();
         Ok(ShareTopics { epoch: self.epoch, is_empty: self.is_empty(), topics })
     }
 
-    /// Records the subscribed topics in `shapes` as used, before their partitions are assigned.
-    pub(super) fn use_shapes(
+    /// Records that the share group uses the topics in `topic_infos`, before their partitions are assigned.
+    pub(super) fn add_subscribed_share_topics(
         &mut self,
         context: &mut Context<'_>,
-        view: &View,
-        shapes: &Shapes,
+        view: &ClusterView,
+        topic_infos: &TopicInfos,
     ) -> Result<(), Refused> {
-        let topics = shapes
+        let topics = topic_infos
             .iter()
-            .map(|(name, shape)| ShareTopic::new(shape.id, Arc::clone(name), shape.partitions));
-        self.use_topics(context, view, topics.collect())
+            .map(|(name, info)| ShareTopic::new(info.id, Arc::clone(name), info.partitions));
+        self.add_share_topics(context, view, topics.collect())
     }
 
-    /// Adds topics, and forgets those that were deleted.
-    fn use_topics(
+    /// Adds `topics` to those for which the share group may have state, and forgets those that were deleted. Writes a record if the list changes, and fails if that record would be too large.
+    fn add_share_topics(
         &mut self,
         context: &mut Context<'_>,
-        view: &View,
+        view: &ClusterView,
         topics: Vec<ShareTopic>,
     ) -> Result<(), Refused> {
-        let mut used = self.used.clone();
-        used.retain(|id, _| view.topics.name(*id).is_some());
-        let state_recovery = view.topics.last_state_recovery(&self.id);
+        let mut share_topics = self.share_topics.clone();
+        share_topics.retain(|id, _| view.topics.name(*id).is_some());
+        let state_recovery_epoch = view.topics.last_state_recovery(&self.id);
         for topic @ ShareTopic { partitions, .. } in topics {
-            let entry = used.entry(topic.id).or_insert(ShareTopic { state_recovery, ..topic });
+            let entry = share_topics
+                .entry(topic.id)
+                .or_insert(ShareTopic { state_recovery: state_recovery_epoch, ..topic });
             entry.partitions = entry.partitions.max(partitions);
         }
 
-        if used != self.used {
-            let value = schema::encode_used(used.values());
-            schema::check_size(context.config, "the list of the group's partitions", value.len())?;
-            context.record(self.record(Part::Topics, "", Some(value)));
-            self.used = used;
+        if share_topics != self.share_topics {
+            let value = schema::encode_share_topics(share_topics.values());
+            schema::check_record_size(
+                context.config,
+                "the list of the group's partitions",
+                value.len(),
+            )?;
+            context.append_record(self.build_record(RecordType::Topics, "", Some(value)));
+            self.share_topics = share_topics;
         }
         Ok(())
     }

@@ -1,26 +1,26 @@
 //! What a heartbeat does in a streams group: it adopts the topology, follows its topics, and reports the status.
 
-use super::application::sorted;
-use super::cluster::View;
+use super::application::sort_subtopologies;
+use super::cluster::ClusterView;
+use super::error::Refused;
 use super::group::ManagedGroup;
 use super::kind::Kind;
 use super::messages::{Heartbeat, StreamsReply};
-use super::refused::Refused;
-use super::schema::{self, Part};
+use super::schema::{self, RecordType};
 use super::topology::{Status, Topology};
 use crate::error::GroupError;
-use crate::group::turn::Context;
+use crate::group::context::Context;
 use crate::limits;
 use std::sync::Arc;
 
 impl ManagedGroup {
-    /// Compares the topology of a joining member with the group's. The first member sets it.
+    /// Compares the topology of a joining member with that of the streams group. The first member of an empty group sets it. A member with an older topology epoch may join, but any other difference is an error.
     pub(super) fn adopt_topology(
         &mut self,
         context: &mut Context<'_>,
         topology: &Topology,
     ) -> Result<(), Refused> {
-        let topology = sorted(topology.clone());
+        let topology = sort_subtopologies(topology.clone());
         let is_stale = topology.epoch < self.streams.topology.epoch && !self.is_empty();
         if is_stale || topology == self.streams.topology {
             return Ok(());
@@ -31,44 +31,51 @@ impl ManagedGroup {
         }
 
         let value = schema::encode_topology(&topology);
-        schema::check_size(context.config, "the topology", value.len())?;
-        context.record(self.record(Part::Topics, "", Some(value)));
+        schema::check_record_size(context.config, "the topology", value.len())?;
+        context.append_record(self.build_record(RecordType::Topics, "", Some(value)));
         self.streams.set_topology(topology);
         Ok(())
     }
 
-    /// Recomputes the layout of a streams group if the cluster's topics have changed. Raises the group epoch if the group becomes
-    /// ready, or stops being ready.
-    pub(super) fn follow_topology(&mut self, context: &mut Context<'_>, view: &View) {
+    /// Recomputes the layout of a streams group (the partition counts of its topics, and what is missing) if the cluster's topics have changed. Bumps the group epoch if the group becomes ready, or stops being ready.
+    pub(super) fn refresh_topology_layout(
+        &mut self,
+        context: &mut Context<'_>,
+        view: &ClusterView,
+    ) {
         let streams = &mut self.streams;
         let version = view.topics.version();
-        if self.kind != Kind::Streams || streams.layout_version.replace(version) == Some(version) {
+        if self.group_type != Kind::Streams {
+            return;
+        }
+        let previous_version = streams.layout_version.replace(version);
+        if previous_version == Some(version) {
             return;
         }
 
         let layout = streams.topology.layout(&*view.topics);
         if layout != streams.layout {
             streams.layout = layout;
-            streams.next_endpoints_epoch();
+            streams.bump_endpoints_epoch();
         }
-        if streams.is_ready != streams.layout.obstacle.is_none() {
+        if streams.is_ready != streams.layout.blocking_status.is_none() {
             streams.is_ready = !streams.is_ready;
-            self.raise_epoch(context);
+            self.bump_group_epoch(context);
         }
     }
 
     /// Remembers the fields of a streams heartbeat that are not stored in records: a shutdown request and the task offsets.
-    pub(super) fn note_streams(&mut self, request: &Heartbeat) {
-        let members = self.roster.members.len();
-        let Some(member) = self.roster.members.get_mut(&request.member_id) else { return };
+    pub(super) fn update_streams_fields(&mut self, request: &Heartbeat) {
+        let member_count = self.membership.members.len();
+        let Some(member) = self.membership.members.get_mut(&request.member_id) else { return };
         if request.streams.shutdown {
-            self.streams.shutdown_by.get_or_insert_with(|| Arc::clone(&member.id));
+            self.streams.shutdown_requested_by.get_or_insert_with(|| Arc::clone(&member.id));
         }
         if let Some(offsets) = &request.streams.task_offsets {
-            member.task_offsets = self.streams.known_offsets(offsets, members);
+            member.task_offsets = self.streams.filter_task_offsets(offsets, member_count);
         }
         if let Some(offsets) = &request.streams.task_end_offsets {
-            member.task_end_offsets = self.streams.known_offsets(offsets, members);
+            member.task_end_offsets = self.streams.filter_task_offsets(offsets, member_count);
         }
     }
 
@@ -80,40 +87,47 @@ impl ManagedGroup {
         request: &Heartbeat,
     ) -> StreamsReply {
         let mut reply = StreamsReply::default();
-        if self.kind != Kind::Streams {
+        if self.group_type != Kind::Streams {
             return reply;
         }
 
-        let Some(member) = self.roster.members.get_mut(&request.member_id) else { return reply };
-        let was_told = std::mem::replace(&mut member.knows_endpoints, true) && !request.is_join();
+        let Some(member) = self.membership.members.get_mut(&request.member_id) else {
+            return reply;
+        };
+        let had_endpoints = member.knows_endpoints && !request.is_join();
+        member.knows_endpoints = true;
         let streams = &mut self.streams;
         let process = &member.profile.process;
-        let mut tell = |status, detail| reply.statuses.push((status, detail));
+        let mut add_status = |status, detail| reply.statuses.push((status, detail));
         if process.topology_epoch < streams.topology.epoch {
-            tell(
+            add_status(
                 Status::StaleTopology,
                 format!("the group has topology epoch {}", streams.topology.epoch),
             );
         }
 
         if self.epoch > self.target_epoch {
-            tell(Status::AssignmentDelayed, "the assignor waits for more members".to_owned());
+            add_status(Status::AssignmentDelayed, "the assignor waits for more members".to_owned());
         }
-        if let Some(id) = &streams.shutdown_by {
-            tell(Status::ShutdownApplication, format!("member {id} asked the application to stop"));
+        if let Some(id) = &streams.shutdown_requested_by {
+            add_status(
+                Status::ShutdownApplication,
+                format!("member {id} asked the application to stop"),
+            );
         }
 
-        reply.statuses.extend(streams.layout.obstacle.clone());
-        if !streams.layout.missing.is_empty() && context.now >= streams.create_after {
-            streams.create_after = context.at(limits::TOPIC_CREATION_INTERVAL);
-            reply.topics_to_create.clone_from(&streams.layout.missing);
+        reply.statuses.extend(streams.layout.blocking_status.clone());
+        if !streams.layout.missing_topics.is_empty() && context.now >= streams.next_topic_creation {
+            streams.next_topic_creation = context.deadline_after(limits::TOPIC_CREATION_INTERVAL);
+            reply.topics_to_create.clone_from(&streams.layout.missing_topics);
         }
 
         reply.endpoints_epoch = streams.endpoints_epoch;
-        if !was_told || request.streams.endpoints_epoch != streams.endpoints_epoch {
+        if !had_endpoints || request.streams.endpoints_epoch != streams.endpoints_epoch {
             if streams.endpoints.is_none() {
-                let all = self.roster.iter().filter_map(|member| streams.partitions_of(member));
-                streams.endpoints = Some(all.collect());
+                let endpoints =
+                    self.membership.iter().filter_map(|member| streams.endpoint_partitions(member));
+                streams.endpoints = Some(endpoints.collect());
             }
             reply.endpoints.clone_from(&streams.endpoints);
         }

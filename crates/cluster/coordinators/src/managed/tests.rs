@@ -4,7 +4,7 @@ mod assignors;
 mod schema;
 
 use super::group::ManagedGroup;
-use super::pattern::Pattern;
+use super::pattern::TopicPattern;
 use super::schema::RecordKey;
 use std::fmt;
 
@@ -12,14 +12,17 @@ impl ManagedGroup {
     /// Asserts that the epochs, indexes and timers fit the members.
     pub(crate) fn check(&self) {
         assert!(self.target_epoch <= self.epoch);
-        assert_eq!(self.roster.index, self.roster.fresh_index());
-        assert!(self.patterns.keys().eq(self.roster.index.regexes.keys()));
-        for member in self.roster.iter() {
+        assert_eq!(self.membership.index, self.membership.build_index());
+        assert!(self.patterns.keys().eq(self.membership.index.regexes.keys()));
+        for member in self.membership.iter() {
             let id = &member.id;
-            let progress = &member.progress;
+            let progress = &member.current;
             assert!(progress.epoch <= self.target_epoch, "{id} is ahead of the target");
-            assert!(member.session.is_armed(), "{id} lives forever");
-            assert!(progress.revoking.is_empty() || member.rebalance.is_armed(), "{id} may stall");
+            assert!(member.session_timer.is_armed(), "{id} lives forever");
+            assert!(
+                progress.revoking.is_empty() || member.rebalance_timer.is_armed(),
+                "{id} may stall"
+            );
         }
     }
 }
@@ -27,7 +30,7 @@ impl ManagedGroup {
 impl fmt::Display for RecordKey<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let owner = if self.member.is_empty() { self.group } else { self.member };
-        write!(f, "{:?}({owner})", self.part)
+        write!(f, "{:?}({owner})", self.record_type)
     }
 }
 
@@ -49,6 +52,10 @@ fn patterns_match_whole_names() {
         (r"(a)\1", "aa", None),
         ("(a{1000}){1000}", "a", None),
     ] {
-        assert_eq!(Pattern::new(pattern).ok().map(|p| p.is_match(name)), expected, "{pattern}");
+        assert_eq!(
+            TopicPattern::new(pattern).ok().map(|p| p.is_match(name)),
+            expected,
+            "{pattern}"
+        );
     }
 }

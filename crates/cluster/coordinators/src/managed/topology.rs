@@ -5,7 +5,7 @@
 //! size.
 
 use super::cluster::Topics;
-use super::refused::Refused;
+use super::error::Refused;
 use crate::error::GroupError;
 use crate::limits;
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,16 +64,16 @@ pub struct Copartition {
 }
 
 /// The number of partitions of each topic.
-pub(super) type Sizes = BTreeMap<Arc<str>, i32>;
+pub(super) type PartitionCounts = BTreeMap<Arc<str>, i32>;
 
 /// A topology, applied to the topics of the cluster.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Layout {
-    pub(super) sizes: Sizes,
+pub(super) struct TopologyLayout {
+    pub(super) partition_counts: PartitionCounts,
     /// Why no task can run.
-    pub(super) obstacle: Option<(Status, String)>,
+    pub(super) blocking_status: Option<(Status, String)>,
     /// The internal topics to create.
-    pub(super) missing: Vec<InternalTopic>,
+    pub(super) missing_topics: Vec<InternalTopic>,
 }
 
 impl Subtopology {
@@ -81,28 +81,40 @@ impl Subtopology {
         self.sources.iter().chain(self.repartition_sources.iter().map(|topic| &topic.name))
     }
 
-    pub(super) fn task_count(&self, sizes: &Sizes) -> i32 {
-        self.inputs().filter_map(|name| sizes.get(name)).copied().max().unwrap_or(0)
+    pub(super) fn task_count(&self, partition_counts: &PartitionCounts) -> i32 {
+        self.inputs().filter_map(|name| partition_counts.get(name)).copied().max().unwrap_or(0)
     }
 
-    /// Gives joined repartition topics the size of their partners.
-    fn align(&self, join: &Copartition, sizes: &mut Sizes) -> Result<(), String> {
-        let internal = pick(&self.repartition_sources, &join.repartition_sources).flatten();
-        let (sized, unsized_topics): (Vec<_>, Vec<_>) =
+    /// Gives the repartition topics of a join the partition count of the topics that they are joined with. Only topics without a configured count are changed; if all are such, they get their largest count. Fails with a message if fixed counts differ.
+    fn align_copartitioned(
+        &self,
+        join: &Copartition,
+        partition_counts: &mut PartitionCounts,
+    ) -> Result<(), String> {
+        let internal =
+            select_by_index(&self.repartition_sources, &join.repartition_sources).flatten();
+        let (configured, unconfigured): (Vec<_>, Vec<_>) =
             internal.partition(|topic| topic.partitions > 0);
-        let fixed =
-            pick(&self.sources, &join.sources).flatten().chain(sized.iter().map(|t| &t.name));
-        let fixed: Vec<(&Arc<str>, i32)> =
-            fixed.filter_map(|n| Some((n, *sizes.get(n)?))).collect();
+        let fixed = select_by_index(&self.sources, &join.sources)
+            .flatten()
+            .chain(configured.iter().map(|topic| &topic.name));
+        let fixed: Vec<(&Arc<str>, i32)> = fixed
+            .filter_map(|topic_name| Some((topic_name, *partition_counts.get(topic_name)?)))
+            .collect();
         let size = fixed.first().map(|&(_, size)| size);
         if fixed.iter().any(|&(_, other)| Some(other) != size) {
-            let topics = listed(fixed.iter().map(|(name, size)| format!("{name} has {size}")));
+            let topics =
+                join_first_items(fixed.iter().map(|(name, size)| format!("{name} has {size}")));
             return Err(format!("joined topics need the same number of partitions: {topics}"));
         }
-        if let Some(size) =
-            size.or(unsized_topics.iter().filter_map(|t| sizes.get(&t.name)).copied().max())
+        if let Some(size) = size.or(unconfigured
+            .iter()
+            .filter_map(|topic| partition_counts.get(&topic.name))
+            .copied()
+            .max())
         {
-            sizes.extend(unsized_topics.iter().map(|topic| (Arc::clone(&topic.name), size)));
+            partition_counts
+                .extend(unconfigured.iter().map(|topic| (Arc::clone(&topic.name), size)));
         }
         Ok(())
     }
@@ -112,21 +124,23 @@ impl Topology {
     /// Every topic that it names.
     pub fn topic_names(&self) -> impl Iterator<Item = &Arc<str>> {
         let sinks = self.subtopologies.iter().flat_map(|sub| &sub.repartition_sinks);
-        self.sources().chain(sinks).chain(self.internal().map(|topic| &topic.name))
+        self.source_topics().chain(sinks).chain(self.internal_topics().map(|topic| &topic.name))
     }
 
-    fn sources(&self) -> impl Iterator<Item = &Arc<str>> {
+    fn source_topics(&self) -> impl Iterator<Item = &Arc<str>> {
         self.subtopologies.iter().flat_map(|sub| &sub.sources)
     }
 
-    fn internal(&self) -> impl Iterator<Item = &InternalTopic> {
-        self.subtopologies.iter().flat_map(|s| s.repartition_sources.iter().chain(&s.changelogs))
+    fn internal_topics(&self) -> impl Iterator<Item = &InternalTopic> {
+        self.subtopologies.iter().flat_map(|subtopology| {
+            subtopology.repartition_sources.iter().chain(&subtopology.changelogs)
+        })
     }
 
-    /// Refuses a topology that reads topics by pattern, is too large, or contradicts itself.
+    /// Rejects a topology that reads topics by pattern, is too large, or contradicts itself.
     pub(super) fn validate(&self) -> Result<(), Refused> {
         let invalid = |message: String| Err(GroupError::StreamsInvalidTopology.because(message));
-        if self.subtopologies.iter().any(|sub| !sub.source_regexes.is_empty()) {
+        if self.subtopologies.iter().any(|subtopology| !subtopology.source_regexes.is_empty()) {
             let message =
                 "a streams group cannot read topics by pattern; use group.protocol=classic";
             return Err(GroupError::InvalidRequest.because(message));
@@ -139,108 +153,124 @@ impl Topology {
             ));
         }
 
-        let sizes = self.propagate(self.sources().map(|name| (Arc::clone(name), 1)).collect());
+        // Any partition count will do to find the repartition topics that a source topic feeds.
+        let partition_counts = self.propagate_partition_counts(
+            self.source_topics().map(|name| (Arc::clone(name), 1)).collect(),
+        );
         let mut ids = BTreeSet::new();
-        for sub in &self.subtopologies {
+        for subtopology in &self.subtopologies {
             let is_dangling = |join: &Copartition| {
-                pick(&sub.sources, &join.sources).any(|topic| topic.is_none())
-                    || pick(&sub.repartition_sources, &join.repartition_sources)
-                        .any(|t| t.is_none())
+                select_by_index(&subtopology.sources, &join.sources).any(|topic| topic.is_none())
+                    || select_by_index(&subtopology.repartition_sources, &join.repartition_sources)
+                        .any(|topic| topic.is_none())
             };
-            let fault = if !ids.insert(&sub.id) || sub.id.len() > limits::ID_BYTES_MAX {
-                "has an id that is too long or not unique"
-            } else if sub.inputs().next().is_none() {
-                "reads no topic"
-            } else if sub.inputs().any(|name| !sizes.contains_key(name)) {
-                "reads a repartition topic that no source topic feeds"
-            } else if sub.changelogs.iter().any(|topic| topic.partitions != 0) {
-                "sets the number of partitions of a changelog"
-            } else if sub.copartitions.iter().any(is_dangling) {
-                "joins a topic that it does not read"
-            } else {
-                continue;
-            };
-            return invalid(format!("subtopology {:.100} {fault}", sub.id));
+            let problem =
+                if !ids.insert(&subtopology.id) || subtopology.id.len() > limits::ID_BYTES_MAX {
+                    "has an id that is too long or not unique"
+                } else if subtopology.inputs().next().is_none() {
+                    "reads no topic"
+                } else if subtopology.inputs().any(|name| !partition_counts.contains_key(name)) {
+                    "reads a repartition topic that no source topic feeds"
+                } else if subtopology.changelogs.iter().any(|topic| topic.partitions != 0) {
+                    "sets the number of partitions of a changelog"
+                } else if subtopology.copartitions.iter().any(is_dangling) {
+                    "joins a topic that it does not read"
+                } else {
+                    continue;
+                };
+            return invalid(format!("subtopology {:.100} {problem}", subtopology.id));
         }
         Ok(())
     }
 
     /// The subtopologies that read each topic, by position.
-    pub(super) fn readers(&self) -> BTreeMap<Arc<str>, Vec<usize>> {
+    pub(super) fn subtopologies_by_topic(&self) -> BTreeMap<Arc<str>, Vec<usize>> {
         let mut readers: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for (index, sub) in self.subtopologies.iter().enumerate() {
-            sub.inputs().for_each(|name| readers.entry(Arc::clone(name)).or_default().push(index));
+        for (index, subtopology) in self.subtopologies.iter().enumerate() {
+            subtopology
+                .inputs()
+                .for_each(|name| readers.entry(Arc::clone(name)).or_default().push(index));
         }
         readers
     }
 
-    /// Adds the repartition topics to the sizes of the sources. Larger sizes spread first, so each
-    /// subtopology is visited once.
-    fn propagate(&self, mut sizes: Sizes) -> Sizes {
-        let set = self.internal().filter(|topic| topic.partitions > 0);
-        sizes.extend(set.map(|topic| (Arc::clone(&topic.name), topic.partitions)));
-        let mut open: BTreeSet<_> =
-            sizes.iter().map(|(name, &size)| (size, name.clone())).collect();
-        let readers = self.readers();
+    /// Given the partition counts of the source topics, adds those of the repartition topics. Unless its count is configured, such a topic gets that of the largest input of the subtopology that writes it. Larger counts spread first, so each subtopology is visited once.
+    fn propagate_partition_counts(&self, mut partition_counts: PartitionCounts) -> PartitionCounts {
+        let configured = self.internal_topics().filter(|topic| topic.partitions > 0);
+        partition_counts
+            .extend(configured.map(|topic| (Arc::clone(&topic.name), topic.partitions)));
+        let mut frontier: BTreeSet<_> =
+            partition_counts.iter().map(|(name, &count)| (count, name.clone())).collect();
+        let readers = self.subtopologies_by_topic();
 
         let mut visited = BTreeSet::new();
-        while let Some((size, name)) = open.pop_last() {
-            let reached = readers.get(&name).into_iter().flatten().filter(|&&s| visited.insert(s));
-            for sink in reached.flat_map(|&sub| &self.subtopologies[sub].repartition_sinks) {
-                if !sizes.contains_key(sink) {
-                    sizes.insert(Arc::clone(sink), size);
-                    open.insert((size, Arc::clone(sink)));
+        while let Some((count, name)) = frontier.pop_last() {
+            let reached =
+                readers.get(&name).into_iter().flatten().filter(|&&index| visited.insert(index));
+            for sink in reached.flat_map(|&index| &self.subtopologies[index].repartition_sinks) {
+                if !partition_counts.contains_key(sink) {
+                    partition_counts.insert(Arc::clone(sink), count);
+                    frontier.insert((count, Arc::clone(sink)));
                 }
             }
         }
-        sizes
+        partition_counts
     }
 
-    /// Applies the topology to the cluster's topics. If no task can run, the layout says why.
-    pub(super) fn layout(&self, topics: &dyn Topics) -> Layout {
-        let blocked =
-            |status, detail| Layout { obstacle: Some((status, detail)), ..Layout::default() };
-        let absent: BTreeSet<_> = self.sources().filter(|n| topics.shape(n).is_none()).collect();
-        if !absent.is_empty() {
-            let detail = format!("these source topics do not exist: {}", listed(absent.iter()));
+    /// Applies the topology to the cluster's topics: computes their partition counts, and finds the missing ones. If no task can run, the layout says why.
+    pub(super) fn layout(&self, topics: &dyn Topics) -> TopologyLayout {
+        let blocked = |status, detail| TopologyLayout {
+            blocking_status: Some((status, detail)),
+            ..TopologyLayout::default()
+        };
+        let missing_sources: BTreeSet<_> =
+            self.source_topics().filter(|name| topics.shape(name).is_none()).collect();
+        if !missing_sources.is_empty() {
+            let detail = format!(
+                "these source topics do not exist: {}",
+                join_first_items(missing_sources.iter())
+            );
             return blocked(Status::MissingSourceTopics, detail);
         }
-        self.fit(topics)
+        self.compute_layout(topics)
             .unwrap_or_else(|detail| blocked(Status::IncorrectlyPartitionedTopics, detail))
     }
 
     /// Computes the partition counts of all topics, and finds the internal topics that are missing. The source topics must exist.
     /// Fails with a message if a topic has the wrong number of partitions, or if there are too many tasks.
-    fn fit(&self, topics: &dyn Topics) -> Result<Layout, String> {
-        let actual = |name: &str| topics.shape(name).map(|shape| shape.partitions);
-        let sources = self.sources().filter_map(|name| Some((Arc::clone(name), actual(name)?)));
-        let mut sizes = self.propagate(sources.collect());
-        for sub in &self.subtopologies {
-            sub.copartitions.iter().try_for_each(|join| sub.align(join, &mut sizes))?;
+    fn compute_layout(&self, topics: &dyn Topics) -> Result<TopologyLayout, String> {
+        let actual_count = |name: &str| topics.shape(name).map(|info| info.partitions);
+        let sources =
+            self.source_topics().filter_map(|name| Some((Arc::clone(name), actual_count(name)?)));
+        let mut partition_counts = self.propagate_partition_counts(sources.collect());
+        for subtopology in &self.subtopologies {
+            subtopology.copartitions.iter().try_for_each(|join| {
+                subtopology.align_copartitioned(join, &mut partition_counts)
+            })?;
         }
 
-        let mut tasks = 0;
-        for sub in &self.subtopologies {
-            let count = sub.task_count(&sizes);
-            tasks += (0..count).len();
-            for changelog in &sub.changelogs {
-                let size = sizes.entry(Arc::clone(&changelog.name)).or_default();
+        let mut task_total = 0;
+        for subtopology in &self.subtopologies {
+            let count = subtopology.task_count(&partition_counts);
+            task_total += (0..count).len();
+            for changelog in &subtopology.changelogs {
+                let size = partition_counts.entry(Arc::clone(&changelog.name)).or_default();
                 *size = count.max(*size);
             }
         }
 
-        if tasks > limits::TASKS_MAX {
+        if task_total > limits::TASKS_MAX {
             return Err(format!(
-                "the topology has {tasks} tasks; the limit is {}",
+                "the topology has {task_total} tasks; the limit is {}",
                 limits::TASKS_MAX
             ));
         }
 
         let mut missing = BTreeMap::new();
-        for topic in self.internal() {
+        for topic in self.internal_topics() {
             let name = &topic.name;
-            let partitions = sizes.get(&topic.name).copied().unwrap_or(0);
-            match actual(name) {
+            let partitions = partition_counts.get(&topic.name).copied().unwrap_or(0);
+            match actual_count(name) {
                 Some(size) if size == partitions => {}
                 Some(size) => {
                     return Err(format!(
@@ -252,20 +282,26 @@ impl Topology {
         }
 
         let obstacle = (!missing.is_empty()).then(|| {
-            let detail =
-                format!("these internal topics do not exist yet: {}", listed(missing.keys()));
+            let detail = format!(
+                "these internal topics do not exist yet: {}",
+                join_first_items(missing.keys())
+            );
             (Status::MissingInternalTopics, detail)
         });
-        Ok(Layout { sizes, obstacle, missing: missing.into_values().collect() })
+        Ok(TopologyLayout {
+            partition_counts,
+            blocking_status: obstacle,
+            missing_topics: missing.into_values().collect(),
+        })
     }
 }
 
-fn pick<'a, T>(items: &'a [T], indexes: &[i16]) -> impl Iterator<Item = Option<&'a T>> {
+fn select_by_index<'a, T>(items: &'a [T], indexes: &[i16]) -> impl Iterator<Item = Option<&'a T>> {
     indexes.iter().map(|&index| items.get(usize::try_from(index).ok()?))
 }
 
 /// The first few items, for a message.
-fn listed(mut items: impl Iterator<Item = impl ToString>) -> String {
+fn join_first_items(mut items: impl Iterator<Item = impl ToString>) -> String {
     let mut shown: Vec<String> = items.by_ref().take(10).map(|item| item.to_string()).collect();
     shown.extend(items.next().map(|_| "and more".to_owned()));
     shown.join(", ")

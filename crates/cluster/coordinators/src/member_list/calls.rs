@@ -1,6 +1,6 @@
-//! The requests to a member list, and their answer.
+//! The requests to a member list, and their response.
 //!
-//! They are sent between nodes in a positional encoding, and [`Member`] and [`Filter`] are stored in it. So add new variants at
+//! They are sent between nodes in a positional encoding, and [`ManagedMember`] and [`Filter`] are stored in it. So add new variants at
 //! the end.
 
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 /// A topic and a partition.
+#[deprecated = "RN:pub:9115122:Queue:RocketMqQueue"]
 pub type Queue = (Arc<str>, i32);
 
 /// Topics, each with some partitions.
@@ -18,8 +19,10 @@ pub type Filters = Vec<(Arc<str>, Filter)>;
 
 /// A request about the member list of one group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:8942919:Call:MemberListRequest"]
 pub enum Call {
     /// Adds a member, or renews its membership.
+    #[deprecated = "RN:pub:318084:Attend:Register"]
     Attend(Attendance),
     /// Removes the member with this id and this connection.
     Leave(Arc<str>, u64),
@@ -33,24 +36,27 @@ pub enum Call {
     Unlock(Arc<str>, Vec<Queue>),
     /// Commits offsets, also while the group has members.
     Commit(Vec<Commit>),
-    /// Reads the guests, as [`Answer::members`]. It needs `Level::FRAMES`.
+    /// Reads the observers, as [`Answer::members`]. It needs `Level::FRAMES`.
+    #[deprecated = "RN:pub:3392958:Guests:Observers"]
     Guests,
 }
 
 /// A node's report that one of its clients is in the group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:2244076:Attendance:MemberRegistration"]
 pub struct Attendance {
     /// The client.
     pub member: Member,
     /// The partitions that it reads, for tools.
     pub queues: Queues,
-    /// Its filter for each topic. A guest gives only a checksum of each text.
+    /// Its filter for each topic. An observer gives only a checksum of each text.
     pub filters: Filters,
     /// A random number that stands for its connection.
     pub connection: u64,
     /// The node only repeats what the client has said before.
     pub is_renewal: bool,
     /// The client consumes the queues of a share group, and only appears in descriptions.
+    #[deprecated = "RN:pub:2614972:is_guest:is_observer"]
     pub is_guest: bool,
 }
 
@@ -85,8 +91,9 @@ pub struct Commit {
     pub offset: i64,
 }
 
-/// The answer to any call. Only the fields that the call asks for are filled in.
+/// The response to any request. Only the fields that the request asks for are filled in.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:9369414:Answer:MemberListResponse"]
 pub struct Answer {
     /// After [`Call::Attend`] and [`Call::Leave`], a number that changes with the set of members.
     pub fingerprint: u64,

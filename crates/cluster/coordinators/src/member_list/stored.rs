@@ -33,15 +33,19 @@ impl MemberListKey<'_> {
     }
 }
 
-pub(super) fn value<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Malformed> {
+pub(super) fn decode_value<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Malformed> {
     postcard::from_bytes(bytes).map_err(|_| Malformed::Truncated)
 }
 
-pub(super) fn put(group: &str, entry: &Entry, value: &impl Serialize) -> CoordinatorRecord {
-    CoordinatorRecord { value: postcard::to_stdvec(value).ok(), ..remove(group, entry) }
+pub(super) fn entry_record(
+    group: &str,
+    entry: &Entry,
+    value: &impl Serialize,
+) -> CoordinatorRecord {
+    CoordinatorRecord { value: postcard::to_stdvec(value).ok(), ..entry_tombstone(group, entry) }
 }
 
-pub(super) fn remove(group: &str, entry: &Entry) -> CoordinatorRecord {
+pub(super) fn entry_tombstone(group: &str, entry: &Entry) -> CoordinatorRecord {
     let key = postcard::to_extend(&(group, entry), KEY_TYPE.to_vec()).unwrap_or_default();
     CoordinatorRecord { key, value: None }
 }

@@ -12,247 +12,299 @@ use std::time::Duration;
 use records::Offset;
 use records::delivery::{Progress, StateRange};
 
-use super::ledger::Ledger;
+use super::in_flight::{DeliveryState, InFlightRange, InFlightRecords};
+use super::key_order::KeyOrder;
 use super::limits::{HOLD_MAX, OPEN_RECORDS_MAX};
-use super::lines::Lines;
-use super::open::{OpenRecords, Phase, Run};
+use super::progress::ProgressRanges;
 use super::terms::{
     Allowance, Cause, DeadRange, Delivery, Holder, Lease, NotHeld, OpenRecordState, QueueExcerpt,
-    RELEASED, Rules, Settlement, Tally, Verdict,
+    RELEASED_TOKEN, Rules, Settlement, Tally, Verdict,
 };
 
 /// Decides which consumer gets which record, and when a record is discarded or dead-lettered.
 #[derive(Clone, Debug)]
+#[deprecated = "RN:pub:87989:Queue:SharePartition"]
 pub struct Queue {
-    end: Offset,
-    open: OpenRecords,
-    lines: Lines,
+    end_offset: Offset,
+    in_flight: InFlightRecords,
+    key_order: KeyOrder,
     /// Progress that the driver has not taken yet.
-    changes: Ledger,
+    unstored_changes: ProgressRanges,
     version: u64,
     /// How many records were discarded after their last delivery, without a dead-letter topic, since the driver last took this
     /// count.
-    exhausted: i64,
+    exhausted_count: i64,
 }
 
 impl Queue {
-    /// Continues from stored state, whose ranges are in order.
+    /// Rebuilds a share group's delivery state for one partition from its stored start offset and `ranges`, which are in order. Offsets between the ranges are available. A stored hold is a lease or a retry delay, and stays in effect.
     #[must_use]
-    pub fn restore(start: Offset, ranges: &[StateRange], now: Duration, rules: &Rules) -> Queue {
-        let mut open = OpenRecords::default();
-        let mut lines = Lines::default();
-        let mut end = start;
+    pub fn restore(
+        start_offset: Offset,
+        ranges: &[StateRange],
+        now: Duration,
+        config: &Rules,
+    ) -> Queue {
+        let mut in_flight = InFlightRecords::default();
+        let mut key_order = KeyOrder::default();
+        let mut end_offset = start_offset;
         for range in ranges {
-            let offsets = range.offsets.start.max(end)..range.offsets.end;
-            open.put(Run { offsets: end..offsets.start, deliveries: 0, phase: Phase::Ready });
-            end = end.max(offsets.end);
+            let offsets = range.offsets.start.max(end_offset)..range.offsets.end;
+            in_flight.insert(InFlightRange {
+                offsets: end_offset..offsets.start,
+                delivery_count: 0,
+                state: DeliveryState::Available,
+            });
+            end_offset = end_offset.max(offsets.end);
             let (deliveries, phase) = match range.progress {
                 Progress::Done => continue,
                 // No queue holds more, and each leased record takes memory.
                 Progress::Failed(count, Some(hold))
-                    if offsets.end - offsets.start <= OPEN_RECORDS_MAX - open.held() =>
+                    if offsets.end - offsets.start
+                        <= OPEN_RECORDS_MAX - in_flight.acquired_count() =>
                 {
-                    let until = rules.end_of(hold).min(now.saturating_add(HOLD_MAX));
-                    if hold.token == RELEASED && until <= now {
-                        (count, Phase::Ready)
-                    } else if [0, RELEASED].contains(&hold.token) {
-                        (count, Phase::Waiting { until })
+                    let until = config.deadline_of(hold).min(now.saturating_add(HOLD_MAX));
+                    if hold.token == RELEASED_TOKEN && until <= now {
+                        (count, DeliveryState::Available)
+                    // These tokens mark a retry delay, and any other token a consumer's lease.
+                    } else if [0, RELEASED_TOKEN].contains(&hold.token) {
+                        (count, DeliveryState::Waiting { until })
                     } else {
-                        lines.unread.extend((offsets.start.0..offsets.end.0).map(Offset));
-                        (count, Phase::Held { by: Lease::holder_of(hold.token), until })
+                        // Ordering keys are not stored, so they have to be read from the log again.
+                        key_order.unknown_keys.extend((offsets.start.0..offsets.end.0).map(Offset));
+                        (
+                            count,
+                            DeliveryState::Acquired { holder: Lease::holder_of(hold.token), until },
+                        )
                     }
                 }
-                Progress::Failed(count, _) => (count, Phase::Ready),
+                Progress::Failed(count, _) => (count, DeliveryState::Available),
                 // The stored state does not have the cause, so infer it from the delivery count.
-                Progress::Dead(count) if count < rules.deliveries_max => {
-                    (count, Phase::Dead(Cause::Rejected))
+                Progress::Dead(count) if count < config.deliveries_max => {
+                    (count, DeliveryState::Dead(Cause::Rejected))
                 }
-                Progress::Dead(count) => (count, Phase::Dead(Cause::Exhausted)),
+                Progress::Dead(count) => (count, DeliveryState::Dead(Cause::Exhausted)),
             };
-            open.put(Run { offsets, deliveries, phase });
+            in_flight.insert(InFlightRange { offsets, delivery_count: deliveries, state: phase });
         }
 
-        let changes = Ledger::default();
-        Queue { end, open, lines, changes, version: 0, exhausted: 0 }
+        let unstored_changes = ProgressRanges::default();
+        Queue { end_offset, in_flight, key_order, unstored_changes, version: 0, exhausted_count: 0 }
     }
 
     /// Every record below this offset is done.
     #[must_use]
+    #[deprecated = "RN:pub:4040049:start:start_offset"]
     pub fn start(&self) -> Offset {
-        self.open.since(Offset::ZERO).next().map_or(self.end, |run| run.offsets.start)
+        self.in_flight
+            .ranges_from(Offset::ZERO)
+            .next()
+            .map_or(self.end_offset, |run| run.offsets.start)
     }
 
     /// No record from this offset on was delivered.
     #[must_use]
+    #[deprecated = "RN:pub:1791762:end:end_offset"]
     pub fn end(&self) -> Offset {
-        self.end
+        self.end_offset
     }
 
     /// The offsets that are not done, in order.
+    #[deprecated = "RN:pub:8951403:unfinished:unfinished_ranges"]
     pub fn unfinished(&self) -> impl Iterator<Item = Range<Offset>> {
-        let open = self.open.since(Offset::ZERO).map(|run| run.offsets.clone());
-        open.chain([self.end..Offset::MAX])
+        let open = self.in_flight.ranges_from(Offset::ZERO).map(|run| run.offsets.clone());
+        open.chain([self.end_offset..Offset::MAX])
     }
 
-    /// Counts the records from an offset to [`Queue::end`] that are not done.
+    /// Counts the records from `from` to [`Queue::end_offset`] that are not done, by their delivery state. Those that wait for the dead-letter topic are left out.
     #[must_use]
+    #[deprecated = "RN:pub:6491396:tally:count_in_flight"]
     pub fn tally(&self, from: Offset) -> Tally {
-        let mut tally = Tally::default();
-        for run in self.open.since(from) {
-            *match run.phase {
-                Phase::Ready | Phase::Blocked => &mut tally.ready,
-                Phase::Held { .. } => &mut tally.held,
-                Phase::Waiting { .. } => &mut tally.waiting,
-                Phase::Dead(_) => continue,
-            } += run.offsets.end - run.offsets.start.max(from);
-        }
-        tally
-    }
-
-    /// Describes up to `runs` runs of open records at or after `from`, for an operator.
-    #[must_use]
-    pub fn excerpt(&self, from: Offset, runs: usize) -> QueueExcerpt {
-        let open = self.open.since(from).take(runs).map(|run| {
-            let standing = match &run.phase {
-                Phase::Ready => OpenRecordState::Ready,
-                Phase::Blocked => OpenRecordState::Blocked,
-                Phase::Held { by, .. } => OpenRecordState::Held(by.clone()),
-                Phase::Waiting { .. } => OpenRecordState::Retrying,
-                Phase::Dead(_) => OpenRecordState::Dead,
+        let mut counts = Tally::default();
+        for run in self.in_flight.ranges_from(from) {
+            let count = match run.state {
+                DeliveryState::Available | DeliveryState::Blocked => &mut counts.ready,
+                DeliveryState::Acquired { .. } => &mut counts.held,
+                DeliveryState::Waiting { .. } => &mut counts.waiting,
+                DeliveryState::Dead(_) => continue,
             };
-            (run.offsets.clone(), run.deliveries, standing)
-        });
-        QueueExcerpt { end: self.end, open: open.collect() }
+            *count += run.offsets.end - run.offsets.start.max(from);
+        }
+        counts
     }
 
-    /// The first offset at or after `from` that a fetch with this allowance can acquire, if the log has a record there.
+    /// Describes the unfinished records at or after `from` for an operator, as at most `ranges_max` ranges of records in the same delivery state.
     #[must_use]
-    pub fn next(&self, from: Offset, allowance: &Allowance, rules: &Rules) -> Option<Offset> {
-        if allowance.left <= 0 {
+    #[deprecated = "RN:pub:756738:excerpt:describe_in_flight"]
+    pub fn excerpt(&self, from: Offset, ranges_max: usize) -> QueueExcerpt {
+        let ranges = self.in_flight.ranges_from(from).take(ranges_max).map(|range| {
+            let state = match &range.state {
+                DeliveryState::Available => OpenRecordState::Ready,
+                DeliveryState::Blocked => OpenRecordState::Blocked,
+                DeliveryState::Acquired { holder: acquirer, .. } => {
+                    OpenRecordState::Held(acquirer.clone())
+                }
+                DeliveryState::Waiting { .. } => OpenRecordState::Retrying,
+                DeliveryState::Dead(_) => OpenRecordState::Dead,
+            };
+            (range.offsets.clone(), range.delivery_count, state)
+        });
+        QueueExcerpt { end: self.end_offset, open: ranges.collect() }
+    }
+
+    /// The first offset at or after `from` that a fetch within `budget` can acquire, if the log has a record there.
+    #[must_use]
+    #[deprecated = "RN:pub:2550336:next:next_acquirable_offset"]
+    pub fn next(&self, from: Offset, budget: &Allowance, config: &Rules) -> Option<Offset> {
+        if budget.remaining <= 0 {
             return None;
         }
-        let offer = self.offer(from, allowance, rules)?;
-        Some(offer.offsets.start)
+        let delivery = self.next_delivery(from, budget, config)?;
+        Some(delivery.offsets.start)
     }
 
-    /// The first records at or after `from` that can be delivered together.
-    fn offer(&self, from: Offset, allowance: &Allowance, rules: &Rules) -> Option<Delivery> {
-        let fits = |run: &&Run| {
-            allowance.is_untouched || !is_last_retry(run.deliveries.saturating_add(1), rules)
+    /// The first records at or after `from` that one fetch can acquire together: a range that is available for redelivery, or else new records. `None` if the limits on in-flight records allow none.
+    fn next_delivery(&self, from: Offset, budget: &Allowance, config: &Rules) -> Option<Delivery> {
+        // A record's last retry must be alone in its response, so that its failure does not count against other records.
+        let fits = |range: &&InFlightRange| {
+            budget.is_unused || !is_last_retry(range.delivery_count.saturating_add(1), config)
         };
-        let (first, mut len, count) = match self.open.ready_since(from).find(fits) {
-            Some(run) => {
-                let first = run.offsets.start.max(from);
-                (first, run.offsets.end - first, run.deliveries.saturating_add(1))
-            }
-            None if from <= self.end => (self.end, OPEN_RECORDS_MAX - self.open.count(), 1),
-            None => return None,
-        };
-        if is_last_retry(count, rules) {
+        let (first_offset, mut len, delivery_count) =
+            match self.in_flight.available_from(from).find(fits) {
+                Some(range) => {
+                    let first_offset = range.offsets.start.max(from);
+                    (
+                        first_offset,
+                        range.offsets.end - first_offset,
+                        range.delivery_count.saturating_add(1),
+                    )
+                }
+                None if from <= self.end_offset => {
+                    (self.end_offset, OPEN_RECORDS_MAX - self.in_flight.count(), 1)
+                }
+                None => return None,
+            };
+        if is_last_retry(delivery_count, config) {
             len = 1;
         }
-        if allowance.is_strict {
-            len = len.min(allowance.left);
+        if budget.is_strict {
+            len = len.min(budget.remaining);
         }
 
-        let len = len.min(rules.held_max - self.open.held());
-        (len > 0).then(|| Delivery { offsets: first..first + len, count })
+        let len = len.min(config.held_max - self.in_flight.acquired_count());
+        (len > 0)
+            .then(|| Delivery { offsets: first_offset..first_offset + len, count: delivery_count })
     }
 
-    /// Locks the records of one batch that are free, and adds them to `deliveries`. Returns whether there
-    /// were any.
+    /// Acquires for the consumer `holder` the available records of one `batch`, within the fetch's `budget`, and adds them to `deliveries`. Returns whether it acquired any.
     pub fn acquire(
         &mut self,
         holder: &Holder,
         batch: Range<Offset>,
-        allowance: &mut Allowance,
+        budget: &mut Allowance,
         deliveries: &mut Vec<Delivery>,
-        (now, rules): (Duration, &Rules),
+        (now, config): (Duration, &Rules),
     ) -> bool {
-        let before = allowance.left;
-        while before > 0
-            && let Some(Delivery { offsets, count }) = self.offer(batch.start, allowance, rules)
+        let remaining_before = budget.remaining;
+        while remaining_before > 0
+            && let Some(Delivery { offsets, count: delivery_count }) =
+                self.next_delivery(batch.start, budget, config)
             && offsets.start < batch.end
         {
             let offsets = offsets.start..offsets.end.min(batch.end);
-            let phase = Phase::Held { by: holder.clone(), until: now.saturating_add(rules.lock) };
-            self.open.take(&offsets);
-            let counted = allowance.last_attempt.counted(count, rules);
-            self.open.put(Run { offsets: offsets.clone(), deliveries: counted, phase });
-            self.end = self.end.max(offsets.end);
-            allowance.left = (allowance.left - (offsets.end - offsets.start)).max(0);
-            allowance.is_untouched = false;
+            let state = DeliveryState::Acquired {
+                holder: holder.clone(),
+                until: now.saturating_add(config.lock),
+            };
+            self.in_flight.take(&offsets);
+            let stored_count = budget.last_attempt.stored_delivery_count(delivery_count, config);
+            self.in_flight.insert(InFlightRange {
+                offsets: offsets.clone(),
+                delivery_count: stored_count,
+                state,
+            });
+            self.end_offset = self.end_offset.max(offsets.end);
+            budget.remaining = (budget.remaining - (offsets.end - offsets.start)).max(0);
+            budget.is_unused = false;
 
             match deliveries.last_mut() {
-                Some(last) if last.offsets.end == offsets.start && last.count == count => {
+                Some(last) if last.offsets.end == offsets.start && last.count == delivery_count => {
                     last.offsets.end = offsets.end;
                 }
-                _ => deliveries.push(Delivery { offsets, count }),
+                _ => deliveries.push(Delivery { offsets, count: delivery_count }),
             }
 
-            if is_last_retry(count, rules) {
-                allowance.left = 0;
+            // A record's last retry must be alone in its response.
+            if is_last_retry(delivery_count, config) {
+                budget.remaining = 0;
                 break;
             }
         }
-        allowance.left < before
+        budget.remaining < remaining_before
     }
 
-    /// Marks offsets as done because the log has nothing to deliver at them. Records that a consumer holds stay with it. Returns
-    /// how many offsets became done.
+    /// Marks offsets as done because the log has nothing to deliver at them. Records that a consumer has acquired stay with it. Returns how many offsets became done.
     pub fn skip(&mut self, offsets: Range<Offset>) -> i64 {
-        self.lines.pass(&offsets);
+        self.key_order.forget_unknown_keys(&offsets);
         let mut skipped = 0;
         while !offsets.is_empty() {
-            let Some(run) = self.open.ready_since(offsets.start).next() else { break };
-            let gone = run.offsets.start.max(offsets.start)..run.offsets.end.min(offsets.end);
-            if gone.is_empty() {
+            let Some(available) = self.in_flight.available_from(offsets.start).next() else {
+                break;
+            };
+            let overlap =
+                available.offsets.start.max(offsets.start)..available.offsets.end.min(offsets.end);
+            if overlap.is_empty() {
                 break;
             }
-            self.open.take(&gone);
-            skipped += gone.end - gone.start;
-            self.record(gone, Progress::Done);
+            self.in_flight.take(&overlap);
+            skipped += overlap.end - overlap.start;
+            self.record_progress(overlap, Progress::Done);
         }
 
-        if offsets.contains(&self.end) {
-            skipped += offsets.end - self.end;
-            self.record(self.end..offsets.end, Progress::Done);
-            self.end = offsets.end;
+        if offsets.contains(&self.end_offset) {
+            skipped += offsets.end - self.end_offset;
+            self.record_progress(self.end_offset..offsets.end, Progress::Done);
+            self.end_offset = offsets.end;
         }
         skipped
     }
 
-    /// Applies all verdicts of a consumer, or none. They have to be in the order of their offsets.
+    /// Applies a consumer's acknowledgements: all of them, or none if one names a record that `holder` has not acquired. They have to be in the order of their offsets.
+    #[deprecated = "RN:pub:6788055:settle:acknowledge"]
     pub fn settle(
         &mut self,
         holder: &Holder,
-        settlements: &[Settlement],
-        (now, rules): (Duration, &Rules),
+        acknowledgements: &[Settlement],
+        (now, config): (Duration, &Rules),
     ) -> Result<(), NotHeld> {
-        let mut checked = Offset::ZERO;
-        for (offsets, _) in settlements {
-            if offsets.start < checked || offsets.is_empty() {
+        let mut checked_end = Offset::ZERO;
+        for (offsets, _) in acknowledgements {
+            if offsets.start < checked_end || offsets.is_empty() {
                 return Err(NotHeld(offsets.start));
             }
-            let mut at = offsets.start;
-            let mut runs = self.open.since(offsets.start);
-            while at < offsets.end {
-                let run = runs.next().filter(|run| run.offsets.start <= at && holds(holder, run));
-                at = run.ok_or(NotHeld(at))?.offsets.end;
+            let mut offset = offsets.start;
+            let mut ranges = self.in_flight.ranges_from(offsets.start);
+            while offset < offsets.end {
+                let range = ranges
+                    .next()
+                    .filter(|range| range.offsets.start <= offset && is_acquired_by(holder, range));
+                offset = range.ok_or(NotHeld(offset))?.offsets.end;
             }
-            checked = offsets.end;
+            checked_end = offsets.end;
         }
 
-        for (offsets, verdict) in settlements {
-            for run in self.open.take(offsets) {
-                match verdict {
-                    Verdict::Accept => self.record(run.offsets, Progress::Done),
-                    Verdict::Release => self.fail(run, now, rules),
-                    Verdict::Reject => self.give_up(run, Cause::Rejected, rules),
+        for (offsets, ack_type) in acknowledgements {
+            for range in self.in_flight.take(offsets) {
+                match ack_type {
+                    Verdict::Accept => self.record_progress(range.offsets, Progress::Done),
+                    Verdict::Release => self.fail_delivery(range, now, config),
+                    Verdict::Reject => self.give_up(range, Cause::Rejected, config),
                     Verdict::Renew => {
-                        let by = holder.clone();
-                        let until = now.saturating_add(rules.lock);
-                        self.open.put(Run { phase: Phase::Held { by, until }, ..run });
+                        let until = now.saturating_add(config.lock);
+                        self.in_flight.insert(InFlightRange {
+                            state: DeliveryState::Acquired { holder: holder.clone(), until },
+                            ..range
+                        });
                     }
                 }
             }
@@ -261,27 +313,33 @@ impl Queue {
     }
 
     /// Releases the records of a consumer that has gone.
-    pub fn abandon(&mut self, holder: &Holder, now: Duration, rules: &Rules) {
-        let held = self.open.since(Offset::ZERO).filter(|run| holds(holder, run));
-        for run in held.cloned().collect::<Vec<_>>() {
-            self.open.take(&run.offsets);
-            self.fail(run, now, rules);
+    #[deprecated = "RN:pub:158508:abandon:release_all"]
+    pub fn abandon(&mut self, holder: &Holder, now: Duration, config: &Rules) {
+        let acquired =
+            self.in_flight.ranges_from(Offset::ZERO).filter(|range| is_acquired_by(holder, range));
+        for range in acquired.cloned().collect::<Vec<_>>() {
+            self.in_flight.take(&range.offsets);
+            self.fail_delivery(range, now, config);
         }
     }
 
     /// When [`Queue::tick`] has something to do.
     #[must_use]
     pub fn deadline(&self) -> Option<Duration> {
-        self.open.next_timer().map(|(until, _)| until)
+        self.in_flight.next_timer().map(|(until, _)| until)
     }
 
-    /// Expires the locks and retry delays that have ended by `now`.
-    pub fn tick(&mut self, now: Duration, rules: &Rules) {
-        while let Some((_, offsets)) = self.open.next_timer().filter(|(until, _)| *until <= now) {
-            for run in self.open.take(&offsets) {
-                match run.phase {
-                    Phase::Held { .. } => self.fail(run, now, rules),
-                    _ => self.open.put(Run { phase: Phase::Ready, ..run }),
+    /// Expires the acquisition locks and retry delays that have ended by `now`. An expired lock counts as a failed delivery.
+    pub fn tick(&mut self, now: Duration, config: &Rules) {
+        while let Some((_, offsets)) =
+            self.in_flight.next_timer().filter(|(until, _)| *until <= now)
+        {
+            for range in self.in_flight.take(&offsets) {
+                match range.state {
+                    DeliveryState::Acquired { .. } => self.fail_delivery(range, now, config),
+                    _ => self
+                        .in_flight
+                        .insert(InFlightRange { state: DeliveryState::Available, ..range }),
                 }
             }
         }
@@ -289,21 +347,25 @@ impl Queue {
 
     /// The records that wait for the dead-letter topic. The driver stores the current version before it writes
     /// them there. Otherwise the next leader could deliver a record that has a dead letter.
+    #[deprecated = "RN:pub:6555669:dead:dead_ranges"]
     pub fn dead(&self) -> impl Iterator<Item = DeadRange> {
-        self.open.dead().filter_map(|run| match run.phase {
-            Phase::Dead(cause) => {
-                Some(DeadRange { offsets: run.offsets.clone(), deliveries: run.deliveries, cause })
-            }
+        self.in_flight.dead().filter_map(|range| match range.state {
+            DeliveryState::Dead(cause) => Some(DeadRange {
+                offsets: range.offsets.clone(),
+                deliveries: range.delivery_count,
+                cause,
+            }),
             _ => None,
         })
     }
 
-    /// Marks dead records as done, once the dead-letter topic has acknowledged them.
+    /// Marks the records that waited for the dead-letter topic as done, once that topic has acknowledged them. Other records among `offsets` do not change.
+    #[deprecated = "RN:pub:3273471:dead_lettered:mark_dead_lettered"]
     pub fn dead_lettered(&mut self, offsets: &Range<Offset>) {
-        for run in self.open.take(offsets) {
-            match run.phase {
-                Phase::Dead(_) => self.record(run.offsets, Progress::Done),
-                _ => self.open.put(run),
+        for range in self.in_flight.take(offsets) {
+            match range.state {
+                DeliveryState::Dead(_) => self.record_progress(range.offsets, Progress::Done),
+                _ => self.in_flight.insert(range),
             }
         }
     }
@@ -316,6 +378,7 @@ impl Queue {
 
     /// Raises the version to force a write although nothing has changed. The write fails if the stored state no longer belongs to
     /// this queue.
+    #[deprecated = "RN:pub:2001516:touch:force_write"]
     pub fn touch(&mut self) {
         self.version += 1;
     }
@@ -323,62 +386,68 @@ impl Queue {
     /// Takes the start offset and the progress since the last call. Once they are stored, so is the current version.
     pub fn take_changes(&mut self) -> (Offset, Vec<StateRange>) {
         let start = self.start();
-        let mut changes = std::mem::take(&mut self.changes);
+        let mut changes = std::mem::take(&mut self.unstored_changes);
         changes.merge(Some(start), &[]);
         (start, changes.ranges())
     }
 
     /// How many records were discarded after their last delivery since the last call.
+    #[deprecated = "RN:pub:374985:take_exhausted:take_exhausted_count"]
     pub fn take_exhausted(&mut self) -> i64 {
-        std::mem::take(&mut self.exhausted)
+        std::mem::take(&mut self.exhausted_count)
     }
 
     /// Puts back changes from [`Queue::take_changes`] whose write may have failed, so that the next write repeats them.
+    #[deprecated = "RN:pub:3543304:keep_changes:restore_changes"]
     pub fn keep_changes(&mut self, ranges: &[StateRange]) {
-        self.changes.merge(None, ranges);
+        self.unstored_changes.merge(None, ranges);
     }
 
-    /// Handles a failed delivery of `run`: schedules a retry after the backoff, or gives the records up after their last
-    /// delivery.
-    fn fail(&mut self, run: Run, now: Duration, rules: &Rules) {
-        if run.deliveries >= rules.deliveries_max {
-            return self.give_up(run, Cause::Exhausted, rules);
+    /// Handles a failed delivery of the records in `range`: schedules a retry after the backoff, or gives the records up after their last delivery.
+    fn fail_delivery(&mut self, range: InFlightRange, now: Duration, config: &Rules) {
+        if range.delivery_count >= config.deliveries_max {
+            return self.give_up(range, Cause::Exhausted, config);
         }
-        let until = now.saturating_add(rules.backoff_after(run.deliveries));
-        let hold = (until > now).then(|| rules.hold(0, until));
-        let phase = hold.map_or(Phase::Ready, |_| Phase::Waiting { until });
-        self.record(run.offsets.clone(), Progress::Failed(run.deliveries, hold));
-        self.open.put(Run { phase, ..run });
+        let retry_at = now.saturating_add(config.backoff_after(range.delivery_count));
+        // The token 0 marks a retry delay rather than a consumer's lease.
+        let stored_delay = (retry_at > now).then(|| config.stored_hold(0, retry_at));
+        let state = stored_delay
+            .map_or(DeliveryState::Available, |_| DeliveryState::Waiting { until: retry_at });
+        self.record_progress(
+            range.offsets.clone(),
+            Progress::Failed(range.delivery_count, stored_delay),
+        );
+        self.in_flight.insert(InFlightRange { state, ..range });
     }
 
-    /// Stops delivering `run`. Its records wait for the dead-letter topic if the group has one, and are discarded otherwise.
-    fn give_up(&mut self, run: Run, cause: Cause, rules: &Rules) {
-        if !rules.has_dead_letters {
+    /// Stops delivering the records in `range`. They wait for the dead-letter topic if the group has one, and are discarded otherwise.
+    fn give_up(&mut self, range: InFlightRange, cause: Cause, config: &Rules) {
+        if !config.has_dead_letters {
             if cause == Cause::Exhausted {
-                self.exhausted += run.offsets.end - run.offsets.start;
+                self.exhausted_count += range.offsets.end - range.offsets.start;
             }
-            return self.record(run.offsets, Progress::Done);
+            return self.record_progress(range.offsets, Progress::Done);
         }
-        self.record(run.offsets.clone(), Progress::Dead(run.deliveries));
-        self.open.put(Run { phase: Phase::Dead(cause), ..run });
+        self.record_progress(range.offsets.clone(), Progress::Dead(range.delivery_count));
+        self.in_flight.insert(InFlightRange { state: DeliveryState::Dead(cause), ..range });
     }
 
-    /// Notes progress for the next write. Records that are done unblock the next records with their ordering keys.
-    fn record(&mut self, offsets: Range<Offset>, progress: Progress) {
+    /// Records progress for the next write. Records that are done unblock the next records with their ordering keys.
+    fn record_progress(&mut self, offsets: Range<Offset>, progress: Progress) {
         if progress == Progress::Done {
-            self.lines.leave(&offsets).into_iter().for_each(|head| self.unblock(head));
+            self.key_order.remove_range(&offsets).into_iter().for_each(|head| self.unblock(head));
         }
-        self.changes.add(offsets, progress);
+        self.unstored_changes.add(offsets, progress);
         self.version += 1;
     }
 }
 
 /// Whether delivery number `delivery` is a last retry, which must be the only record of its response. A record that crashes its
 /// consumer fails all records of the same response, and only the culprit should be discarded.
-fn is_last_retry(delivery: i16, rules: &Rules) -> bool {
-    delivery > 1 && delivery >= rules.deliveries_max
+fn is_last_retry(delivery: i16, config: &Rules) -> bool {
+    delivery > 1 && delivery >= config.deliveries_max
 }
 
-fn holds(holder: &Holder, run: &Run) -> bool {
-    matches!(&run.phase, Phase::Held { by, .. } if by == holder)
+fn is_acquired_by(holder: &Holder, range: &InFlightRange) -> bool {
+    matches!(&range.state, DeliveryState::Acquired { holder: acquirer, .. } if acquirer == holder)
 }

@@ -1,8 +1,6 @@
 //! Keyed queues: a group reads the records of each key as a queue of its own.
 //!
-//! Such a queue is an ordinary one that skips all other records. Its name is that of the group and the key, and
-//! its state is in the group's shard. The name with the empty key is the group's *mark*: it shows that the group
-//! reads by key, and its start is where the log began when a leader last looked.
+//! Such a queue is an ordinary one that skips all other records. Its name is that of the group and the key, and its state is in the group's shard. The name with the empty key is the group's *marker queue*: it shows that the group reads by key, and its start is where the log began when a leader last looked.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -15,12 +13,14 @@ const SEPARATOR: char = '\u{1f}';
 
 /// The name of a group's queues for a key.
 #[must_use]
+#[deprecated = "RN:pub:8014977:name:queue_name"]
 pub fn name(group: &str, key: &str) -> Arc<str> {
     format!("{group}{SEPARATOR}{key}").into()
 }
 
 /// Whether a share group may have this id. One with the separator would name the keyed queues of another group.
 #[must_use]
+#[deprecated = "RN:pub:1115987:may_name_group:is_valid_group_id"]
 pub fn may_name_group(id: &str) -> bool {
     !id.contains(SEPARATOR)
 }
@@ -46,8 +46,8 @@ pub struct KeyIndex {
     /// The offsets that are indexed. Any key may occur before this range, and nothing is known after it.
     covered: Range<Offset>,
     /// The offset ranges that may have each key, in order, by the hash of the key.
-    spans: HashMap<u64, Vec<Range<Offset>>>,
-    count: usize,
+    ranges_by_key: HashMap<u64, Vec<Range<Offset>>>,
+    range_count: usize,
 }
 
 impl KeyIndex {
@@ -57,62 +57,70 @@ impl KeyIndex {
         self.covered.end
     }
 
-    /// Adds all records with a key from [`KeyIndex::end`] up to a new end.
+    /// Indexes `records`, which are the offsets and keys of all keyed records from [`KeyIndex::end`] up to `end`. Consecutive offsets with one key share a range.
     pub fn extend<'a>(&mut self, records: impl Iterator<Item = (Offset, &'a [u8])>, end: Offset) {
         for (offset, key) in records {
-            let spans = self.spans.entry(hash(key)).or_insert_with(|| Vec::with_capacity(1));
-            match spans.last_mut().filter(|last| last.end == offset) {
+            let ranges =
+                self.ranges_by_key.entry(hash(key)).or_insert_with(|| Vec::with_capacity(1));
+            match ranges.last_mut().filter(|last| last.end == offset) {
                 Some(last) => last.end = offset.next(),
                 None => {
-                    spans.push(offset..offset.next());
-                    self.count += 1;
+                    ranges.push(offset..offset.next());
+                    self.range_count += 1;
                 }
             }
         }
         self.covered.end = end;
     }
 
-    /// The first offset at or after `from` that may have the key.
+    /// The first offset at or after `from` that may have `key`. `None` if no indexed record from there on has it.
     #[must_use]
+    #[deprecated = "RN:pub:4020048:next:next_candidate_offset"]
     pub fn next(&self, key: &str, from: Offset) -> Option<Offset> {
+        // Before the indexed range, any record may have the key.
         if from < self.covered.start {
             return Some(from);
         }
-        let spans = self.spans.get(&hash(key.as_bytes()))?;
-        Some(spans.get(spans.partition_point(|span| span.end <= from))?.start.max(from))
+        let ranges = self.ranges_by_key.get(&hash(key.as_bytes()))?;
+        Some(ranges.get(ranges.partition_point(|range| range.end <= from))?.start.max(from))
     }
 
-    /// Shrinks the index to at most `spans_max` spans. It merges the old spans of each key, and forgets the keys that were
-    /// written longest ago.
-    pub fn limit(&mut self, spans_max: usize) {
-        if self.count <= spans_max {
+    /// Shrinks the index to at most `ranges_max` offset ranges. It merges the old ranges of each key, and forgets the keys that were written longest ago.
+    #[deprecated = "RN:pub:805095:limit:shrink_to"]
+    pub fn limit(&mut self, ranges_max: usize) {
+        if self.range_count <= ranges_max {
             return;
         }
 
-        let recent = self.covered.end - i64::try_from(spans_max / 4).unwrap_or(0);
-        let mut ends: Vec<_> = self.spans.values().filter_map(|it| Some(it.last()?.end)).collect();
-        if let Some(last_forgotten) = ends.len().checked_sub(spans_max / 2 + 1) {
+        let recent_start = self.covered.end - i64::try_from(ranges_max / 4).unwrap_or(0);
+        let mut ends: Vec<_> = self
+            .ranges_by_key
+            .values()
+            .filter_map(|key_ranges| Some(key_ranges.last()?.end))
+            .collect();
+        // Keep the keys with the latest ends, at most half of the limit.
+        if let Some(last_forgotten) = ends.len().checked_sub(ranges_max / 2 + 1) {
             self.covered.start = *ends.select_nth_unstable(last_forgotten).1;
         }
 
-        self.spans.retain(|_, spans| {
-            spans.dedup_by(|span, before| {
-                let is_old = span.end <= recent;
+        self.ranges_by_key.retain(|_, ranges| {
+            ranges.dedup_by(|range, previous| {
+                let is_old = range.end <= recent_start;
                 if is_old {
-                    before.end = span.end;
+                    previous.end = range.end;
                 }
                 is_old
             });
-            spans.shrink_to_fit();
-            spans.last().is_some_and(|last| last.end > self.covered.start)
+            ranges.shrink_to_fit();
+            ranges.last().is_some_and(|last| last.end > self.covered.start)
         });
-        self.spans.shrink_to_fit();
-        self.count = self.spans.values().map(Vec::len).sum();
+        self.ranges_by_key.shrink_to_fit();
+        self.range_count = self.ranges_by_key.values().map(Vec::len).sum();
     }
 
     #[cfg(test)]
     pub(super) fn span_count(&self) -> usize {
-        self.count
+        self.range_count
     }
 }
 

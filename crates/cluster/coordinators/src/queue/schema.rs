@@ -19,7 +19,7 @@ const HOLD_TAG: u8 = 100;
 
 /// The type of a record, with the number that its key begins with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum StateRecordType {
     /// The whole state of a queue. Its tombstone deletes the queue.
     Snapshot = 0,
     /// Progress since the record before.
@@ -28,13 +28,13 @@ pub(super) enum Kind {
 
 /// The value of a record. An update has no state epoch and no timestamp.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Value {
+pub(super) struct StateRecordValue {
     pub(super) snapshot_epoch: i32,
-    pub(super) written: Timestamp,
+    pub(super) write_timestamp: Timestamp,
     pub(super) state: QueueState,
 }
 
-pub(super) fn key(kind: Kind, group: &str, id: QueueId) -> Vec<u8> {
+pub(super) fn encode_key(kind: StateRecordType, group: &str, id: QueueId) -> Vec<u8> {
     let mut out = (kind as i16).to_be_bytes().to_vec();
     put_string(&mut out, group);
     out.extend(id.topic);
@@ -42,33 +42,34 @@ pub(super) fn key(kind: Kind, group: &str, id: QueueId) -> Vec<u8> {
     out
 }
 
-pub(super) fn decode_key(bytes: &[u8]) -> Result<(Kind, &str, QueueId), Malformed> {
+/// Decodes the key of a record in `__share_group_state`: its type, the group id, and the topic id with the partition.
+pub(super) fn decode_key(bytes: &[u8]) -> Result<(StateRecordType, &str, QueueId), Malformed> {
     let mut reader = Reader::new(bytes);
     let kind = match reader.i16()? {
-        0 => Kind::Snapshot,
-        1 => Kind::Update,
+        0 => StateRecordType::Snapshot,
+        1 => StateRecordType::Update,
         other => return Err(Malformed::UnknownVersion(other)),
     };
     Ok((kind, reader.string()?, QueueId { topic: reader.uuid()?, partition: reader.i32()? }))
 }
 
-impl Value {
-    /// Encodes the queue state as a snapshot or an update record. A range's hold (its lease or retry delay) is a tagged field.
-    pub(super) fn record(&self, kind: Kind, group: &str) -> CoordinatorRecord {
+impl StateRecordValue {
+    /// Encodes the state as Kafka's `ShareSnapshot` or `ShareUpdate` record. A range's hold (its lease or retry delay) is a tagged field.
+    pub(super) fn to_record(&self, kind: StateRecordType, group: &str) -> CoordinatorRecord {
         let state = &self.state;
         let mut out = Vec::with_capacity(SNAPSHOT_BYTES + RANGE_BYTES * state.ranges.len());
         // The version of the format.
         out.extend(0_i16.to_be_bytes());
         out.extend(self.snapshot_epoch.to_be_bytes());
-        if kind == Kind::Snapshot {
+        if kind == StateRecordType::Snapshot {
             out.extend(state.state_epoch.to_be_bytes());
         }
 
         out.extend(state.leader_epoch.0.to_be_bytes());
         out.extend(state.start_field().to_be_bytes());
-        if kind == Kind::Snapshot {
+        if kind == StateRecordType::Snapshot {
             // When it was created, and when it was written.
-            out.extend(self.written.0.to_be_bytes().repeat(2));
+            out.extend(self.write_timestamp.0.to_be_bytes().repeat(2));
         }
 
         put_varint(&mut out, u32::try_from(state.ranges.len() + 1).unwrap_or(u32::MAX));
@@ -79,6 +80,7 @@ impl Value {
             out.extend(last.to_be_bytes());
             out.extend(delivery_state.to_be_bytes());
             out.extend(deliveries.to_be_bytes());
+            // The number of tagged fields. The hold has two `i64`s.
             out.push((until > 0).into());
             if until > 0 {
                 out.extend([HOLD_TAG, 16]);
@@ -89,11 +91,15 @@ impl Value {
         // One tagged field, with the tag 0 and four bytes.
         out.extend([1, 0, 4]);
         out.extend(state.done.to_be_bytes());
-        CoordinatorRecord { key: key(kind, group, state.id), value: Some(out) }
+        CoordinatorRecord { key: encode_key(kind, group, state.id), value: Some(out) }
     }
 
-    /// Reads what [`Value::record`] wrote as a record's value.
-    pub(super) fn decode(kind: Kind, id: QueueId, bytes: &[u8]) -> Result<Value, Malformed> {
+    /// Decodes the value of Kafka's `ShareSnapshot` or `ShareUpdate` record, including this broker's tagged field for a range's hold (its lease or retry delay).
+    pub(super) fn decode(
+        kind: StateRecordType,
+        id: QueueId,
+        bytes: &[u8],
+    ) -> Result<StateRecordValue, Malformed> {
         let mut reader = Reader::new(bytes);
         match reader.i16()? {
             0 => {}
@@ -101,22 +107,24 @@ impl Value {
         }
 
         let snapshot_epoch = reader.i32()?;
-        let mut written = Timestamp::NONE;
+        let mut write_timestamp = Timestamp::NONE;
         let mut state = QueueState::of(id);
-        if kind == Kind::Snapshot {
+        if kind == StateRecordType::Snapshot {
             state.state_epoch = reader.i32()?;
         }
 
         state.leader_epoch = LeaderEpoch(reader.i32()?);
         state = state.starting_at(reader.i64()?);
-        if kind == Kind::Snapshot {
+        if kind == StateRecordType::Snapshot {
+            // Skip the creation time.
             reader.i64()?;
-            written = Timestamp(reader.i64()?);
+            write_timestamp = Timestamp(reader.i64()?);
         }
 
         for _ in 0..reader.compact_len()?.ok_or(Malformed::InvalidLength)? {
+            // The first and last offset, the delivery state, the delivery count, and the hold's token and deadline.
             let mut fields = (reader.i64()?, reader.i64()?, reader.i8()?, reader.i16()?, (0, 0));
-            reader.tagged(|tag, bytes| {
+            reader.tagged_fields(|tag, bytes| {
                 if tag == u32::from(HOLD_TAG) {
                     let mut hold = Reader::new(bytes);
                     fields.4 = (hold.i64()?, hold.i64()?);
@@ -127,7 +135,7 @@ impl Value {
         }
 
         // The number of done records follows from the ranges.
-        reader.tagged(|_, _| Ok(()))?;
-        Ok(Value { snapshot_epoch, written, state })
+        reader.tagged_fields(|_, _| Ok(()))?;
+        Ok(StateRecordValue { snapshot_epoch, write_timestamp, state })
     }
 }

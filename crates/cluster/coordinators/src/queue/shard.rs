@@ -15,13 +15,13 @@ use records::{LeaderEpoch, Offset, Timestamp};
 
 use super::anchored;
 use super::keyed;
-use super::ledger::{Ledger, unfinished};
 use super::limits::{
     DIRECT_RANGES_MAX, KEYED_BYTES_MAX, NAME_BYTES_MAX, RANGES_MAX, SHARD_BYTES_MAX,
 };
-use super::schema::{self, Kind, RANGE_BYTES, SNAPSHOT_BYTES, Value};
+use super::progress::{ProgressRanges, unfinished};
+use super::schema::{self, RANGE_BYTES, SNAPSHOT_BYTES, StateRecordType, StateRecordValue};
 use crate::accounts::Accounts;
-use crate::effects::record::{CoordinatorRecord, weight};
+use crate::effects::record::{CoordinatorRecord, records_size};
 
 /// One operation on queues of one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,16 +52,17 @@ pub struct StateEffects {
 /// A sweep writes a checkpoint only after this many bytes have been written since the last one.
 const SWEPT_BYTES_MIN: usize = 16 << 10;
 
-type Key = (Arc<str>, QueueId);
+type QueueKey = (Arc<str>, QueueId);
 
 /// The stored state of all queues in one partition.
 #[derive(Debug, Default)]
+#[deprecated = "RN:pub:6865169:StateShard:ShareStateShard"]
 pub struct StateShard {
-    queues: BTreeMap<Key, StoredQueue>,
+    queues: BTreeMap<QueueKey, StoredQueue>,
     /// The size of a checkpoint.
-    bytes: usize,
+    checkpoint_bytes: usize,
     /// The bytes written since the last checkpoint.
-    written: usize,
+    bytes_since_checkpoint: usize,
     checkpoint_bytes_min: usize,
     /// The last checkpoint shares a log segment with many records that it has replaced. Only another checkpoint frees that
     /// segment.
@@ -78,7 +79,7 @@ struct StoredQueue {
     snapshot_epoch: i32,
     state_epoch: i32,
     leader_epoch: LeaderEpoch,
-    ledger: Ledger,
+    progress: ProgressRanges,
 }
 
 impl StateShard {
@@ -90,233 +91,264 @@ impl StateShard {
 
     /// Enables limits per ACL: all groups that one ACL allows share one part of the shard's capacity.
     #[must_use]
+    #[deprecated = "RN:pub:1033971:with_shares:with_acl_limits"]
     pub fn with_shares(self, accounts: Arc<dyn Accounts>) -> StateShard {
         StateShard { accounts: Some(accounts), ..self }
     }
 
-    /// Applies the next record of the log. A malformed record is ignored, so the messages that it settled are delivered again.
+    /// Applies the next record of `__share_group_state` while the shard loads. A malformed record is ignored, so the messages that it acknowledged are delivered again.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) {
         self.sequence += 1;
-        self.written += key.len() + value.map_or(0, <[u8]>::len);
+        self.bytes_since_checkpoint += key.len() + value.map_or(0, <[u8]>::len);
         let Ok((kind, group, id)) = schema::decode_key(key) else { return };
-        let Ok(value) = value.map(|bytes| Value::decode(kind, id, bytes)).transpose() else {
+        let Ok(value) = value.map(|bytes| StateRecordValue::decode(kind, id, bytes)).transpose()
+        else {
             return;
         };
 
         let key = (group.into(), id);
-        let before = self.remove(&key);
-        let Some(Value { snapshot_epoch, state, .. }) = value else { return };
+        let previous = self.remove(&key);
+        let Some(StateRecordValue { snapshot_epoch, state, .. }) = value else { return };
         let mut stored = match kind {
-            Kind::Snapshot => {
-                // Updates continue a full snapshot. If a crash has cut those off, the earlier records still have their ranges.
+            StateRecordType::Snapshot => {
+                // Updates continue a full snapshot. If a crash has lost those updates, the earlier records still have their ranges.
                 let is_first_part = state.ranges.len() == RANGES_MAX;
-                let kept = before.filter(|it| is_first_part && it.state_epoch == state.state_epoch);
+                let retained = previous
+                    .filter(|queue| is_first_part && queue.state_epoch == state.state_epoch);
                 StoredQueue {
                     snapshot_epoch,
                     state_epoch: state.state_epoch,
-                    ..kept.unwrap_or_default()
+                    ..retained.unwrap_or_default()
                 }
             }
             // Every update has the start, so a damaged snapshot does not lose the queue.
-            Kind::Update => before.unwrap_or_default(),
+            StateRecordType::Update => previous.unwrap_or_default(),
         };
-        stored.absorb(&state);
+        stored.apply_change(&state);
         self.insert(key, stored);
     }
 
-    /// Carries out a request.
-    pub fn handle(&mut self, wall: Timestamp, request: StateRequest) -> StateEffects {
+    /// Applies one operation to the stored delivery state of each requested partition of a share group. Returns an outcome for each, and the records to append, which end with a checkpoint if one is due.
+    pub fn handle(&mut self, wall_time: Timestamp, request: StateRequest) -> StateEffects {
         let mut effects = StateEffects::default();
-        for (asked, partitions) in request.queues {
-            let key = (request.group.clone(), asked.id);
-            let out = &mut effects.records;
+        for (requested, partition_count) in request.queues {
+            let key = (request.group.clone(), requested.id);
+            let records = &mut effects.records;
             effects.outcomes.push(match request.operation {
                 _ if !(1..=NAME_BYTES_MAX).contains(&key.0.len()) => Err(StateError::Invalid),
                 StateOperation::Delete => {
-                    self.delete(&key, out);
-                    self.delete_keyed(&(keyed::name(&key.0, ""), key.1), Offset::MAX, out);
-                    Ok(QueueState::of(asked.id))
+                    self.delete(&key, records);
+                    // Also delete the group's per-key queues on this partition.
+                    self.delete_keyed_queues(
+                        &(keyed::name(&key.0, ""), key.1),
+                        Offset::MAX,
+                        records,
+                    );
+                    Ok(QueueState::of(requested.id))
                 }
-                _ if !(0..partitions).contains(&asked.id.partition) => {
+                _ if !(0..partition_count).contains(&requested.id.partition) => {
                     Err(StateError::UnknownPartition)
                 }
-                StateOperation::Reset => self.reset(key, &asked, partitions, wall, out),
-                StateOperation::Open => self.open(&key, &asked, partitions, wall, out),
-                StateOperation::Write => self.write(&key, &asked, out),
+                StateOperation::Reset => {
+                    self.reset(key, &requested, partition_count, wall_time, records)
+                }
+                StateOperation::Open => {
+                    self.open(&key, &requested, partition_count, wall_time, records)
+                }
+                StateOperation::Write => self.write(&key, &requested, records),
                 StateOperation::Summarize => Ok(match self.queues.get(&key) {
-                    Some(stored) => stored.state(asked.id, Vec::new()),
-                    None => QueueState::of(asked.id),
+                    Some(stored) => stored.to_state(requested.id, Vec::new()),
+                    None => QueueState::of(requested.id),
                 }),
             });
         }
 
         effects.has_met_limit = std::mem::take(&mut self.has_met_limit);
-        self.written += weight(&effects.records);
-        if !effects.records.is_empty() && self.has_written(self.checkpoint_bytes_min) {
-            self.checkpoint(wall, &mut effects);
+        self.bytes_since_checkpoint += records_size(&effects.records);
+        if !effects.records.is_empty() && self.is_checkpoint_due(self.checkpoint_bytes_min) {
+            self.write_checkpoint(wall_time, &mut effects);
         }
         effects
     }
 
-    /// Deletes the queues of topics that do not exist any more, and lets a quiet log shrink.
-    pub fn sweep(&mut self, wall: Timestamp, exists: impl Fn([u8; 16]) -> bool) -> StateEffects {
+    /// Deletes the state of topics that no longer exist. Also writes a checkpoint at a lower threshold than requests do, so that a quiet log can shrink.
+    pub fn sweep(
+        &mut self,
+        wall_time: Timestamp,
+        topic_exists: impl Fn([u8; 16]) -> bool,
+    ) -> StateEffects {
         let mut effects = StateEffects::default();
-        let gone: Vec<Key> =
-            self.queues.keys().filter(|key| !exists(key.1.topic)).cloned().collect();
-        gone.iter().for_each(|key| self.delete(key, &mut effects.records));
+        let deleted: Vec<QueueKey> =
+            self.queues.keys().filter(|key| !topic_exists(key.1.topic)).cloned().collect();
+        deleted.iter().for_each(|key| self.delete(key, &mut effects.records));
 
-        self.written += weight(&effects.records);
-        if self.has_written(SWEPT_BYTES_MIN) || self.checkpoint_keeps_segment {
-            self.checkpoint(wall, &mut effects);
+        self.bytes_since_checkpoint += records_size(&effects.records);
+        if self.is_checkpoint_due(SWEPT_BYTES_MIN) || self.checkpoint_keeps_segment {
+            self.write_checkpoint(wall_time, &mut effects);
         }
         effects
     }
 
     /// Whether a checkpoint would replace at least `bytes_min`, and four times its own size.
-    fn has_written(&self, bytes_min: usize) -> bool {
-        self.written > bytes_min.max(4 * self.bytes)
+    fn is_checkpoint_due(&self, bytes_min: usize) -> bool {
+        self.bytes_since_checkpoint > bytes_min.max(4 * self.checkpoint_bytes)
     }
 
-    /// Each queue with its name, the leader epoch of its progress, and the offsets that it has not finished.
+    /// Each queue (a group's delivery state for one partition) with its name, the leader epoch of its progress, and the offsets that it has not finished.
+    #[deprecated = "RN:pub:2690982:claims:unfinished_offsets"]
     pub fn claims(
         &self,
     ) -> impl Iterator<Item = (&Arc<str>, QueueId, LeaderEpoch, impl Iterator<Item = Range<Offset>>)>
     {
         self.queues.iter().map(|((name, id), stored)| {
-            (name, *id, stored.leader_epoch, stored.ledger.unfinished())
+            (name, *id, stored.leader_epoch, stored.progress.unfinished_ranges())
         })
     }
 
-    /// The first offset that each share group has not finished in each partition.
+    /// The first offset that each share group has not finished in each partition. Leaves out per-key queues and anchored queues, whose names are no group ids.
+    #[deprecated = "RN:pub:7052534:starts:start_offsets"]
     pub fn starts(&self) -> impl Iterator<Item = (&str, QueueId, Offset)> {
         let of_groups = self.queues.iter().filter(|((name, _), _)| {
             keyed::may_name_group(name) && anchored::start_of(name).is_none()
         });
         of_groups.filter_map(|((name, id), stored)| {
-            Some((&**name, *id, stored.state(*id, Vec::new()).start?))
+            Some((&**name, *id, stored.to_state(*id, Vec::new()).start?))
         })
     }
 
-    fn checkpoint(&mut self, wall: Timestamp, effects: &mut StateEffects) {
-        let before = effects.records.len();
-        effects.records.extend(self.queues.iter_mut().flat_map(|(key, it)| it.snapshot(key, wall)));
-        effects.checkpoint = Some(effects.records.len() - before);
+    /// Appends a snapshot of every queue to `effects`, so that the log before them can be deleted.
+    fn write_checkpoint(&mut self, wall_time: Timestamp, effects: &mut StateEffects) {
+        let records_before = effects.records.len();
+        effects
+            .records
+            .extend(self.queues.iter_mut().flat_map(|(key, queue)| queue.snapshot(key, wall_time)));
+        effects.checkpoint = Some(effects.records.len() - records_before);
 
-        self.checkpoint_keeps_segment = self.has_written(SWEPT_BYTES_MIN);
-        self.written = 0;
+        self.checkpoint_keeps_segment = self.is_checkpoint_due(SWEPT_BYTES_MIN);
+        self.bytes_since_checkpoint = 0;
     }
 
-    /// Lists the queues of a topic as (name, partition, backlog). `held` gives an offset range for each partition, and the
-    /// backlog counts the offsets in it that are not done. A keyed queue counts only the offsets that it has reached, because
-    /// most others have other keys.
+    /// Lists the queues of a topic as (name, partition, backlog). `log_range` gives the offsets that the log of a partition has, and the backlog counts those that are not done. A keyed queue, which reads only the records with one key, counts only the offsets that it has reached.
+    #[deprecated = "RN:pub:8634637:waiting_in:backlogs"]
     pub fn waiting_in(
         &self,
         topic: [u8; 16],
-        held: impl Fn(i32) -> Option<Range<Offset>>,
+        log_range: impl Fn(i32) -> Option<Range<Offset>>,
     ) -> impl Iterator<Item = (&Arc<str>, i32, i64)> {
         let of_topic = self.queues.iter().filter(move |(key, _)| key.1.topic == topic);
-        of_topic.filter_map(move |((name, id), StoredQueue { ledger, .. })| {
-            let mut held = held(id.partition)?;
+        of_topic.filter_map(move |((name, id), StoredQueue { progress, .. })| {
+            let mut log_range = log_range(id.partition)?;
             if keyed::key_of(name).is_some() {
-                held.end = held.end.min(ledger.end());
+                log_range.end = log_range.end.min(progress.end());
             }
-            Some((name, id.partition, unfinished(ledger.start()?, &ledger.ranges(), held)))
+            Some((name, id.partition, unfinished(progress.start()?, &progress.ranges(), log_range)))
         })
     }
 
-    /// Discards a queue's progress and sets its start to that of `asked`, under a new state epoch. Creates the queue if
-    /// necessary. The leader epoch of `asked` says which leader's log the new start refers to.
+    /// Discards a queue's progress and sets its start offset to the `requested` one, under a new state epoch. Creates the queue if necessary. The requested leader epoch says which leader's log the new start refers to.
     fn reset(
         &mut self,
-        key: Key,
-        asked: &QueueState,
-        partitions: i32,
-        wall: Timestamp,
-        out: &mut Vec<CoordinatorRecord>,
+        key: QueueKey,
+        requested: &QueueState,
+        partition_count: i32,
+        wall_time: Timestamp,
+        records: &mut Vec<CoordinatorRecord>,
     ) -> StateOutcome {
+        // The queue with the empty key tracks the log start for the group's per-key queues. Those that end before it are obsolete.
         if keyed::key_of(&key.0) == Some("")
-            && let Some(log_start @ Offset(1..)) = asked.start
+            && let Some(log_start @ Offset(1..)) = requested.start
         {
-            self.delete_keyed(&key, log_start, out);
+            self.delete_keyed_queues(&key, log_start, records);
         }
 
-        self.create(&key, asked, partitions, wall, out)?;
-        let before = self.queues.get(&key).ok_or(StateError::Invalid)?;
-        let state_epoch = match asked.state_epoch {
-            ..0 => before.state_epoch.checked_add(1).unwrap_or(0),
-            epoch if epoch < before.state_epoch => return Err(StateError::FencedState),
+        self.create_if_missing(&key, requested, partition_count, wall_time, records)?;
+        let current = self.queues.get(&key).ok_or(StateError::Invalid)?;
+        let state_epoch = match requested.state_epoch {
+            // A negative epoch asks for the next one.
+            ..0 => current.state_epoch.checked_add(1).unwrap_or(0),
+            epoch if epoch < current.state_epoch => return Err(StateError::FencedState),
             epoch => epoch,
         };
-        let leader_epoch = before.leader_epoch.max(asked.leader_epoch);
-        let mut stored =
-            StoredQueue { state_epoch, leader_epoch, ledger: Ledger::default(), ..*before };
-        stored.ledger.merge(asked.start, &[]);
-        out.extend(stored.snapshot(&key, wall));
-        let state = stored.state(asked.id, Vec::new());
+        let leader_epoch = current.leader_epoch.max(requested.leader_epoch);
+        let mut stored = StoredQueue {
+            state_epoch,
+            leader_epoch,
+            progress: ProgressRanges::default(),
+            ..*current
+        };
+        stored.progress.merge(requested.start, &[]);
+        records.extend(stored.snapshot(&key, wall_time));
+        let state = stored.to_state(requested.id, Vec::new());
         self.insert(key, stored);
         Ok(state)
     }
 
-    /// Returns a queue's whole state to the partition's leader, and fences earlier leaders. Creates the queue if necessary.
+    /// Returns a queue's whole delivery state to the partition's leader, and fences earlier leaders by storing the new leader epoch. Creates the queue if necessary.
     fn open(
         &mut self,
-        key: &Key,
-        asked: &QueueState,
-        partitions: i32,
-        wall: Timestamp,
-        out: &mut Vec<CoordinatorRecord>,
+        key: &QueueKey,
+        requested: &QueueState,
+        partition_count: i32,
+        wall_time: Timestamp,
+        records: &mut Vec<CoordinatorRecord>,
     ) -> StateOutcome {
-        self.create(key, asked, partitions, wall, out)?;
-        let fence = QueueState { leader_epoch: asked.leader_epoch, ..QueueState::of(asked.id) };
-        self.write(key, &fence, out)?;
+        self.create_if_missing(key, requested, partition_count, wall_time, records)?;
+        let fence =
+            QueueState { leader_epoch: requested.leader_epoch, ..QueueState::of(requested.id) };
+        self.write(key, &fence, records)?;
         let stored = self.queues.get(key).ok_or(StateError::Invalid)?;
-        Ok(stored.state(asked.id, stored.ledger.ranges()))
+        Ok(stored.to_state(requested.id, stored.progress.ranges()))
     }
 
-    /// Merges the progress in `asked` into a stored queue, unless its leader epoch or state epoch is fenced. As in Kafka, a
-    /// negative epoch is not checked.
+    /// Merges the `requested` progress into a queue's stored delivery state, unless its leader epoch or state epoch is fenced. As in Kafka, a negative epoch is not checked. Writes a record only if there is something new.
     fn write(
         &mut self,
-        key: &Key,
-        asked: &QueueState,
-        out: &mut Vec<CoordinatorRecord>,
+        key: &QueueKey,
+        requested: &QueueState,
+        records: &mut Vec<CoordinatorRecord>,
     ) -> StateOutcome {
         let stored = self.queues.get_mut(key).ok_or(StateError::FencedState)?;
-        if (LeaderEpoch::ZERO..stored.leader_epoch).contains(&asked.leader_epoch) {
+        if (LeaderEpoch::ZERO..stored.leader_epoch).contains(&requested.leader_epoch) {
             return Err(StateError::FencedLeader);
         }
-        if asked.state_epoch >= 0 && asked.state_epoch != stored.state_epoch {
+        if requested.state_epoch >= 0 && requested.state_epoch != stored.state_epoch {
             return Err(StateError::FencedState);
         }
 
+        // A queue whose name contains its start offset (an anchored queue) may have more ranges.
         let is_anchored = anchored::start_of(&key.0).is_some();
-        if !stored.has_room_for(asked, if is_anchored { DIRECT_RANGES_MAX } else { RANGES_MAX }) {
+        if !stored
+            .has_capacity_for(requested, if is_anchored { DIRECT_RANGES_MAX } else { RANGES_MAX })
+        {
             return Err(StateError::Invalid);
         }
 
-        let id = asked.id;
-        if !asked.ranges.is_empty()
-            || asked.start > stored.ledger.start()
-            || asked.leader_epoch > stored.leader_epoch
+        let id = requested.id;
+        if !requested.ranges.is_empty()
+            || requested.start > stored.progress.start()
+            || requested.leader_epoch > stored.leader_epoch
         {
-            self.bytes -= stored.bytes(key);
-            stored.absorb(asked);
-            self.bytes += stored.bytes(key);
-            out.extend(stored.records(key, Kind::Update, Timestamp::NONE, &asked.ranges));
+            self.checkpoint_bytes -= stored.snapshot_size(key);
+            stored.apply_change(requested);
+            self.checkpoint_bytes += stored.snapshot_size(key);
+            records.extend(stored.to_records(
+                key,
+                StateRecordType::Update,
+                Timestamp::NONE,
+                &requested.ranges,
+            ));
         }
-        Ok(stored.state(id, Vec::new()))
+        Ok(stored.to_state(id, Vec::new()))
     }
 
-    /// Creates a missing queue, together with the other partitions of a topic that is new to the group. A
-    /// partition that the topic gets later starts at its beginning, so the group misses none of its records.
-    /// So does a keyed queue.
-    fn create(
+    /// Creates the delivery state of a group for a partition if it is missing, together with the other partitions of a topic that is new to the group. A partition that the topic gets later starts at its beginning, so the group misses none of its records. So does a keyed queue, which reads only the records with one key.
+    fn create_if_missing(
         &mut self,
-        key: &Key,
-        asked: &QueueState,
-        partitions: i32,
-        wall: Timestamp,
-        out: &mut Vec<CoordinatorRecord>,
+        key: &QueueKey,
+        requested: &QueueState,
+        partition_count: i32,
+        wall_time: Timestamp,
+        records: &mut Vec<CoordinatorRecord>,
     ) -> Result<(), StateError> {
         if self.queues.contains_key(key) {
             return Ok(());
@@ -324,104 +356,118 @@ impl StateShard {
 
         let sibling = |partition| (key.0.clone(), QueueId { partition, ..key.1 });
         let is_keyed = keyed::key_of(&key.0).is_some();
-        let (numbers, start) = match self.queues.range(sibling(0)..sibling(i32::MAX)).next() {
-            None if !is_keyed => (0..partitions, None),
-            _ => (key.1.partition..key.1.partition + 1, Some(Offset::ZERO)),
-        };
+        let (partition_indexes, start) =
+            match self.queues.range(sibling(0)..sibling(i32::MAX)).next() {
+                None if !is_keyed => (0..partition_count, None),
+                _ => (key.1.partition..key.1.partition + 1, Some(Offset::ZERO)),
+            };
 
         // The epoch differs from those of a deleted queue of this name, which a leader may still run.
         self.sequence += 1;
-        let unused = wall.0.wrapping_add(self.sequence).wrapping_mul(1_021).rem_euclid(1 << 30);
-        let state_epoch = match asked.state_epoch {
-            ..0 => i32::try_from(unused).unwrap_or(0),
+        let fresh_epoch =
+            wall_time.0.wrapping_add(self.sequence).wrapping_mul(1_021).rem_euclid(1 << 30);
+        let state_epoch = match requested.state_epoch {
+            ..0 => i32::try_from(fresh_epoch).unwrap_or(0),
             epoch => epoch,
         };
         let mut blank = StoredQueue { state_epoch, ..StoredQueue::default() };
-        blank.ledger.merge(start, &[]);
+        blank.progress.merge(start, &[]);
 
-        // A group deletes old keyed queues through its mark, the queue with the empty key. So a mark gets the higher limit.
+        // A group deletes old keyed queues through its queue with the empty key. So that one gets the higher limit.
         let has_key = keyed::key_of(&key.0).is_some_and(|key| !key.is_empty());
         let bytes_max = if has_key { KEYED_BYTES_MAX } else { SHARD_BYTES_MAX };
-        if !self.has_room(&key.0, numbers.len() * blank.bytes(key), bytes_max) {
+        if !self.has_capacity(&key.0, partition_indexes.len() * blank.snapshot_size(key), bytes_max)
+        {
             self.has_met_limit = true;
             return Err(StateError::Invalid);
         }
 
-        for key in numbers.map(sibling) {
+        for key in partition_indexes.map(sibling) {
             let mut stored = blank.clone();
-            out.extend(stored.snapshot(&key, wall));
+            records.extend(stored.snapshot(&key, wall_time));
             self.insert(key, stored);
         }
         Ok(())
     }
 
-    /// Whether the queue `name` may add `more` bytes to the shard. Near `bytes_max`, the groups that one ACL allows get only a
-    /// part of the capacity.
-    fn has_room(&self, name: &str, more: usize, bytes_max: usize) -> bool {
-        if share::admits((self.bytes, bytes_max), more, || self.bytes) {
+    /// Whether the queue `name` may add `added_bytes` to the shard. Near `bytes_max`, the groups that one ACL allows get only a part of the capacity.
+    fn has_capacity(&self, name: &str, added_bytes: usize, bytes_max: usize) -> bool {
+        // If even a user that owned the whole shard would be admitted, the ACLs do not matter.
+        if share::admits((self.checkpoint_bytes, bytes_max), added_bytes, || self.checkpoint_bytes)
+        {
             return true;
         }
 
-        let policy = self.accounts.as_ref().map(|it| it.policy());
+        let policy = self.accounts.as_ref().map(|accounts| accounts.policy());
         let group = keyed::group_of(name);
         let resource = Resource::group(group);
-        let Some(acls) = policy.as_ref().map(|it| it.acls()).filter(|it| it.cover(resource)) else {
-            return self.bytes + more <= bytes_max;
+        let Some(acls) =
+            policy.as_ref().map(|policy| policy.acls()).filter(|acls| acls.cover(resource))
+        else {
+            return self.checkpoint_bytes + added_bytes <= bytes_max;
         };
 
         // The limit also applies to a group that has an ACL of its own, because it can have very many keyed queues.
         let scope = acls.scope(resource);
         let prefix = scope.unwrap_or(group);
-        let first = (Arc::from(prefix), QueueId { topic: [0; 16], partition: i32::MIN });
+        let first_key = (Arc::from(prefix), QueueId { topic: [0; 16], partition: i32::MIN });
         let with_prefix =
-            self.queues.range(first..).take_while(|((queue, _), _)| queue.starts_with(prefix));
+            self.queues.range(first_key..).take_while(|((queue, _), _)| queue.starts_with(prefix));
         let in_scope = with_prefix
             .filter(|((queue, _), _)| scope.is_some() || keyed::group_of(queue) == group);
-        share::admits((self.bytes, bytes_max), more, || {
-            in_scope.map(|(key, it)| it.bytes(key)).sum()
+        share::admits((self.checkpoint_bytes, bytes_max), added_bytes, || {
+            in_scope.map(|(key, queue)| queue.snapshot_size(key)).sum()
         })
     }
 
-    /// Deletes a group's keyed queues on one partition whose progress ends below `below`. `mark` is its queue with the empty key.
-    fn delete_keyed(&mut self, mark: &Key, below: Offset, out: &mut Vec<CoordinatorRecord>) {
-        let of_group = self.queues.range(mark..).take_while(|(key, _)| key.0.starts_with(&*mark.0));
-        let gone = of_group.filter(|(key, it)| key.1 == mark.1 && it.ledger.end() < below);
-        for key in gone.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
-            self.delete(&key, out);
+    /// Deletes a group's keyed queues (one for each record key) on one partition whose progress ends below `end_offset`. `marker` is the group's queue with the empty key, whose name is the prefix of their names.
+    fn delete_keyed_queues(
+        &mut self,
+        marker: &QueueKey,
+        end_offset: Offset,
+        records: &mut Vec<CoordinatorRecord>,
+    ) {
+        let of_group =
+            self.queues.range(marker..).take_while(|(key, _)| key.0.starts_with(&*marker.0));
+        let obsolete =
+            of_group.filter(|(key, queue)| key.1 == marker.1 && queue.progress.end() < end_offset);
+        for key in obsolete.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+            self.delete(&key, records);
         }
     }
 
-    fn delete(&mut self, key: &Key, out: &mut Vec<CoordinatorRecord>) {
+    /// Removes a queue, and adds its tombstone to `records` if it existed.
+    fn delete(&mut self, key: &QueueKey, records: &mut Vec<CoordinatorRecord>) {
         if self.remove(key).is_some() {
-            out.push(CoordinatorRecord {
-                key: schema::key(Kind::Snapshot, &key.0, key.1),
+            records.push(CoordinatorRecord {
+                key: schema::encode_key(StateRecordType::Snapshot, &key.0, key.1),
                 value: None,
             });
         }
     }
 
-    fn insert(&mut self, key: Key, stored: StoredQueue) {
+    fn insert(&mut self, key: QueueKey, stored: StoredQueue) {
         self.remove(&key);
-        self.bytes += stored.bytes(&key);
+        self.checkpoint_bytes += stored.snapshot_size(&key);
         self.queues.insert(key, stored);
     }
 
-    fn remove(&mut self, key: &Key) -> Option<StoredQueue> {
+    fn remove(&mut self, key: &QueueKey) -> Option<StoredQueue> {
         let stored = self.queues.remove(key)?;
-        self.bytes -= stored.bytes(key);
+        self.checkpoint_bytes -= stored.snapshot_size(key);
         Some(stored)
     }
 }
 
 impl StoredQueue {
-    fn absorb(&mut self, change: &QueueState) {
+    fn apply_change(&mut self, change: &QueueState) {
         self.leader_epoch = self.leader_epoch.max(change.leader_epoch);
-        self.ledger.merge(change.start, &change.ranges);
+        self.progress.merge(change.start, &change.ranges);
     }
 
     /// Whether the queue's state has at most `entries_max` entries after `change`. Each range is an entry, and so is each hold: the lease
     /// or the retry delay of a range. Also refuses ranges that are out of order, because each of them could touch every stored range.
-    fn has_room_for(&self, change: &QueueState, entries_max: usize) -> bool {
+    fn has_capacity_for(&self, change: &QueueState, entries_max: usize) -> bool {
         let ranges = &change.ranges;
         let has_hold = |progress: &Progress| matches!(progress, Progress::Failed(_, Some(_hold)));
         let holds = ranges.iter().filter(|range| has_hold(&range.progress));
@@ -434,43 +480,47 @@ impl StoredQueue {
         // Every range of the result begins at one of the two ends of these ranges, and may have a hold. If even that many entries fit, no
         // trial merge is needed.
         let entries_per_range_max = 4;
-        if entries_per_range_max * (self.ledger.len() + ranges.len()) <= entries_max {
+        if entries_per_range_max * (self.progress.len() + ranges.len()) <= entries_max {
             return true;
         }
 
-        let mut merged = self.ledger.clone();
+        let mut merged = self.progress.clone();
         merged.merge(change.start, ranges);
         merged.len() <= entries_max
     }
 
-    fn bytes(&self, key: &Key) -> usize {
-        SNAPSHOT_BYTES + key.0.len() + RANGE_BYTES * self.ledger.len()
+    fn snapshot_size(&self, key: &QueueKey) -> usize {
+        SNAPSHOT_BYTES + key.0.len() + RANGE_BYTES * self.progress.len()
     }
 
-    fn state(&self, id: QueueId, ranges: Vec<StateRange>) -> QueueState {
+    fn to_state(&self, id: QueueId, ranges: Vec<StateRange>) -> QueueState {
         let StoredQueue { state_epoch, leader_epoch, .. } = *self;
-        let done = i32::try_from(self.ledger.done()).unwrap_or(i32::MAX);
-        QueueState { id, state_epoch, leader_epoch, start: self.ledger.start(), done, ranges }
+        let done = i32::try_from(self.progress.done_count()).unwrap_or(i32::MAX);
+        QueueState { id, state_epoch, leader_epoch, start: self.progress.start(), done, ranges }
     }
 
-    fn snapshot(&mut self, key: &Key, written: Timestamp) -> Vec<CoordinatorRecord> {
+    fn snapshot(&mut self, key: &QueueKey, written: Timestamp) -> Vec<CoordinatorRecord> {
         self.snapshot_epoch = self.snapshot_epoch.wrapping_add(1);
-        self.records(key, Kind::Snapshot, written, &self.ledger.ranges())
+        self.to_records(key, StateRecordType::Snapshot, written, &self.progress.ranges())
     }
 
-    /// Encodes `ranges` as one record of kind `first`, followed by updates for the ranges that do not fit into it.
-    fn records(
+    /// Encodes `ranges` as one record of `first_type`, followed by updates for the ranges that do not fit into it. No ranges still make one record.
+    fn to_records(
         &self,
-        key: &Key,
-        first: Kind,
-        written: Timestamp,
+        key: &QueueKey,
+        first_type: StateRecordType,
+        write_timestamp: Timestamp,
         ranges: &[StateRange],
     ) -> Vec<CoordinatorRecord> {
         let parts = ranges.chunks(RANGES_MAX).chain(ranges.is_empty().then_some(ranges));
-        let record = |(part, kind): (&[StateRange], Kind)| {
-            let state = self.state(key.1, part.to_vec());
-            Value { snapshot_epoch: self.snapshot_epoch, written, state }.record(kind, &key.0)
+        let record = |(part, kind): (&[StateRange], StateRecordType)| {
+            let state = self.to_state(key.1, part.to_vec());
+            StateRecordValue { snapshot_epoch: self.snapshot_epoch, write_timestamp, state }
+                .to_record(kind, &key.0)
         };
-        parts.zip([first].into_iter().chain(std::iter::repeat(Kind::Update))).map(record).collect()
+        parts
+            .zip([first_type].into_iter().chain(std::iter::repeat(StateRecordType::Update)))
+            .map(record)
+            .collect()
     }
 }

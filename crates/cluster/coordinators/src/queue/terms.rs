@@ -8,36 +8,42 @@ use records::delivery::Hold;
 use records::{Offset, Timestamp};
 
 /// The name of a consumer.
+#[deprecated = "RN:pub:5965483:Holder:ConsumerId"]
 pub type Holder = Arc<str>;
 
 /// The settings of a group. They may change between calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:6555156:Rules:QueueConfig"]
 pub struct Rules {
     /// How long a consumer holds a record.
+    #[deprecated = "RN:pub:6569929:lock:lock_duration"]
     pub lock: Duration,
     /// A record is discarded or dead-lettered after this many deliveries.
     pub deliveries_max: i16,
     /// The most records that all consumers may hold together.
+    #[deprecated = "RN:pub:5580673:held_max:acquired_max"]
     pub held_max: i64,
     /// The wait before the second delivery. It doubles with each further one, up to `backoff_max`.
     pub backoff: Duration,
     /// The longest wait between two deliveries.
     pub backoff_max: Duration,
     /// Records that are rejected or out of deliveries go to a dead-letter topic.
+    #[deprecated = "RN:pub:6952142:has_dead_letters:has_dead_letter_topic"]
     pub has_dead_letters: bool,
     /// The wall-clock time at which the queue's monotonic clock was zero. Deadlines are stored in wall-clock time, which other
     /// leaders know too.
+    #[deprecated = "RN:pub:2786459:origin:clock_origin"]
     pub origin: Timestamp,
 }
 
 impl Rules {
     /// The stored form of a deadline.
-    pub(super) fn hold(&self, token: i64, until: Duration) -> Hold {
+    pub(super) fn stored_hold(&self, token: i64, until: Duration) -> Hold {
         Hold { token, until: self.origin.plus_ms(until.as_millis().try_into().unwrap_or(i64::MAX)) }
     }
 
-    /// The inverse of [`Rules::hold`].
-    pub(super) fn end_of(&self, hold: Hold) -> Duration {
+    /// The inverse of [`Rules::stored_hold`].
+    pub(super) fn deadline_of(&self, hold: Hold) -> Duration {
         Duration::from_millis(hold.until.0.saturating_sub(self.origin.0).try_into().unwrap_or(0))
     }
 
@@ -58,22 +64,22 @@ pub enum LastAttempt {
 }
 
 impl LastAttempt {
-    /// The deliveries that the queue counts for a record that is delivered for the `count`th time.
-    /// The count is stored, so a later leader need not know the consumer.
-    pub(super) fn counted(self, count: i16, rules: &Rules) -> i16 {
+    /// The delivery count to store for a record that is delivered for the `count`th time. If a last attempt must not dead-letter the record, the count stays below the limit. It is stored, so a later leader need not know the consumer.
+    pub(super) fn stored_delivery_count(self, count: i16, config: &Rules) -> i16 {
         match self {
             LastAttempt::Counts => count,
-            LastAttempt::Repeats => count.min(rules.deliveries_max - 1),
+            LastAttempt::Repeats => count.min(config.deliveries_max - 1),
         }
     }
 }
 
 /// How many more records one fetch response may take, from all of its queues together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:7209145:Allowance:FetchBudget"]
 pub struct Allowance {
-    pub(super) left: i64,
+    pub(super) remaining: i64,
     pub(super) is_strict: bool,
-    pub(super) is_untouched: bool,
+    pub(super) is_unused: bool,
     pub(super) last_attempt: LastAttempt,
 }
 
@@ -82,9 +88,9 @@ impl Allowance {
     #[must_use]
     pub fn new(records: i64, is_strict: bool) -> Allowance {
         Allowance {
-            left: records,
+            remaining: records,
             is_strict,
-            is_untouched: true,
+            is_unused: true,
             last_attempt: LastAttempt::Counts,
         }
     }
@@ -95,10 +101,11 @@ impl Allowance {
         Allowance { last_attempt, ..self }
     }
 
-    /// How many more records the answer takes.
+    /// How many more records the response takes.
     #[must_use]
+    #[deprecated = "RN:pub:3251345:left:remaining"]
     pub fn left(&self) -> i64 {
-        self.left
+        self.remaining
     }
 }
 
@@ -113,6 +120,7 @@ pub struct Delivery {
 
 /// What a consumer says about records that it holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:4051594:Verdict:AcknowledgeType"]
 pub enum Verdict {
     /// They are processed.
     Accept,
@@ -124,16 +132,19 @@ pub enum Verdict {
     Renew,
 }
 
-/// Records and the verdict on them.
+/// Records and their acknowledgement.
+#[deprecated = "RN:pub:6904172:Settlement:AcknowledgedRange"]
 pub type Settlement = (Range<Offset>, Verdict);
 
 /// A consumer named a record that it does not hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the consumer does not hold the record at offset {0}; its lock may have expired")]
+#[deprecated = "RN:pub:3355896:NotHeld:NotAcquired"]
 pub struct NotHeld(pub Offset);
 
 /// Why records are dead-lettered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:9814963:Cause:DeadLetterCause"]
 pub enum Cause {
     /// A consumer rejected them.
     Rejected,
@@ -156,10 +167,12 @@ pub struct DeadRange {
 
 /// The open records of a queue, counted by their state.
 #[derive(Clone, Copy, Debug, Default)]
+#[deprecated = "RN:pub:898338:Tally:InFlightCounts"]
 pub struct Tally {
-    /// They wait for a consumer, or for earlier records of their lines.
+    /// They wait for a consumer, or for earlier records with their ordering keys.
     pub ready: i64,
     /// A consumer has them.
+    #[deprecated = "RN:pub:1281813:held:acquired"]
     pub held: i64,
     /// They wait for their next delivery.
     pub waiting: i64,
@@ -167,10 +180,11 @@ pub struct Tally {
 
 /// The delivery state of a record that is not done.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:5219828:OpenRecordState:InFlightState"]
 pub enum OpenRecordState {
     /// It waits for a consumer.
     Ready,
-    /// It waits for earlier records of its line.
+    /// It waits for earlier records with its ordering key.
     Blocked,
     /// This consumer has it.
     Held(Holder),
@@ -182,20 +196,23 @@ pub enum OpenRecordState {
 
 /// The state of a part of a queue, for an operator.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[deprecated = "RN:pub:7170376:QueueExcerpt:InFlightSnapshot"]
 pub struct QueueExcerpt {
     /// No record from this offset on was delivered.
     pub end: Offset,
     /// The records below `end` that are not done, in order, with their deliveries so far.
+    #[deprecated = "RN:pub:9073901:open:in_flight"]
     pub open: Vec<(Range<Offset>, i16, OpenRecordState)>,
 }
 
 impl QueueExcerpt {
     /// A record's delivery state, and how often it was delivered. `None` if it is done.
     #[must_use]
+    #[deprecated = "RN:pub:4747650:standing:delivery_state"]
     pub fn standing(&self, offset: Offset) -> Option<(OpenRecordState, i16)> {
-        let run = self.open.get(self.open.partition_point(|it| it.0.end <= offset));
-        match run.filter(|it| it.0.start <= offset) {
-            Some((_, deliveries, standing)) => Some((standing.clone(), *deliveries)),
+        let index = self.open.partition_point(|(offsets, ..)| offsets.end <= offset);
+        match self.open.get(index).filter(|(offsets, ..)| offsets.start <= offset) {
+            Some((_, deliveries, state)) => Some((state.clone(), *deliveries)),
             None => (offset >= self.end).then_some((OpenRecordState::Ready, 0)),
         }
     }
@@ -203,7 +220,7 @@ impl QueueExcerpt {
     /// The first offset that is not done.
     #[must_use]
     pub fn start(&self) -> Offset {
-        self.open.first().map_or(self.end, |it| it.0.start)
+        self.open.first().map_or(self.end, |(offsets, ..)| offsets.start)
     }
 }
 
@@ -241,6 +258,7 @@ impl Lease {
 
 /// Why a lease gets a new deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:5498792:Extension:LeaseExtension"]
 pub enum Extension {
     /// Its consumer is alive. The token stays.
     Renew,
@@ -252,4 +270,4 @@ pub enum Extension {
 }
 
 /// The token of the wait before a retry, after a lease was given back. It outranks that lease.
-pub(super) const RELEASED: i64 = i64::MAX;
+pub(super) const RELEASED_TOKEN: i64 = i64::MAX;

@@ -7,6 +7,7 @@ use records::Cursor;
 
 /// Why bytes cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[deprecated = "RN:pub:5955972:Malformed:MalformedRecord"]
 pub enum Malformed {
     /// The bytes end early, or a length is larger than what is left.
     #[error("the bytes end early")]
@@ -27,20 +28,20 @@ pub enum Malformed {
 
 /// Decodes from the front of a byte slice.
 pub(crate) struct Reader<'a> {
-    left: Cursor<'a>,
+    remaining: Cursor<'a>,
 }
 
 impl<'a> Reader<'a> {
     pub(crate) const fn new(bytes: &'a [u8]) -> Self {
-        Self { left: Cursor(bytes) }
+        Self { remaining: Cursor(bytes) }
     }
 
     pub(crate) fn take(&mut self, len: usize) -> Result<&'a [u8], Malformed> {
-        self.left.take(len).ok_or(Malformed::Truncated)
+        self.remaining.take(len).ok_or(Malformed::Truncated)
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
-        self.left.array().ok_or(Malformed::Truncated)
+        self.remaining.array().ok_or(Malformed::Truncated)
     }
 
     pub(crate) fn i8(&mut self) -> Result<i8, Malformed> {
@@ -65,12 +66,12 @@ impl<'a> Reader<'a> {
 
     /// An unsigned varint of at most five bytes.
     pub(crate) fn varint(&mut self) -> Result<u32, Malformed> {
-        let mut number = 0_u64;
+        let mut value = 0_u64;
         for shift in [0, 7, 14, 21, 28] {
             let [byte] = self.array()?;
-            number |= u64::from(byte & 0x7f) << shift;
+            value |= u64::from(byte & 0x7f) << shift;
             if byte & 0x80 == 0 {
-                return u32::try_from(number).map_err(|_| Malformed::InvalidLength);
+                return u32::try_from(value).map_err(|_| Malformed::InvalidLength);
             }
         }
         Err(Malformed::InvalidLength)
@@ -123,33 +124,33 @@ impl<'a> Reader<'a> {
         self.take(len)
     }
 
-    /// The tagged fields at the end of a flexible structure: tag and bytes of each.
-    pub(crate) fn tagged(
+    /// Reads the tagged fields at the end of a flexible structure, and calls `visit` with the tag and the bytes of each.
+    pub(crate) fn tagged_fields(
         &mut self,
-        mut field: impl FnMut(u32, &'a [u8]) -> Result<(), Malformed>,
+        mut visit: impl FnMut(u32, &'a [u8]) -> Result<(), Malformed>,
     ) -> Result<(), Malformed> {
         for _ in 0..self.varint()? {
             let tag = self.varint()?;
             let len = usize::try_from(self.varint()?).map_err(|_| Malformed::InvalidLength)?;
-            field(tag, self.take(len)?)?;
+            visit(tag, self.take(len)?)?;
         }
         Ok(())
     }
 }
 
 /// Appends an unsigned varint.
-pub(crate) fn put_varint(out: &mut Vec<u8>, mut number: u32) {
-    while number >= 0x80 {
-        out.push(u8::try_from(number & 0x7f).unwrap_or(0) | 0x80);
-        number >>= 7;
+pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u32) {
+    while value >= 0x80 {
+        out.push(u8::try_from(value & 0x7f).unwrap_or(0) | 0x80);
+        value >>= 7;
     }
-    out.push(u8::try_from(number).unwrap_or(0));
+    out.push(u8::try_from(value).unwrap_or(0));
 }
 
 /// Appends a string with a length of two bytes. Requests use the same length, so strings fit. A longer
 /// one is cut between two characters.
 pub(crate) fn put_string(out: &mut Vec<u8>, text: &str) {
-    let text = cut(text);
+    let text = truncate_string(text);
     out.extend_from_slice(&i16::try_from(text.len()).unwrap_or(i16::MAX).to_be_bytes());
     out.extend_from_slice(text.as_bytes());
 }
@@ -164,7 +165,7 @@ pub(crate) fn put_nullable_string(out: &mut Vec<u8>, text: Option<&str>) {
 
 /// Appends a compact string.
 pub(crate) fn put_compact_string(out: &mut Vec<u8>, text: &str) {
-    let text = cut(text);
+    let text = truncate_string(text);
     put_varint(out, u32::try_from(text.len()).unwrap_or(0).saturating_add(1));
     out.extend_from_slice(text.as_bytes());
 }
@@ -181,7 +182,7 @@ pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 /// The longest prefix of `text` that fits a length of two bytes.
-fn cut(text: &str) -> &str {
+fn truncate_string(text: &str) -> &str {
     const MAX: usize = 0x7fff;
     if text.len() <= MAX {
         return text;

@@ -55,10 +55,11 @@ pub fn group_key(group: &str) -> Vec<u8> {
 }
 
 impl GroupMetadata {
-    /// The value, version 3.
+    /// Encodes a classic group as Kafka's `GroupMetadataValue`, version 3.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(64 + self.members.iter().map(member_len).sum::<usize>());
+        let mut out =
+            Vec::with_capacity(64 + self.members.iter().map(member_size_bound).sum::<usize>());
         out.extend_from_slice(&3_i16.to_be_bytes());
         put_string(&mut out, &self.protocol_type);
         out.extend_from_slice(&self.generation.to_be_bytes());
@@ -80,7 +81,7 @@ impl GroupMetadata {
         out
     }
 
-    /// Decodes a value of any version.
+    /// Decodes Kafka's `GroupMetadataValue` of any version.
     ///
     /// # Errors
     /// The version is unknown, or the value is malformed.
@@ -92,10 +93,10 @@ impl GroupMetadata {
         }
 
         let flexible = version >= 4;
-        let protocol_type = string(&mut reader, flexible)?.to_owned();
+        let protocol_type = read_string(&mut reader, flexible)?.to_owned();
         let generation = reader.i32()?;
-        let protocol = nullable_string(&mut reader, flexible)?.map(ToOwned::to_owned);
-        let leader = nullable_string(&mut reader, flexible)?.map(ToOwned::to_owned);
+        let protocol = read_nullable_string(&mut reader, flexible)?.map(ToOwned::to_owned);
+        let leader = read_nullable_string(&mut reader, flexible)?.map(ToOwned::to_owned);
         let state_since = if version >= 2 { Timestamp(reader.i64()?) } else { Timestamp::NONE };
         let count = if flexible {
             reader.compact_len()?.ok_or(Malformed::InvalidLength)?
@@ -108,7 +109,7 @@ impl GroupMetadata {
             .map(|_| decode_member(&mut reader, version))
             .collect::<Result<Vec<_>, _>>()?;
         if flexible {
-            reader.tagged(|_, _| Ok(()))?;
+            reader.tagged_fields(|_, _| Ok(()))?;
         }
         Ok(Self { protocol_type, generation, protocol, leader, state_since, members })
     }
@@ -117,17 +118,17 @@ impl GroupMetadata {
 /// Decodes one member in the stored metadata of a classic group. Without a rebalance timeout, it gets its session timeout.
 fn decode_member(reader: &mut Reader<'_>, version: i16) -> Result<MemberMetadata, Malformed> {
     let flexible = version >= 4;
-    let member_id = string(reader, flexible)?.into();
+    let member_id = read_string(reader, flexible)?.into();
     let instance_id =
-        if version >= 3 { nullable_string(reader, flexible)?.map(Arc::from) } else { None };
-    let client_id = string(reader, flexible)?.into();
-    let client_host = string(reader, flexible)?.into();
+        if version >= 3 { read_nullable_string(reader, flexible)?.map(Arc::from) } else { None };
+    let client_id = read_string(reader, flexible)?.into();
+    let client_host = read_string(reader, flexible)?.into();
     let rebalance_timeout = if version >= 1 { reader.i32()? } else { -1 };
     let session_timeout_ms = reader.i32()?;
-    let subscription = bytes(reader, flexible)?.into();
-    let assignment = bytes(reader, flexible)?.into();
+    let subscription = read_bytes(reader, flexible)?.into();
+    let assignment = read_bytes(reader, flexible)?.into();
     if flexible {
-        reader.tagged(|_, _| Ok(()))?;
+        reader.tagged_fields(|_, _| Ok(()))?;
     }
 
     Ok(MemberMetadata {
@@ -147,23 +148,23 @@ fn decode_member(reader: &mut Reader<'_>, version: i16) -> Result<MemberMetadata
 }
 
 /// An upper bound for the encoded size of a member.
-fn member_len(member: &MemberMetadata) -> usize {
+fn member_size_bound(member: &MemberMetadata) -> usize {
     let instance = member.instance_id.as_ref().map_or(0, |id| id.len());
     let texts = member.member_id.len() + member.client_id.len() + member.client_host.len();
     24 + texts + instance + member.subscription.len() + member.assignment.len()
 }
 
-fn string<'a>(reader: &mut Reader<'a>, flexible: bool) -> Result<&'a str, Malformed> {
+fn read_string<'a>(reader: &mut Reader<'a>, flexible: bool) -> Result<&'a str, Malformed> {
     if flexible { reader.compact_string() } else { reader.string() }
 }
 
-fn nullable_string<'a>(
+fn read_nullable_string<'a>(
     reader: &mut Reader<'a>,
     flexible: bool,
 ) -> Result<Option<&'a str>, Malformed> {
     if flexible { reader.compact_nullable_string() } else { reader.nullable_string() }
 }
 
-fn bytes<'a>(reader: &mut Reader<'a>, flexible: bool) -> Result<&'a [u8], Malformed> {
+fn read_bytes<'a>(reader: &mut Reader<'a>, flexible: bool) -> Result<&'a [u8], Malformed> {
     if flexible { reader.compact_bytes() } else { reader.bytes() }
 }

@@ -14,7 +14,7 @@ use super::cursor::{Malformed, Reader, put_compact_string, put_string, put_varin
 use crate::reply::CommittedOffset;
 use records::{LeaderEpoch, Offset, Timestamp};
 
-const COMMITTED_IN_TAG: u8 = 100;
+const COMMIT_LEADER_EPOCH_TAG: u8 = 100;
 
 /// Identifies a committed offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,8 +38,7 @@ pub fn offset_key(group: &str, topic: &str, partition: i32) -> Vec<u8> {
     out
 }
 
-/// The value of a committed offset: version 4, or version 1 if it has its own expiry time. Version 1
-/// has no fields for the leader epoch and the topic id.
+/// Encodes a committed offset as Kafka's `OffsetCommitValue`: version 4, or version 1 if it has its own expiry time. Version 1 has no fields for the leader epoch and the topic id. Both may get a field of this broker's own, which Kafka skips: the partition's leader epoch at the time of the commit.
 #[must_use]
 pub fn encode_offset(offset: &CommittedOffset) -> Vec<u8> {
     let mut out = Vec::with_capacity(48 + offset.metadata.len());
@@ -47,12 +46,12 @@ pub fn encode_offset(offset: &CommittedOffset) -> Vec<u8> {
     out.extend_from_slice(&version.to_be_bytes());
     out.extend_from_slice(&offset.offset.0.to_be_bytes());
 
-    let is_dated = offset.committed_in != LeaderEpoch::NONE;
+    let has_commit_epoch = offset.committed_in != LeaderEpoch::NONE;
     if let Some(expire) = offset.expire_timestamp {
         put_string(&mut out, &offset.metadata);
         out.extend_from_slice(&offset.commit_timestamp.0.to_be_bytes());
         out.extend_from_slice(&expire.0.to_be_bytes());
-        if is_dated {
+        if has_commit_epoch {
             out.extend(offset.committed_in.0.to_be_bytes());
         }
         return out;
@@ -61,21 +60,21 @@ pub fn encode_offset(offset: &CommittedOffset) -> Vec<u8> {
     out.extend_from_slice(&offset.leader_epoch.0.to_be_bytes());
     put_compact_string(&mut out, &offset.metadata);
     out.extend_from_slice(&offset.commit_timestamp.0.to_be_bytes());
-    put_varint(&mut out, u32::from(offset.topic_id.is_some()) + u32::from(is_dated));
+    put_varint(&mut out, u32::from(offset.topic_id.is_some()) + u32::from(has_commit_epoch));
     if let Some(id) = offset.topic_id {
         // Tag 0, sixteen bytes.
         out.extend([0, 16]);
         out.extend_from_slice(&id);
     }
 
-    if is_dated {
-        out.extend([COMMITTED_IN_TAG, 4]);
+    if has_commit_epoch {
+        out.extend([COMMIT_LEADER_EPOCH_TAG, 4]);
         out.extend(offset.committed_in.0.to_be_bytes());
     }
     out
 }
 
-/// Decodes the value of a committed offset, of any version.
+/// Decodes Kafka's `OffsetCommitValue` of any version, including this broker's own field with the partition's leader epoch at the time of the commit.
 ///
 /// # Errors
 /// The version is unknown, or the value is malformed.
@@ -93,15 +92,16 @@ pub fn decode_offset(bytes: &[u8]) -> Result<CommittedOffset, Malformed> {
     let expire = if version == 1 { Timestamp(reader.i64()?) } else { Timestamp::NONE };
 
     let mut topic_id = None;
-    let mut committed_in = LeaderEpoch::NONE;
+    let mut commit_leader_epoch = LeaderEpoch::NONE;
     if version == 1 {
-        committed_in = reader.i32().map_or(committed_in, LeaderEpoch);
+        // The extra field follows Kafka's last one, if it is there.
+        commit_leader_epoch = reader.i32().map_or(commit_leader_epoch, LeaderEpoch);
     } else if version >= 4 {
-        reader.tagged(|tag, bytes| {
+        reader.tagged_fields(|tag, bytes| {
             if tag == 0 {
                 topic_id = Some(Reader::new(bytes).uuid()?).filter(|id| id != &[0; 16]);
-            } else if tag == u32::from(COMMITTED_IN_TAG) {
-                committed_in = LeaderEpoch(Reader::new(bytes).i32()?);
+            } else if tag == u32::from(COMMIT_LEADER_EPOCH_TAG) {
+                commit_leader_epoch = LeaderEpoch(Reader::new(bytes).i32()?);
             }
             Ok(())
         })?;
@@ -110,7 +110,7 @@ pub fn decode_offset(bytes: &[u8]) -> Result<CommittedOffset, Malformed> {
     Ok(CommittedOffset {
         offset,
         leader_epoch,
-        committed_in,
+        committed_in: commit_leader_epoch,
         metadata: metadata.into(),
         commit_timestamp,
         expire_timestamp: expire.is_some().then_some(expire),

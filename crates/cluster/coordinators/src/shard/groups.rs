@@ -4,10 +4,10 @@ use super::GroupShard;
 use crate::effects::{Effects, Token};
 use crate::error::GroupError;
 use crate::group::Group;
-use crate::group::join::refuse as refuse_join;
+use crate::group::context::Context;
+use crate::group::join::reject_join as refuse_join;
 use crate::group::state::GroupState;
-use crate::group::turn::Context;
-use crate::managed::cluster::View;
+use crate::managed::cluster::ClusterView;
 use crate::managed::kind::Kind;
 use crate::reply::{GroupDescription, GroupReply, LeftMember, ListedGroup};
 use crate::request::{HeartbeatRequest, JoinRequest, LeaveRequest, ListFilter, SyncRequest};
@@ -17,23 +17,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 impl GroupShard {
-    /// Handles JoinGroup: passes it to the classic or managed group, or creates a classic group for a first member.
+    /// Handles JoinGroup: passes it to the classic or managed (server-assigned) group, or creates a classic group for a first member.
     pub(super) fn join(
         &mut self,
         now: Duration,
-        wall: Timestamp,
+        wall_time: Timestamp,
         token: Token,
         request: JoinRequest,
         effects: &mut Effects,
     ) {
-        let has_room = self.has_room_for_group(&request.group_id);
+        let has_capacity = self.has_capacity_for_group(&request.group_id);
         let config = &self.config;
         let timers = &mut self.timers;
-        let context = &mut Context { config, timers, now, wall, effects };
-        let session = Duration::from_millis(u64::try_from(request.session_timeout_ms).unwrap_or(0));
+        let context = &mut Context { config, timers, now, wall_time, effects };
+        let session_timeout =
+            Duration::from_millis(u64::try_from(request.session_timeout_ms).unwrap_or(0));
         let error = if request.group_id.is_empty() {
             Some(GroupError::InvalidGroupId)
-        } else if session < config.session_timeout_min || session > config.session_timeout_max {
+        } else if session_timeout < config.session_timeout_min
+            || session_timeout > config.session_timeout_max
+        {
             Some(GroupError::InvalidSessionTimeout)
         } else {
             None
@@ -44,9 +47,10 @@ impl GroupShard {
 
         if let Some(group) = self.groups.get_mut(request.group_id.as_str()) {
             if let Some(managed) = &mut group.managed {
-                let view = View::of(&*self.cluster, &group.id, managed.kind);
-                if managed.is_empty() && managed.kind != Kind::Share {
-                    group.downgrade(context, &view);
+                let view = ClusterView::for_group(&*self.cluster, &group.id, managed.group_type);
+                // An empty consumer or streams group becomes a classic one for a classic member.
+                if managed.is_empty() && managed.group_type != Kind::Share {
+                    group.downgrade_to_classic(context, &view);
                 }
                 if let Some(managed) = &mut group.managed {
                     let outcome = managed.classic_join(context, &view, request);
@@ -60,18 +64,19 @@ impl GroupShard {
         if !request.member_id.is_empty() {
             return refuse_join(context, token, GroupError::UnknownMemberId, &request.member_id);
         }
-        if !has_room {
+        if !has_capacity {
             return refuse_join(context, token, GroupError::GroupMaxSizeReached, "");
         }
 
-        let mut group = Group::new(request.group_id.as_str().into(), wall);
-        let new_record = group.to_new_record();
+        let mut group = Group::new(request.group_id.as_str().into(), wall_time);
+        let new_record = group.to_initial_record();
         group.join(context, token, request);
-        if !group.has_members() && group.pending.is_empty() {
-            return; // The join was refused, so no group is created.
+        if !group.has_members() && group.pending_members.is_empty() {
+            return; // The join was rejected, so no group is created.
         }
+        // A new group needs a record even if the join has written none.
         if context.effects.records.is_empty() {
-            context.record(new_record);
+            context.append_record(new_record);
         }
         self.add_group(now, group);
     }
@@ -80,21 +85,21 @@ impl GroupShard {
     pub(super) fn sync(
         &mut self,
         now: Duration,
-        wall: Timestamp,
+        wall_time: Timestamp,
         token: Token,
         request: SyncRequest,
         effects: &mut Effects,
     ) {
         let config = &self.config;
         let timers = &mut self.timers;
-        let context = &mut Context { config, timers, now, wall, effects };
+        let context = &mut Context { config, timers, now, wall_time, effects };
         if request.group_id.is_empty() {
             return context.reply(token, GroupReply::Sync(Err(GroupError::InvalidGroupId)));
         }
 
         match self.groups.get_mut(request.group_id.as_str()) {
             Some(Group { id, managed: Some(managed), .. }) => {
-                let view = View::of(&*self.cluster, id, managed.kind);
+                let view = ClusterView::for_group(&*self.cluster, id, managed.group_type);
                 let outcome = managed.classic_sync(context, &view, &request);
                 context.reply(token, GroupReply::Sync(outcome));
             }
@@ -107,7 +112,7 @@ impl GroupShard {
     pub(super) fn heartbeat(
         &mut self,
         now: Duration,
-        wall: Timestamp,
+        wall_time: Timestamp,
         request: &HeartbeatRequest,
         effects: &mut Effects,
     ) -> Result<(), GroupError> {
@@ -117,11 +122,11 @@ impl GroupShard {
 
         let config = &self.config;
         let timers = &mut self.timers;
-        let context = &mut Context { config, timers, now, wall, effects };
+        let context = &mut Context { config, timers, now, wall_time, effects };
         let group = self.groups.get_mut(request.group_id.as_str());
         match group.ok_or(GroupError::UnknownMemberId)? {
             Group { id, managed: Some(managed), .. } => {
-                let view = View::of(&*self.cluster, id, managed.kind);
+                let view = ClusterView::for_group(&*self.cluster, id, managed.group_type);
                 managed.classic_heartbeat(context, &view, request)
             }
             group => group.heartbeat(context, request),
@@ -133,7 +138,7 @@ impl GroupShard {
     pub(super) fn leave(
         &mut self,
         now: Duration,
-        wall: Timestamp,
+        wall_time: Timestamp,
         request: LeaveRequest,
         effects: &mut Effects,
     ) -> Result<Vec<LeftMember>, GroupError> {
@@ -143,7 +148,7 @@ impl GroupShard {
 
         let config = &self.config;
         let timers = &mut self.timers;
-        let context = &mut Context { config, timers, now, wall, effects };
+        let context = &mut Context { config, timers, now, wall_time, effects };
         let group = self.groups.get_mut(request.group_id.as_str());
         let group = group.ok_or(GroupError::UnknownMemberId)?;
         let left = group.leave(context, request.members);
@@ -151,18 +156,21 @@ impl GroupShard {
         Ok(left)
     }
 
-    /// Describes a group for DescribeGroups. A share group, a Streams group or an unknown one is reported as not found, unless it has an
-    /// active member list.
+    /// Describes a group for DescribeGroups. A share group, a streams group or an unknown one is reported as not found, unless it has RocketMQ consumers as members.
     pub(super) fn describe(&self, group_id: String) -> GroupDescription {
         if let Some(member_list) =
-            self.groups.get(group_id.as_str()).and_then(Group::active_member_list)
+            self.groups.get(group_id.as_str()).and_then(Group::active_rocketmq_members)
         {
             return super::member_lists::describe(group_id, member_list);
         }
         match self.groups.get(group_id.as_str()) {
             Some(group @ Group { managed: None, .. }) => group.describe(),
-            Some(Group { managed: Some(managed), .. }) if managed.kind == Kind::Consumer => {
-                managed.describe_as_classic(&View::of(&*self.cluster, &group_id, managed.kind))
+            Some(Group { managed: Some(managed), .. }) if managed.group_type == Kind::Consumer => {
+                managed.describe_as_classic(&ClusterView::for_group(
+                    &*self.cluster,
+                    &group_id,
+                    managed.group_type,
+                ))
             }
             _ => GroupDescription {
                 group_id,
@@ -177,16 +185,19 @@ impl GroupShard {
 
     /// Lists the groups with one of the filter's states and types. An empty list in the filter matches all.
     pub(super) fn list(&self, filter: &ListFilter) -> Vec<ListedGroup> {
-        let matches_filter = |words: &[String], word: &str| {
-            words.is_empty() || words.iter().any(|w| w.eq_ignore_ascii_case(word))
+        let matches_filter = |allowed: &[String], value: &str| {
+            allowed.is_empty() || allowed.iter().any(|entry| entry.eq_ignore_ascii_case(value))
         };
         self.groups
             .values()
             .map(|group| {
                 if filter.has_interests {
-                    ListedGroup { interests: group.interests(), ..group.list() }
+                    ListedGroup {
+                        interests: group.summarize_subscriptions(),
+                        ..group.to_listed_group()
+                    }
                 } else {
-                    group.list()
+                    group.to_listed_group()
                 }
             })
             .filter(|group| {
@@ -208,24 +219,24 @@ impl GroupShard {
         }
         let (removed, _) =
             group.offsets.remove_where(group_id, usize::MAX, &mut effects.records, |_, _| true);
-        self.offsets -= removed;
-        self.unsettled.remove_where(group_id, &mut effects.records, |_, _| true);
-        self.delete_empty(group_id, effects);
+        self.offset_count -= removed;
+        self.pending_offsets.remove_where(group_id, &mut effects.records, |_, _| true);
+        self.delete_empty_group(group_id, effects);
         Ok(())
     }
 
-    /// Removes a group that has neither members nor offsets.
-    pub(super) fn delete_empty(&mut self, group_id: &str, effects: &mut Effects) {
+    /// Removes a group that has neither members nor offsets, and adds the tombstones for all its records.
+    pub(super) fn delete_empty_group(&mut self, group_id: &str, effects: &mut Effects) {
         if let Some(mut group) = self.groups.remove(group_id) {
-            // Write the pending tombstones first. Once the classic record is deleted, a replay would take the records that they
-            // delete for a managed group.
-            effects.records.append(&mut self.leftovers);
-            if let Some(mut member_list) = group.member_list.take() {
-                member_list.sweep(group_id, Duration::MAX, &mut effects.records);
+            // Write the tombstones of unfinished group conversions first. Once the classic record is deleted, a replay would take the records that they delete for a live group.
+            effects.records.append(&mut self.pending_tombstones);
+            if let Some(mut member_list) = group.rocketmq_members.take() {
+                // At the largest time, every RocketMQ member and lock has expired.
+                member_list.remove_expired(group_id, Duration::MAX, &mut effects.records);
                 self.timers.cancel(&mut member_list.timer);
             }
             match group.managed.take() {
-                Some(managed) => effects.records.extend(managed.dissolve(&mut self.timers)),
+                Some(managed) => effects.records.extend(managed.into_tombstones(&mut self.timers)),
                 None => effects.records.push(group.to_tombstone()),
             }
             group.cancel_timers(&mut self.timers);

@@ -4,14 +4,14 @@ use super::GroupShard;
 use crate::effects::Effects;
 use crate::error::GroupError;
 use crate::group::Group;
-use crate::group::turn::Context;
+use crate::group::context::Context;
 use crate::limits;
-use crate::managed::cluster::View;
+use crate::managed::cluster::ClusterView;
 use crate::managed::description::Description;
+use crate::managed::error::Refused;
 use crate::managed::group::ManagedGroup;
 use crate::managed::kind::Kind;
 use crate::managed::messages::{Heartbeat, HeartbeatReply};
-use crate::managed::refused::Refused;
 use crate::managed::share_topics::{ShareChange, ShareTopics};
 use crate::queue::keyed;
 use records::Timestamp;
@@ -21,23 +21,27 @@ use std::time::Duration;
 /// The group that a request is for, and whether the request may create it.
 struct GroupLookup<'a> {
     id: &'a str,
-    kind: Kind,
-    creates: bool,
+    group_type: Kind,
+    may_create: bool,
 }
 
 impl GroupShard {
-    /// Validates a heartbeat and passes it to its managed group. A heartbeat that joins may create or convert the group.
+    /// Validates the heartbeat of a member of a consumer, share or streams group, and passes it to that group. A heartbeat that joins may create the group, or convert a classic one.
     pub(super) fn managed_heartbeat(
         &mut self,
         time: (Duration, Timestamp),
         request: &Heartbeat,
         effects: &mut Effects,
     ) -> Result<HeartbeatReply, Refused> {
-        let lookup =
-            GroupLookup { id: &request.group_id, kind: request.kind, creates: request.is_join() };
-        let view = View::of(&*self.cluster, lookup.id, lookup.kind);
-        request.validate(&view.rules)?;
-        if lookup.kind == Kind::Share && !keyed::may_name_group(lookup.id) {
+        let lookup = GroupLookup {
+            id: &request.group_id,
+            group_type: request.kind,
+            may_create: request.is_join(),
+        };
+        let view = ClusterView::for_group(&*self.cluster, lookup.id, lookup.group_type);
+        request.validate(&view.group_config)?;
+        // That byte separates the group id from the key in the names of per-key queues.
+        if lookup.group_type == Kind::Share && !keyed::may_name_group(lookup.id) {
             return Err(GroupError::InvalidGroupId
                 .because("the id of a share group cannot have the byte 0x1F"));
         }
@@ -50,7 +54,7 @@ impl GroupShard {
             return Err(GroupError::UnknownMemberId.into());
         }
 
-        self.change_managed(time, &view, &lookup, effects, |group, context| {
+        self.update_managed_group(time, &view, &lookup, effects, |group, context| {
             group.heartbeat(context, &view, request)
         })
     }
@@ -66,75 +70,81 @@ impl GroupShard {
         if id.is_empty() || id.len() > limits::ID_BYTES_MAX || !keyed::may_name_group(id) {
             return Err(GroupError::InvalidGroupId);
         }
-        let lookup =
-            GroupLookup { id, kind: Kind::Share, creates: matches!(change, ShareChange::Add(_)) };
-        let view = View::of(&*self.cluster, id, lookup.kind);
-        self.change_managed(time, &view, &lookup, effects, |group, context| {
-            group.change_share(context, &view, change)
+        let lookup = GroupLookup {
+            id,
+            group_type: Kind::Share,
+            may_create: matches!(change, ShareChange::Add(_)),
+        };
+        let view = ClusterView::for_group(&*self.cluster, id, lookup.group_type);
+        self.update_managed_group(time, &view, &lookup, effects, |group, context| {
+            group.change_share_topics(context, &view, change)
         })
-        .map_err(|refused| refused.error)
+        .map_err(|rejection| rejection.error)
     }
 
-    /// Describes a consumer, share or Streams group. Fails if the group is missing or of another `kind`.
-    pub(super) fn describe_managed(&self, id: &str, kind: Kind) -> Result<Description, Refused> {
+    /// Describes a consumer, share or streams group. Fails if the group is missing or of another type. A share group also lists the RocketMQ clients that consume its queues.
+    pub(super) fn describe_managed(
+        &self,
+        id: &str,
+        group_type: Kind,
+    ) -> Result<Description, Refused> {
         if id.is_empty() {
             return Err(GroupError::InvalidGroupId.into());
         }
 
-        let group = self.groups.get(id).ok_or_else(|| not_found(id))?;
-        let managed = group
-            .managed
-            .as_ref()
-            .filter(|it| it.kind == kind && group.active_member_list().is_none());
-        let managed = managed.ok_or_else(|| other_type(id, kind))?;
-        let mut description = managed.describe(&View::of(&*self.cluster, id, kind));
-        if kind == Kind::Share
-            && let Some(member_list) = &group.member_list
+        let group = self.groups.get(id).ok_or_else(|| group_not_found(id))?;
+        let managed = group.managed.as_ref().filter(|managed| {
+            managed.group_type == group_type && group.active_rocketmq_members().is_none()
+        });
+        let managed = managed.ok_or_else(|| wrong_group_type(id, group_type))?;
+        let mut description =
+            managed.describe(&ClusterView::for_group(&*self.cluster, id, group_type));
+        if group_type == Kind::Share
+            && let Some(member_list) = &group.rocketmq_members
         {
-            description.members.extend(self.guests(member_list));
+            description.members.extend(self.describe_observers(member_list));
         }
         Ok(description)
     }
 
-    /// Runs `change` on a managed group. If `creates` is set, it first creates the group or converts a classic one. A new group
-    /// is kept only if `change` wrote records.
-    fn change_managed<T>(
+    /// Runs `change` on a managed group (a consumer, share or streams group). If the lookup allows it, this first creates the group or converts a classic one. A new group is kept only if `change` wrote records.
+    fn update_managed_group<T>(
         &mut self,
-        (now, wall): (Duration, Timestamp),
-        view: &View,
-        &GroupLookup { id, kind, creates }: &GroupLookup<'_>,
+        (now, wall_time): (Duration, Timestamp),
+        view: &ClusterView,
+        &GroupLookup { id, group_type, may_create }: &GroupLookup<'_>,
         effects: &mut Effects,
         change: impl FnOnce(&mut ManagedGroup, &mut Context<'_>) -> Result<T, Refused>,
     ) -> Result<T, Refused> {
-        // These tombstones must not follow the records of a new group with the same id.
-        effects.records.append(&mut self.leftovers);
-        let has_room = self.has_room_for_group(id);
+        // The tombstones of unfinished group conversions must not follow the records of a new group with the same id.
+        effects.records.append(&mut self.pending_tombstones);
+        let has_capacity = self.has_capacity_for_group(id);
         let config = &self.config;
         let timers = &mut self.timers;
-        let context = &mut Context { config, timers, now, wall, effects };
+        let context = &mut Context { config, timers, now, wall_time, effects };
 
         if let Some(group) = self.groups.get_mut(id) {
-            if group.managed.is_none() && creates && kind != Kind::Share {
-                group.upgrade(context, view, kind)?;
+            if group.managed.is_none() && may_create && group_type != Kind::Share {
+                group.upgrade_to_managed(context, view, group_type)?;
             }
-            let managed = group.managed.as_mut().filter(|managed| managed.kind == kind);
-            let outcome = change(managed.ok_or_else(|| other_type(id, kind))?, context);
+            let managed = group.managed.as_mut().filter(|managed| managed.group_type == group_type);
+            let outcome = change(managed.ok_or_else(|| wrong_group_type(id, group_type))?, context);
             group.downgrade_if_all_classic(context, &*self.cluster);
             return outcome;
         }
 
-        if !creates {
-            return Err(not_found(id));
+        if !may_create {
+            return Err(group_not_found(id));
         }
-        if !has_room {
+        if !has_capacity {
             return Err(GroupError::GroupMaxSizeReached.because("there are too many groups"));
         }
 
-        let mut group = Group::new(id.into(), wall);
-        let mut managed = ManagedGroup::new(Arc::clone(&group.id), kind);
-        let before = context.effects.records.len();
+        let mut group = Group::new(id.into(), wall_time);
+        let mut managed = ManagedGroup::new(Arc::clone(&group.id), group_type);
+        let records_before = context.effects.records.len();
         let outcome = change(&mut managed, context);
-        if context.effects.records.len() > before {
+        if context.effects.records.len() > records_before {
             group.managed = Some(Box::new(managed));
             self.add_group(now, group);
         }
@@ -142,10 +152,10 @@ impl GroupShard {
     }
 }
 
-fn not_found(id: &str) -> Refused {
+fn group_not_found(id: &str) -> Refused {
     GroupError::GroupIdNotFound.because(format!("Group {id:.1024} not found."))
 }
 
-fn other_type(id: &str, kind: Kind) -> Refused {
+fn wrong_group_type(id: &str, kind: Kind) -> Refused {
     GroupError::GroupIdNotFound.because(format!("Group {id} is not a {} group.", kind.as_str()))
 }

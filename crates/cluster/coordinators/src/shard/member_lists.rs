@@ -9,12 +9,12 @@ use super::GroupShard;
 use crate::effects::Effects;
 use crate::error::GroupError;
 use crate::group::Group;
-use crate::group::state::{CONSUMER, GroupState};
+use crate::group::state::{CONSUMER_PROTOCOL_TYPE, GroupState};
 use crate::limits;
 use crate::managed::description::MemberDescription;
 use crate::managed::kind::Kind;
 use crate::managed::member::{Profile, Source, Unit};
-use crate::member_list::{Answer, Call, Commit, GroupMembers, SWEEP_PERIOD};
+use crate::member_list::{Answer, Call, Commit, MemberRole, RocketMqMembers, SWEEP_PERIOD};
 use crate::reply::{DescribedMember, GroupDescription};
 use crate::request::{CommitOffsets, CommitPartition, CommitTopic, GroupRequest};
 use crate::schema::subscription::{encode_assignment, encode_subscription};
@@ -24,9 +24,8 @@ use crate::timers::TimerKey;
 const PROTOCOL: &str = "rocketmq";
 
 impl GroupShard {
-    /// The error for a Kafka client's join or commit while the group's member list has members. `None` if the request may
-    /// proceed.
-    pub(super) fn refusal_by_member_list(&self, request: &GroupRequest) -> Option<GroupError> {
+    /// The error for a Kafka client's join or commit while RocketMQ consumers are members of the group. `None` if the request may proceed.
+    pub(super) fn rocketmq_conflict_error(&self, request: &GroupRequest) -> Option<GroupError> {
         let error = match request {
             GroupRequest::Join(_) | GroupRequest::ManagedHeartbeat(_) => {
                 GroupError::InconsistentGroupProtocol
@@ -34,73 +33,83 @@ impl GroupShard {
             GroupRequest::CommitOffsets(_) => GroupError::UnknownMemberId,
             _ => return None,
         };
-        self.groups.get(request.group_id()?)?.active_member_list().map(|_| error)
+        self.groups.get(request.group_id()?)?.active_rocketmq_members().map(|_| error)
     }
 
-    /// Handles a call to a group's member list. A member that attends resets what Kafka consumers have left of the group, except
-    /// for the offsets.
-    pub(super) fn call_member_list(
+    /// Handles a request about the RocketMQ consumers of a group. A member that registers resets what Kafka consumers have left of the group, except for the offsets.
+    pub(super) fn handle_member_list_request(
         &mut self,
         now: Duration,
-        wall: Timestamp,
+        wall_time: Timestamp,
         id: &str,
-        call: Call,
+        request: Call,
         effects: &mut Effects,
     ) -> Result<Answer, GroupError> {
         if id.is_empty() || id.len() > limits::ID_BYTES_MAX {
             return Err(GroupError::InvalidGroupId);
         }
 
-        if let Call::Commit(commits) = call {
-            let outcomes = self.commit(now, wall, &commit_request(id, commits), effects);
-            let error = outcomes.iter().flat_map(|it| &it.partitions).find_map(|it| it.error);
+        if let Call::Commit(commits) = request {
+            let outcomes = self.commit(now, wall_time, &commit_request(id, commits), effects);
+            let error = outcomes
+                .iter()
+                .flat_map(|topic| &topic.partitions)
+                .find_map(|partition| partition.error);
             return error.map_or(Ok(Answer::default()), Err);
         }
 
-        self.admit(id, &call, now, wall)?;
+        self.prepare_group_for(id, &request, now, wall_time)?;
         let Some(group) = self.groups.get_mut(id) else { return Ok(Answer::default()) };
-        if matches!(&call, Call::Attend(it) if !it.is_guest) && group.protocol_type.is_some() {
+        if matches!(&request, Call::Attend(registration) if !registration.is_guest)
+            && group.protocol_type.is_some()
+        {
             // Reset the classic state. Otherwise the offsets would expire counting from when the last Kafka consumer left.
-            effects.records.append(&mut self.leftovers);
+            effects.records.append(&mut self.pending_tombstones);
             effects.records.push(group.to_tombstone());
-            group.reset(&mut self.timers, wall);
+            group.reset_classic_state(&mut self.timers, wall_time);
         }
 
-        let outcome = perform(group.member_list.get_or_insert_default(), id, now, call, effects);
+        let outcome = apply_member_list_request(
+            group.rocketmq_members.get_or_insert_default(),
+            id,
+            now,
+            request,
+            effects,
+        );
         self.drop_or_arm_member_list(id, now);
         outcome
     }
 
-    /// Checks that a call may add a member or a lock, and creates the group if it needs one. Fails if the group is a share group
-    /// or has Kafka members. Guests may attend any group that exists.
-    fn admit(
+    /// Checks that a RocketMQ client may add a member or a lock, and creates the group if it needs one. Fails if the group is a share group or has Kafka members. An observer (a consumer of share-group queues) may register in any group that exists.
+    fn prepare_group_for(
         &mut self,
         id: &str,
-        call: &Call,
+        request: &Call,
         now: Duration,
-        wall: Timestamp,
+        wall_time: Timestamp,
     ) -> Result<(), GroupError> {
-        let is_guest = match call {
-            Call::Attend(attendance) => attendance.is_guest,
+        let is_observer = match request {
+            Call::Attend(registration) => registration.is_guest,
             Call::Lock(..) => false,
             _ => return Ok(()),
         };
         match self.groups.get(id) {
             Some(group) => {
-                let is_share = group.managed.as_ref().is_some_and(|it| it.kind == Kind::Share);
-                let fits = is_guest || (!is_share && !group.has_kafka_members());
-                fits.then_some(()).ok_or(GroupError::InconsistentGroupProtocol)
+                let is_share =
+                    group.managed.as_ref().is_some_and(|managed| managed.group_type == Kind::Share);
+                let is_compatible = is_observer || (!is_share && !group.has_kafka_members());
+                is_compatible.then_some(()).ok_or(GroupError::InconsistentGroupProtocol)
             }
-            None if is_guest => Err(GroupError::GroupIdNotFound),
-            None if !self.has_room_for_group(id) => Err(GroupError::GroupMaxSizeReached),
+            None if is_observer => Err(GroupError::GroupIdNotFound),
+            None if !self.has_capacity_for_group(id) => Err(GroupError::GroupMaxSizeReached),
             None => {
-                self.add_group(now, Group::new(id.into(), wall));
+                self.add_group(now, Group::new(id.into(), wall_time));
                 Ok(())
             }
         }
     }
 
-    /// Handles the timer of a group's member list: removes what has expired, and then drops the list or sets its next timer.
+    /// Handles the timer of a group's list of RocketMQ consumers: removes the members and locks that have expired, and then drops the list or sets its next timer.
     pub(super) fn sweep_member_list(
         &mut self,
         id: &str,
@@ -108,21 +117,24 @@ impl GroupShard {
         key: TimerKey,
         effects: &mut Effects,
     ) {
-        if let Some(member_list) = self.groups.get_mut(id).and_then(|it| it.member_list.as_mut())
-            && self.timers.fires(&mut member_list.timer, now, key)
+        if let Some(member_list) =
+            self.groups.get_mut(id).and_then(|group| group.rocketmq_members.as_mut())
+            && self.timers.confirm_due(&mut member_list.timer, now, key)
         {
-            member_list.sweep(id, now, &mut effects.records);
+            member_list.remove_expired(id, now, &mut effects.records);
             self.drop_or_arm_member_list(id, now);
         }
     }
 
-    /// Drops the group's member list if it is empty. Otherwise makes sure that its sweep timer is running.
+    /// Drops the group's list of RocketMQ consumers if it is empty. Otherwise makes sure that its expiry timer is running.
     fn drop_or_arm_member_list(&mut self, id: &str, now: Duration) {
         let Some(group) = self.groups.get_mut(id) else { return };
-        if let Some(mut unused) = group.member_list.take_if(|it| it.is_unused()) {
+        if let Some(mut unused) = group.rocketmq_members.take_if(|list| list.is_unused()) {
             self.timers.cancel(&mut unused.timer);
         }
-        if let Some(member_list) = group.member_list.as_mut().filter(|it| !it.timer.is_armed()) {
+        if let Some(member_list) =
+            group.rocketmq_members.as_mut().filter(|list| !list.timer.is_armed())
+        {
             self.timers.arm(&mut member_list.timer, now + SWEEP_PERIOD, || TimerKey::MemberList {
                 group: group.id.clone(),
             });
@@ -130,38 +142,40 @@ impl GroupShard {
     }
 }
 
-/// Applies a call to a member list, and builds the answer. The caller handles commits.
-fn perform(
-    member_list: &mut GroupMembers,
+/// Applies a request to a group's list of RocketMQ consumers, and builds the response. The caller handles commits.
+fn apply_member_list_request(
+    member_list: &mut RocketMqMembers,
     group: &str,
     now: Duration,
-    call: Call,
+    request: Call,
     effects: &mut Effects,
 ) -> Result<Answer, GroupError> {
     let records = &mut effects.records;
-    let before = member_list.regular_members().count();
-    let mut answer = Answer::default();
-    let is_about_members = matches!(call, Call::Attend(_) | Call::Leave(..));
-    match call {
-        Call::Attend(attendance) => member_list.attend(group, now, attendance, records)?,
+    let count_before = member_list.regular_members().count();
+    let mut response = Answer::default();
+    let is_about_members = matches!(request, Call::Attend(_) | Call::Leave(..));
+    match request {
+        Call::Attend(registration) => member_list.register(group, now, registration, records)?,
         Call::Leave(id, connection) => member_list.leave(group, &id, connection, records),
         Call::Members | Call::Guests => {
-            let selected = member_list.of_kind(call == Call::Guests);
-            answer.members = selected.map(|(member, _)| member.clone()).collect();
+            let role =
+                if request == Call::Guests { MemberRole::Observer } else { MemberRole::Regular };
+            let selected = member_list.with_role(role);
+            response.members = selected.map(|(member, _)| member.clone()).collect();
         }
-        Call::Filters => answer.filters = member_list.filters(),
+        Call::Filters => response.filters = member_list.filters(),
         Call::Lock(client, queues) => {
-            answer.locked = member_list.lock(group, now, &client, queues, records);
+            response.locked = member_list.lock(group, now, &client, queues, records);
         }
         Call::Unlock(client, queues) => member_list.unlock(group, &client, queues, records),
         Call::Commit(_) => {}
     }
 
     if is_about_members {
-        answer.fingerprint = member_list.fingerprint();
-        answer.is_changed = member_list.regular_members().count() != before;
+        response.fingerprint = member_list.fingerprint();
+        response.is_changed = member_list.regular_members().count() != count_before;
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Builds a request that commits offsets for `group` from outside, without a member id or a generation.
@@ -188,36 +202,38 @@ fn commit_request(group: &str, commits: Vec<Commit>) -> CommitOffsets {
     }
 }
 
-/// Describes a member list as if it were a group of Kafka consumers.
-pub(super) fn describe(group_id: String, member_list: &GroupMembers) -> GroupDescription {
-    let members = member_list.present().map(|(member, queues)| DescribedMember {
+/// Describes a group of RocketMQ consumers as if they were Kafka consumers.
+pub(super) fn describe(group_id: String, member_list: &RocketMqMembers) -> GroupDescription {
+    let members = member_list.members_and_observers().map(|(member, queues)| DescribedMember {
         member_id: member.id.clone(),
         instance_id: None,
         client_id: member.id.clone(),
         client_host: member.host.clone(),
-        metadata: encode_subscription(&queues.iter().map(|it| it.0.clone()).collect::<Vec<_>>())
-            .into(),
+        metadata: encode_subscription(
+            &queues.iter().map(|(topic, _)| topic.clone()).collect::<Vec<_>>(),
+        )
+        .into(),
         assignment: encode_assignment(queues).into(),
     });
     GroupDescription {
         group_id,
         error: None,
         state: GroupState::Stable,
-        protocol_type: Some(CONSUMER.into()),
+        protocol_type: Some(CONSUMER_PROTOCOL_TYPE.into()),
         protocol_name: Some(PROTOCOL.into()),
         members: members.collect(),
     }
 }
 
 impl GroupShard {
-    /// Describes the guests of a share group as its members. They have the epoch 0, and do not affect the group's state.
-    pub(super) fn guests<'a>(
+    /// Describes the RocketMQ clients that consume a share group's queues as members of that group. They have the epoch 0, and do not affect the group's state.
+    pub(super) fn describe_observers<'a>(
         &'a self,
-        member_list: &'a GroupMembers,
+        member_list: &'a RocketMqMembers,
     ) -> impl Iterator<Item = MemberDescription> + 'a {
         let topics = self.cluster.topics();
-        member_list.present().map(move |(member, queues)| {
-            let units = |(name, partitions): &(Arc<str>, Vec<i32>)| {
+        member_list.members_and_observers().map(move |(member, queues)| {
+            let to_partitions = |(name, partitions): &(Arc<str>, Vec<i32>)| {
                 let source = Source::Topic(topics.shape(name)?.id);
                 Some(
                     partitions
@@ -230,12 +246,12 @@ impl GroupShard {
             let client_id = member.id.clone();
             let client_host = member.host.clone();
             let mut profile = Profile { client_id, client_host, ..Profile::default() };
-            profile.subscription.names = queues.iter().map(|it| it.0.clone()).collect();
+            profile.subscription.names = queues.iter().map(|(topic, _)| topic.clone()).collect();
             MemberDescription {
                 id: member.id.clone(),
                 epoch: 0,
                 profile,
-                assigned: queues.iter().filter_map(units).flatten().collect(),
+                assigned: queues.iter().filter_map(to_partitions).flatten().collect(),
                 target: [].into(),
                 task_offsets: [].into(),
                 task_end_offsets: [].into(),

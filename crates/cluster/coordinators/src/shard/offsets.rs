@@ -11,44 +11,45 @@
 use super::GroupShard;
 use crate::config::GroupConfig;
 use crate::effects::Effects;
-use crate::effects::record::weight;
+use crate::effects::record::records_size;
 use crate::error::GroupError;
 use crate::group::Group;
+use crate::group::context::Context;
 use crate::group::state::GroupState;
-use crate::group::turn::Context;
 use crate::limits;
 use crate::managed::kind::Kind;
-use crate::offsets::{other_topic, record, tombstone};
+use crate::offsets::{offset_record, offset_tombstone, topic_ids_differ};
 use crate::reply::{CommittedOffset, FetchedPartition, FetchedTopic, PartitionResult, TopicResult};
-use crate::request::{CommitOffsets, CommitPartition, DeleteOffsets, FetchOffsets, commit_refused};
+use crate::request::{
+    CommitOffsets, CommitPartition, DeleteOffsets, FetchOffsets, commit_error_results,
+};
 use crate::timers::TimerKey;
 use records::{LeaderEpoch, ProducerId, Timestamp};
 use std::sync::Arc;
 use std::time::Duration;
 
 impl GroupShard {
-    /// Commits offsets, and returns an outcome for each partition. Refuses the whole request if the sender may not commit or if a
-    /// limit is exceeded. Creates the group for a consumer that does not join.
+    /// Commits offsets, and returns an outcome for each partition. Rejects the whole request if the sender may not commit or if a limit is exceeded. Creates the group for a consumer that does not join.
     pub(super) fn commit(
         &mut self,
         now: Duration,
-        wall: Timestamp,
+        wall_time: Timestamp,
         request: &CommitOffsets,
         effects: &mut Effects,
     ) -> Vec<TopicResult> {
-        if let Err(error) = self.accept_commit(now, wall, request, effects) {
-            return commit_refused(request, error);
+        if let Err(error) = self.validate_commit(now, wall_time, request, effects) {
+            return commit_error_results(request, error);
         }
 
         let group_id = request.group_id.as_str();
         let existing = self.groups.get(group_id);
-        let expire_timestamp = request.retention_ms.map(|ms| wall.plus_ms(ms));
+        let expire_timestamp = request.retention_ms.map(|ms| wall_time.plus_ms(ms));
         let mut commits = Vec::new();
         let topics = self.cluster.topics();
 
         let mut results = Vec::with_capacity(request.topics.len());
         let mut bytes = 0;
-        let mut added = 0;
+        let mut added_count = 0;
         for topic in &request.topics {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for requested in &topic.partitions {
@@ -59,21 +60,26 @@ impl GroupShard {
                     continue;
                 }
 
-                let mut offset = committed(requested, topic.topic_id, wall, expire_timestamp);
+                let mut offset =
+                    to_committed_offset(requested, topic.topic_id, wall_time, expire_timestamp);
                 // A consumer that repeats its commit has read nothing since, and may have missed a recovery. So the offset keeps
                 // the epoch of its first commit.
-                let before = existing.and_then(|it| it.offsets.get(&topic.topic, partition));
-                offset.committed_in = before
-                    .filter(|it| (it.offset, it.topic_id) == (offset.offset, offset.topic_id))
-                    .map(|it| it.committed_in)
+                let previous =
+                    existing.and_then(|group| group.offsets.get(&topic.topic, partition));
+                offset.committed_in = previous
+                    .filter(|stored| {
+                        (stored.offset, stored.topic_id) == (offset.offset, offset.topic_id)
+                    })
+                    .map(|stored| stored.committed_in)
                     .or_else(|| topics.leader_epoch(&topic.topic, partition))
                     .unwrap_or(LeaderEpoch::NONE);
 
-                let record = record(group_id, &topic.topic, partition, &offset);
-                bytes += weight(std::slice::from_ref(&record));
+                let record = offset_record(group_id, &topic.topic, partition, &offset);
+                bytes += records_size(std::slice::from_ref(&record));
                 let is_new = request.transaction.is_some()
-                    || existing.is_none_or(|g| !g.offsets.contains(&topic.topic, partition));
-                added += usize::from(is_new);
+                    || existing
+                        .is_none_or(|group| !group.offsets.contains(&topic.topic, partition));
+                added_count += usize::from(is_new);
                 commits.push((topic.topic.as_str(), partition, offset));
                 effects.records.push(record);
                 partitions.push(PartitionResult { partition, error: None });
@@ -85,11 +91,11 @@ impl GroupShard {
         }
 
         if bytes > self.config.records_bytes_max
-            || !self.has_room_for_offsets(group_id, added)
-            || (existing.is_none() && !self.has_room_for_group(group_id))
+            || !self.has_capacity_for_offsets(group_id, added_count)
+            || (existing.is_none() && !self.has_capacity_for_group(group_id))
         {
             effects.records.clear();
-            return commit_refused(request, GroupError::InvalidCommitOffsetSize);
+            return commit_error_results(request, GroupError::InvalidCommitOffsetSize);
         }
 
         if commits.is_empty() {
@@ -97,7 +103,7 @@ impl GroupShard {
         }
         if existing.is_none() {
             // A simple consumer: its group consists of offsets only.
-            self.add_group(now, Group::new(group_id.into(), wall));
+            self.add_group(now, Group::new(group_id.into(), wall_time));
         }
 
         effects.transaction = request.transaction;
@@ -120,17 +126,18 @@ impl GroupShard {
         let Some(group) = self.groups.get_mut(group_id) else { return };
         match producer {
             Some(producer) => {
-                let place = (Arc::clone(&group.id), topic.into(), partition);
-                self.unsettled.add(producer, place, offset);
+                let group_partition = (Arc::clone(&group.id), topic.into(), partition);
+                self.pending_offsets.add(producer, group_partition, offset);
             }
             None => {
-                self.offsets += usize::from(group.offsets.set(topic, partition, offset));
-                self.unsettled.outdate(group_id, topic, partition);
+                self.offset_count += usize::from(group.offsets.set(topic, partition, offset));
+                // This commit supersedes the earlier ones of transactions that are still open.
+                self.pending_offsets.invalidate(group_id, topic, partition);
             }
         }
     }
 
-    /// Replaces an offset that a recovery of its partition has outdated, unless the group has committed another since.
+    /// Replaces a committed offset that is `outdated`, because its partition has lost records in a recovery. Does nothing if the group has committed another offset since.
     pub fn correct_offset(
         &mut self,
         group_id: &str,
@@ -141,11 +148,11 @@ impl GroupShard {
     ) -> Effects {
         let mut effects = Effects::default();
         // A replay would let this record win over the earlier one of an open transaction.
-        if !self.unsettled.contains(group_id, topic, partition)
+        if !self.pending_offsets.contains(group_id, topic, partition)
             && let Some(group) = self.groups.get_mut(group_id)
             && group.offsets.get(topic, partition) == Some(outdated)
         {
-            effects.records.push(record(group_id, topic, partition, corrected));
+            effects.records.push(offset_record(group_id, topic, partition, corrected));
             group.offsets.set(topic, partition, corrected.clone());
         }
         effects
@@ -153,35 +160,30 @@ impl GroupShard {
 
     /// Applies a transaction marker in this shard's partition: the producer's pending offsets take effect or are dropped.
     pub fn end_transaction(&mut self, producer: ProducerId, is_committed: bool) {
-        for ((group_id, topic, partition), offset) in self.unsettled.settle(producer, is_committed)
+        for ((group_id, topic, partition), offset) in
+            self.pending_offsets.end_transaction(producer, is_committed)
         {
             if let Some(group) = self.groups.get_mut(&group_id) {
-                self.offsets += usize::from(group.offsets.set(&topic, partition, offset));
+                self.offset_count += usize::from(group.offsets.set(&topic, partition, offset));
             }
         }
     }
 
     /// Checks that the sender may commit for the group. For a group that does not exist, only a commit without a generation is
     /// accepted.
-    fn accept_commit(
+    fn validate_commit(
         &mut self,
         now: Duration,
-        wall: Timestamp,
+        wall_time: Timestamp,
         request: &CommitOffsets,
         effects: &mut Effects,
     ) -> Result<(), GroupError> {
         let config = &self.config;
         let timers = &mut self.timers;
-        let context = &mut Context { config, timers, now, wall, effects };
+        let context = &mut Context { config, timers, now, wall_time, effects };
         match self.groups.get_mut(request.group_id.as_str()) {
-            Some(Group { managed: Some(managed), .. }) => managed.accept_commit(request),
-            Some(group) => group.accept_commit(
-                context,
-                &request.member_id,
-                request.instance_id.as_deref(),
-                request.generation,
-                request.transaction.is_some(),
-            ),
+            Some(Group { managed: Some(managed), .. }) => managed.validate_commit(request),
+            Some(group) => group.validate_commit(context, request),
             None if request.generation < 0 => Ok(()),
             None if request.knows_member_epochs => Err(GroupError::GroupIdNotFound),
             None => Err(GroupError::IllegalGeneration),
@@ -193,12 +195,12 @@ impl GroupShard {
         if let Some((member_id, epoch)) = &request.member
             && let Some(Group { managed: Some(managed), .. }) = self.groups.get(&*request.group_id)
         {
-            managed.accept_fetch(member_id, *epoch)?;
+            managed.validate_fetch(member_id, *epoch)?;
         }
 
         let group_id = request.group_id.clone();
-        let may_be_unstable = request.require_stable && self.unsettled.has_group(&group_id);
-        let mut topics = self.fetch_settled(request);
+        let may_be_unstable = request.require_stable && self.pending_offsets.has_group(&group_id);
+        let mut topics = self.fetch_committed(request);
         if !may_be_unstable {
             return Ok(topics);
         }
@@ -206,24 +208,24 @@ impl GroupShard {
         for topic in &mut topics {
             for fetched in &mut topic.partitions {
                 fetched.is_unstable =
-                    self.unsettled.contains(&group_id, &topic.topic, fetched.partition);
+                    self.pending_offsets.contains(&group_id, &topic.topic, fetched.partition);
             }
         }
         Ok(topics)
     }
 
     /// Returns the requested offsets, ignoring open transactions. A group that does not exist has none.
-    fn fetch_settled(&self, request: FetchOffsets) -> Vec<FetchedTopic> {
+    fn fetch_committed(&self, request: FetchOffsets) -> Vec<FetchedTopic> {
         let group = self.groups.get(request.group_id.as_str());
         match (group, request.topics) {
-            (Some(group), Some(topics)) => group.offsets.listed(topics),
-            (Some(group), None) => group.offsets.all(),
+            (Some(group), Some(topics)) => group.offsets.fetch_partitions(topics),
+            (Some(group), None) => group.offsets.fetch_all(),
             (None, Some(topics)) => topics
                 .into_iter()
-                .map(|t| FetchedTopic {
-                    topic: t.topic,
-                    topic_id: t.topic_id,
-                    partitions: t
+                .map(|requested| FetchedTopic {
+                    topic: requested.topic,
+                    topic_id: requested.topic_id,
+                    partitions: requested
                         .partitions
                         .iter()
                         .map(|&partition| FetchedPartition {
@@ -262,10 +264,10 @@ impl GroupShard {
             let to_delete = if error.is_none() { &topic.partitions[..] } else { &[] };
             for &partition in to_delete {
                 let removed = group.offsets.remove(&topic.topic, partition);
-                self.offsets -= usize::from(removed);
-                if removed || self.unsettled.contains(group_id, &topic.topic, partition) {
-                    self.unsettled.outdate(group_id, &topic.topic, partition);
-                    effects.records.push(tombstone(group_id, &topic.topic, partition));
+                self.offset_count -= usize::from(removed);
+                if removed || self.pending_offsets.contains(group_id, &topic.topic, partition) {
+                    self.pending_offsets.invalidate(group_id, &topic.topic, partition);
+                    effects.records.push(offset_tombstone(group_id, &topic.topic, partition));
                 }
             }
 
@@ -283,63 +285,67 @@ impl GroupShard {
 
     /// Removes the offsets of deleted topics. Keeps offsets that were committed under another topic id:
     /// they belong to another topic of the same name.
+    #[deprecated = "RN:pub:1525405:topics_deleted:remove_deleted_topics"]
     pub fn topics_deleted(&mut self, topics: &[(&str, Option<[u8; 16]>)]) -> Effects {
         let mut effects = Effects::default();
         let is_deleted = |name: &str, offset: &CommittedOffset| {
-            topics.iter().any(|&(t, id)| t == name && !other_topic(id, offset.topic_id))
+            topics.iter().any(|&(deleted_name, id)| {
+                deleted_name == name && !topic_ids_differ(id, offset.topic_id)
+            })
         };
         for (group_id, group) in &mut self.groups {
             let records = &mut effects.records;
             let (removed, _) =
                 group.offsets.remove_where(group_id, usize::MAX, records, is_deleted);
-            self.offsets -= removed;
-            self.unsettled.remove_where(group_id, records, is_deleted);
+            self.offset_count -= removed;
+            self.pending_offsets.remove_where(group_id, records, is_deleted);
         }
         effects
     }
 
-    /// Removes a group's expired offsets, and the group itself if it is then empty.
+    /// Removes a group's expired offsets, and the group itself if it is then empty. Otherwise schedules the next check. Offsets stay while a transaction on the group is open, and for topics that are subscribed or mirrored.
     pub(super) fn expire_offsets(
         &mut self,
         now: Duration,
-        wall: Timestamp,
+        wall_time: Timestamp,
         group_id: &Arc<str>,
         effects: &mut Effects,
     ) {
         let Some(group) = self.groups.get_mut(group_id) else { return };
-        let mut unfinished = false;
-        let has_transaction = self.unsettled.has_offsets(group_id);
-        if !has_transaction && let Some(base) = RetentionStart::of(group) {
+        let mut has_more = false;
+        let has_transaction = self.pending_offsets.has_offsets(group_id);
+        if !has_transaction && let Some(retention_start) = RetentionStart::for_group(group) {
             let mut offsets = std::mem::take(&mut group.offsets);
             let topics = self.cluster.topics();
-            let (removed, stopped) = offsets.remove_where(
+            let (removed, reached_limit) = offsets.remove_where(
                 group_id,
                 self.config.records_bytes_max / 2,
                 &mut effects.records,
                 |topic, offset| {
-                    base.is_expired(offset, wall, &self.config)
+                    retention_start.is_expired(offset, wall_time, &self.config)
                         && !group.is_subscribed(topic)
                         && !topics.is_mirrored(topic)
                 },
             );
             group.offsets = offsets;
-            self.offsets -= removed;
-            unfinished = stopped;
+            self.offset_count -= removed;
+            has_more = reached_limit;
         }
 
         let is_unused = group.offsets.is_empty()
-            && group.pending.is_empty()
-            && !group.has_member_list()
+            && group.pending_members.is_empty()
+            && !group.has_rocketmq_members_or_locks()
             && !has_transaction;
 
         // A share group has its positions elsewhere, and stays until it is deleted.
-        let is_share = group.managed.as_ref().is_some_and(|managed| managed.kind == Kind::Share);
+        let is_share =
+            group.managed.as_ref().is_some_and(|managed| managed.group_type == Kind::Share);
         if group.is_empty() && is_unused && !is_share {
-            return self.delete_empty(group_id, effects);
+            return self.delete_empty_group(group_id, effects);
         }
 
         let interval = self.config.offsets_check_interval.max(limits::OFFSETS_CHECK_INTERVAL_MIN);
-        let due = if unfinished { now } else { now.saturating_add(interval) };
+        let due = if has_more { now } else { now.saturating_add(interval) };
         self.timers.arm(&mut group.offsets_timer, due, || TimerKey::Offsets {
             group: Arc::clone(group_id),
         });
@@ -357,11 +363,12 @@ enum RetentionStart {
 }
 
 impl RetentionStart {
-    /// The start for this group; `None` while its offsets do not expire.
-    fn of(group: &Group) -> Option<Self> {
+    /// From when the retention time of this group's offsets counts (KIP-211). `None` while its offsets do not expire. An empty group with server-side assignment (`managed`) counts from when its last member left.
+    fn for_group(group: &Group) -> Option<Self> {
         if let Some(managed) = group.managed.as_ref().filter(|managed| managed.is_empty()) {
             return Some(Self::NotBefore(managed.target_time));
         }
+        // A group that never had members.
         if group.protocol_type.is_none() {
             return Some(Self::Commit);
         }
@@ -369,16 +376,24 @@ impl RetentionStart {
             GroupState::Empty if group.state_since.is_some() => Some(Self::At(group.state_since)),
             // Records before version 2 have no such time.
             GroupState::Empty => Some(Self::Commit),
-            GroupState::Stable if group.uses_consumer_protocol() && group.subscribed.is_some() => {
+            GroupState::Stable
+                if group.uses_consumer_protocol() && group.subscribed_topics.is_some() =>
+            {
                 Some(Self::Commit)
             }
             _ => None,
         }
     }
 
-    fn is_expired(&self, offset: &CommittedOffset, wall: Timestamp, config: &GroupConfig) -> bool {
+    /// Whether `offset` has expired: by its own expiry time if the commit set one, else by the configured retention.
+    fn is_expired(
+        &self,
+        offset: &CommittedOffset,
+        wall_time: Timestamp,
+        config: &GroupConfig,
+    ) -> bool {
         if let Some(expire) = offset.expire_timestamp {
-            return wall >= expire;
+            return wall_time >= expire;
         }
         let since = match self {
             Self::At(since) => *since,
@@ -386,28 +401,28 @@ impl RetentionStart {
             Self::Commit => offset.commit_timestamp,
         };
         let retention = i64::try_from(config.offsets_retention.as_millis()).unwrap_or(i64::MAX);
-        wall.ms_since(since) >= retention
+        wall_time.ms_since(since) >= retention
     }
 }
 
 /// Builds the offset to store for one partition of a commit.
-fn committed(
+fn to_committed_offset(
     partition: &CommitPartition,
     topic_id: Option<[u8; 16]>,
-    wall: Timestamp,
+    wall_time: Timestamp,
     expire_timestamp: Option<Timestamp>,
 ) -> CommittedOffset {
     // A record with its own expiry time has no field for the leader epoch and the topic id. The state
     // must equal what a replay gives, so they are dropped here too.
-    let plain = expire_timestamp.is_none();
+    let has_default_expiry = expire_timestamp.is_none();
     CommittedOffset {
         offset: partition.offset,
-        leader_epoch: if plain { partition.leader_epoch } else { LeaderEpoch::NONE },
+        leader_epoch: if has_default_expiry { partition.leader_epoch } else { LeaderEpoch::NONE },
         committed_in: LeaderEpoch::NONE,
         metadata: partition.metadata.as_str().into(),
-        commit_timestamp: wall,
+        commit_timestamp: wall_time,
         expire_timestamp,
-        topic_id: if plain { topic_id.filter(|id| id != &[0; 16]) } else { None },
+        topic_id: if has_default_expiry { topic_id.filter(|id| id != &[0; 16]) } else { None },
     }
 }
 

@@ -16,11 +16,11 @@ impl GroupShard {
     /// The invariants of all groups, and of what the shard counts over them.
     pub(super) fn check(&self) {
         for group in self.groups.values() {
-            group.check();
+            group.assert_invariants();
             group.managed.iter().for_each(|managed| managed.check());
         }
         let offsets: usize = self.groups.values().map(|g| g.offsets.len()).sum();
-        assert_eq!(self.offsets, offsets, "count of offsets");
+        assert_eq!(self.offset_count, offsets, "count of offsets");
     }
 }
 

@@ -18,12 +18,14 @@ use std::sync::Arc;
 pub struct TransactionEffects {
     /// Records to append, in order.
     pub records: Vec<CoordinatorRecord>,
-    /// Replies to release once `records` are committed; at once if there are no records and no `barrier`.
+    /// Replies to release once `records` are committed; at once if there are no records and `awaits_earlier_appends` is false.
     pub replies: Vec<(Token, TransactionReply)>,
     /// The replies or endings depend on earlier records. Hold them until all earlier appends of this shard
     /// are committed: a partition would take records for a transaction that a crash makes unknown.
+    #[deprecated = "RN:pub:4561277:barrier:awaits_earlier_appends"]
     pub barrier: bool,
     /// Transactions whose markers are to be written.
+    #[deprecated = "RN:pub:6688784:endings:marker_writes"]
     pub endings: Vec<Ending>,
 }
 
@@ -42,8 +44,10 @@ impl TransactionEffects {
 /// [`TransactionRequest::MarkersWritten`](super::TransactionRequest::MarkersWritten). When it replaces the
 /// shard, it forgets the endings of the old one: the new shard gives them again.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:8108098:Ending:MarkerWrite"]
 pub struct Ending {
-    /// Distinguishes the endings of a shard. Older clients use one epoch for many transactions.
+    /// Distinguishes the marker writes of a shard. Older clients use one epoch for many transactions.
+    #[deprecated = "RN:pub:3355506:number:sequence"]
     pub number: u64,
     /// The transactional id.
     pub transactional_id: Arc<str>,
@@ -57,6 +61,7 @@ pub struct Ending {
     pub version: i8,
     /// A recovery may have lost the record that the markers were written. Writing them again could then commit a later
     /// transaction.
+    #[deprecated = "RN:pub:7551133:may_be_over:may_be_complete"]
     pub may_be_over: bool,
     /// See [`EndRequest::starts`](super::EndRequest::starts).
     pub starts: Starts,

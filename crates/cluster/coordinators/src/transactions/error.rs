@@ -1,7 +1,7 @@
 //! Errors of transaction requests. The variants are named after Kafka's error codes, and the front end maps
 //! them one to one. Older versions of a request get `INVALID_PRODUCER_EPOCH` for `ProducerFenced`.
 
-/// Why a transaction request was refused.
+/// Why a transaction request was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, thiserror::Error)]
 pub enum TransactionError {
     /// The shard cannot answer now: its log failed, or the shard is being closed.

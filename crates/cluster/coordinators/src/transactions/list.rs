@@ -3,13 +3,13 @@
 use super::error::TransactionError;
 use super::reply::{ListedTransaction, TransactionDescription, TransactionList};
 use super::request::ListRequest;
-use super::shard::{Entry, TransactionShard};
+use super::shard::{TransactionEntry, TransactionShard};
 use super::state::{Phase, Producer, TransactionState};
 use records::Timestamp;
 use std::sync::Arc;
 
 impl TransactionShard {
-    /// Describes the transaction of an id. While it ends, only the partitions that still lack their marker are listed.
+    /// Describes the transaction of a transactional id. While it is being committed or aborted, only the partitions that still lack their marker are listed.
     pub(super) fn describe(
         &self,
         transactional_id: &str,
@@ -23,12 +23,12 @@ impl TransactionShard {
         let state = &entry.state;
         let partitions = match &state.phase {
             Phase::Ongoing { partitions } => partitions.iter().cloned().collect(),
-            Phase::Ending { .. } => entry.unmarked.iter().cloned().collect(),
+            Phase::Ending { .. } => entry.partitions_without_marker.iter().cloned().collect(),
             Phase::Empty | Phase::Ended { .. } => Vec::new(),
         };
         Ok(TransactionDescription {
             state: state.phase.name(),
-            producer: current(entry),
+            producer: visible_producer(entry),
             timeout_ms: state.timeout_ms,
             started: if state.phase.is_open() { state.started } else { Timestamp::NONE },
             partitions,
@@ -36,10 +36,10 @@ impl TransactionShard {
     }
 
     /// Lists the transactional ids that match all filters of the request, and the state names in it that do not exist.
-    pub(super) fn list(&self, wall: Timestamp, request: ListRequest) -> TransactionList {
+    pub(super) fn list(&self, wall_time: Timestamp, request: ListRequest) -> TransactionList {
         let mut states = Vec::new();
         let mut unknown_states = Vec::new();
-        let all = request.states.is_empty();
+        let matches_any_state = request.states.is_empty();
         for name in request.states {
             match TransactionState::ALL.into_iter().find(|state| state.as_str() == name) {
                 Some(state) => states.push(state),
@@ -47,13 +47,14 @@ impl TransactionShard {
             }
         }
 
-        let matches = |id: &str, entry: &Entry| {
+        let matches = |id: &str, entry: &TransactionEntry| {
             let state = &entry.state;
-            (all || states.contains(&state.phase.name()))
+            (matches_any_state || states.contains(&state.phase.name()))
                 && (request.producer_ids.is_empty()
-                    || request.producer_ids.contains(&current(entry).id))
+                    || request.producer_ids.contains(&visible_producer(entry).id))
                 && (request.duration_ms < 0
-                    || state.phase.is_open() && wall.ms_since(state.started) > request.duration_ms)
+                    || state.phase.is_open()
+                        && wall_time.ms_since(state.started) > request.duration_ms)
                 && request.pattern.as_ref().is_none_or(|pattern| (pattern.0)(id))
         };
 
@@ -63,7 +64,7 @@ impl TransactionShard {
             .filter(|(id, entry)| matches(id, entry))
             .map(|(id, entry)| ListedTransaction {
                 transactional_id: Arc::clone(id),
-                producer_id: current(entry).id,
+                producer_id: visible_producer(entry).id,
                 state: entry.state.phase.name(),
             })
             .collect();
@@ -72,7 +73,7 @@ impl TransactionShard {
 }
 
 /// The producer id and epoch that the partitions know: those of the markers while a transaction is ending.
-fn current(entry: &Entry) -> Producer {
+fn visible_producer(entry: &TransactionEntry) -> Producer {
     match entry.state.phase {
         Phase::Ending { marker, .. } => marker,
         Phase::Empty | Phase::Ongoing { .. } | Phase::Ended { .. } => entry.state.producer,

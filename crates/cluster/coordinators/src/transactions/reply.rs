@@ -62,8 +62,9 @@ pub struct ListedTransaction {
 }
 
 impl TransactionReply {
-    /// Replaces the outcome by `error`, because the records could not be made durable. Keeps errors.
+    /// Replaces a successful outcome by `error`, because the request's records could not be made durable. Any other reply stays.
     #[must_use]
+    #[deprecated = "RN:pub:3239440:replaced_by:into_error"]
     pub fn replaced_by(self, error: TransactionError) -> Self {
         match self {
             Self::Init(Ok(_)) => Self::Init(Err(error)),
@@ -71,13 +72,13 @@ impl TransactionReply {
             Self::End(Ok(_)) => Self::End(Err(error)),
             Self::Describe(Ok(_)) => Self::Describe(Err(error)),
             Self::List(Ok(_)) => Self::List(Err(error)),
-            kept @ (Self::Init(Err(_))
+            unchanged @ (Self::Init(Err(_))
             | Self::AddPartitions(Err(_))
             | Self::End(Err(_))
             | Self::MarkersWritten
             | Self::Describe(Err(_))
             | Self::List(Err(_))
-            | Self::NeedsProducerId) => kept,
+            | Self::NeedsProducerId) => unchanged,
         }
     }
 }

@@ -14,6 +14,7 @@ pub const GATEWAY_PREFIX: &str = "__walser-gateway-";
 
 /// Whether only gateways may use a transactional id.
 #[must_use]
+#[deprecated = "RN:pub:6684933:is_of_gateway:is_gateway_id"]
 pub fn is_of_gateway(transactional_id: &str) -> bool {
     transactional_id.starts_with(GATEWAY_PREFIX)
 }
@@ -46,8 +47,10 @@ pub struct InitRequest {
     /// The coordinator aborts a transaction after this time.
     pub timeout_ms: i32,
     /// From version 3, the client's producer id and epoch so far, if it wants to continue after an error (KIP-360).
+    #[deprecated = "RN:pub:4026265:known:current_producer"]
     pub known: Option<Producer>,
     /// An unused producer id, after [`TransactionReply::NeedsProducerId`].
+    #[deprecated = "RN:pub:9454606:fresh:unused_producer_id"]
     pub fresh: Option<ProducerId>,
 }
 
@@ -68,6 +71,7 @@ pub struct AddPartitionsRequest {
     pub verify_only: bool,
     /// The partitions that have had an unclean election, each with a checksum of its last such election. The driver fills this
     /// in.
+    #[deprecated = "RN:pub:1642491:losses:unclean_elections"]
     pub losses: Vec<(TopicPartition, u32)>,
 }
 
@@ -85,10 +89,11 @@ pub struct EndRequest {
     /// For a commit before version 2: where the open transaction starts in each partition, as the leaders report it. The driver
     /// fills this in.
     pub starts: Starts,
-    /// The transaction that the driver has checked, by `TransactionShard::mark_of`. The check takes time, in which the client
-    /// can repeat its commit and begin another transaction.
+    /// The transaction that the driver has checked, by `TransactionShard::transaction_token`. The check takes time, in which the client can repeat its commit and begin another transaction.
+    #[deprecated = "RN:pub:9030420:checked:checked_transaction"]
     pub checked: Option<(u64, records::Timestamp)>,
     /// An unused producer id, after [`TransactionReply::NeedsProducerId`].
+    #[deprecated = "RN:pub:5010239:fresh:unused_producer_id"]
     pub fresh: Option<ProducerId>,
 }
 
@@ -97,7 +102,8 @@ pub struct EndRequest {
 pub struct MarkersWritten {
     /// The transactional id.
     pub transactional_id: Arc<str>,
-    /// The number of the ending.
+    /// The sequence of the marker write.
+    #[deprecated = "RN:pub:8083890:ending:write_sequence"]
     pub ending: u64,
     /// The partitions.
     pub partitions: Vec<TopicPartition>,
@@ -131,17 +137,18 @@ impl TransactionRequest {
     #[must_use]
     pub fn transactional_id(&self) -> Option<&str> {
         match self {
-            Self::Init(r) => Some(&r.transactional_id),
-            Self::AddPartitions(r) => Some(&r.transactional_id),
-            Self::End(r) => Some(&r.transactional_id),
-            Self::MarkersWritten(r) => Some(&r.transactional_id),
+            Self::Init(request) => Some(&request.transactional_id),
+            Self::AddPartitions(request) => Some(&request.transactional_id),
+            Self::End(request) => Some(&request.transactional_id),
+            Self::MarkersWritten(request) => Some(&request.transactional_id),
             Self::Describe { transactional_id } => Some(transactional_id),
             Self::List(_) => None,
         }
     }
 
-    /// The reply that refuses the request with `error`. Drivers use it while they have no shard.
+    /// The reply that rejects the request with `error`. It is also used while the coordinator is loading or closed.
     #[must_use]
+    #[deprecated = "RN:pub:4467078:refuse:error_reply"]
     pub fn refuse(&self, error: TransactionError) -> TransactionReply {
         match self {
             Self::Init(_) => TransactionReply::Init(Err(error)),

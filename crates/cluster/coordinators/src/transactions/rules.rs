@@ -22,6 +22,13 @@ impl From<TransactionError> for Rejection {
     }
 }
 
+/// How a transaction ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Commit,
+    Abort,
+}
+
 /// What an accepted request leads to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Decision {
@@ -33,79 +40,93 @@ pub(super) enum Decision {
     Retry(State),
 }
 
-/// The first state of a transactional id. The client may know an older producer id, as ids expire.
-pub(super) fn create(
-    known: Option<Producer>,
+/// The first state of a transactional id, which gets the producer id `unused_id`. The client may have sent an older producer id, as transactional ids expire.
+pub(super) fn initial_state(
+    client_producer: Option<Producer>,
     timeout_ms: i32,
-    fresh: Option<ProducerId>,
-    wall: Timestamp,
+    unused_id: Option<ProducerId>,
+    wall_time: Timestamp,
 ) -> Result<State, Rejection> {
     Ok(State {
-        producer: first(fresh)?,
-        previous: known,
+        producer: new_producer(unused_id)?,
+        previous: client_producer,
         timeout_ms,
         phase: Phase::Empty,
         started: Timestamp::NONE,
         losses: 0,
-        updated: wall,
+        updated: wall_time,
         version: 0,
     })
 }
 
 impl State {
-    /// Handles InitProducerId: a new client takes over the transactional id (`known` is `None`), or its client continues after an
-    /// error. An open transaction is aborted first, and the client has to retry.
+    /// Handles InitProducerId: a new client takes over the transactional id (`client_producer` is `None`), or its client continues after an error (KIP-360). An open transaction is aborted first, and the client has to retry. `unused_id` is needed only if the epochs are exhausted.
     pub(super) fn init(
         &self,
-        known: Option<Producer>,
+        client_producer: Option<Producer>,
         timeout_ms: i32,
-        fresh: Option<ProducerId>,
-        wall: Timestamp,
+        unused_id: Option<ProducerId>,
+        wall_time: Timestamp,
     ) -> Result<Decision, Rejection> {
-        let repeated = known.is_some() && known == self.previous;
-        if !repeated && known.is_some_and(|known| known != self.producer) {
+        let is_retry = client_producer.is_some() && client_producer == self.previous;
+        if !is_retry
+            && client_producer.is_some_and(|client_producer| client_producer != self.producer)
+        {
             return Err(TransactionError::ProducerFenced.into());
         }
 
         match self.phase {
             Phase::Ending { .. } => return Err(TransactionError::ConcurrentTransactions.into()),
-            // Without `known`, the producer of the transaction is fenced for good.
-            Phase::Ongoing { .. } => return Ok(Decision::Retry(self.aborted(known, wall))),
+            // Without `client_producer`, the producer of the transaction is fenced for good.
+            Phase::Ongoing { .. } => {
+                return Ok(Decision::Retry(self.force_abort(client_producer, wall_time)));
+            }
             Phase::Empty | Phase::Ended { .. } => {}
         }
 
-        let producer = if repeated { self.held(fresh)? } else { self.successor(fresh)? };
-        let state = self.with(Phase::Empty, wall);
+        let producer = if is_retry {
+            self.current_or_new_producer(unused_id)?
+        } else {
+            self.bumped_or_new_producer(unused_id)?
+        };
+        let state = self.with_phase(Phase::Empty, wall_time);
         let started = Timestamp::NONE;
-        Ok(Decision::Change(Self { producer, previous: known, timeout_ms, started, ..state }))
+        Ok(Decision::Change(Self {
+            producer,
+            previous: client_producer,
+            timeout_ms,
+            started,
+            ..state
+        }))
     }
 
-    /// Adds partitions, and begins a transaction if none is open. `None`: the transaction has all of them.
-    pub(super) fn add(
+    /// Returns the state with `partitions` added to the sender's transaction, which begins if none is open. `None` if the transaction has all of them already.
+    pub(super) fn add_partitions(
         &self,
         sender: Producer,
         partitions: Vec<TopicPartition>,
         version: i8,
-        wall: Timestamp,
+        wall_time: Timestamp,
     ) -> Result<Option<Self>, TransactionError> {
         self.check_sender(sender)?;
-        let (mut all, started) = match &self.phase {
+        let (mut transaction_partitions, started) = match &self.phase {
             Phase::Ending { .. } => return Err(TransactionError::ConcurrentTransactions),
             Phase::Ongoing { partitions } => (partitions.clone(), self.started),
-            Phase::Empty | Phase::Ended { .. } => (BTreeSet::new(), wall),
+            Phase::Empty | Phase::Ended { .. } => (BTreeSet::new(), wall_time),
         };
-        let before = all.len();
-        all.extend(partitions);
-        if all.len() == before {
+        let count_before = transaction_partitions.len();
+        transaction_partitions.extend(partitions);
+        if transaction_partitions.len() == count_before {
             return Ok(None);
         }
 
-        let state = self.with(Phase::Ongoing { partitions: all }, wall);
+        let state =
+            self.with_phase(Phase::Ongoing { partitions: transaction_partitions }, wall_time);
         Ok(Some(Self { previous: None, started, version, ..state }))
     }
 
     /// The partitions that are not in the sender's open transaction.
-    pub(super) fn missing(
+    pub(super) fn missing_partitions(
         &self,
         sender: Producer,
         mut partitions: Vec<TopicPartition>,
@@ -113,50 +134,59 @@ impl State {
         self.check_sender(sender)?;
         match &self.phase {
             Phase::Ending { .. } => return Err(TransactionError::ConcurrentTransactions),
-            Phase::Ongoing { partitions: all } => partitions.retain(|p| !all.contains(p)),
+            Phase::Ongoing { partitions: transaction_partitions } => {
+                partitions.retain(|partition| !transaction_partitions.contains(partition));
+            }
             Phase::Empty | Phase::Ended { .. } => {}
         }
         Ok(partitions)
     }
 
-    /// Handles EndTxn: commits or aborts the sender's transaction. From transaction version 2, this also raises the epoch.
+    /// Handles EndTxn: commits or aborts the sender's transaction. From transaction version 2, this also bumps the epoch. `unused_id` is needed only if the epochs are exhausted.
     pub(super) fn end(
         &self,
         sender: Producer,
-        commit: bool,
+        outcome: Outcome,
         version: i8,
-        fresh: Option<ProducerId>,
-        wall: Timestamp,
+        unused_id: Option<ProducerId>,
+        wall_time: Timestamp,
     ) -> Result<Decision, Rejection> {
-        let raises_epoch = version >= 2;
-        if raises_epoch && Some(sender) == self.previous {
-            return self.end_again(commit, fresh, wall);
+        let commit = outcome == Outcome::Commit;
+        let bumps_epoch = version >= 2;
+        if bumps_epoch && Some(sender) == self.previous {
+            return self.retry_end(outcome, unused_id, wall_time);
         }
 
         self.check_sender(sender)?;
         match &self.phase {
-            Phase::Ongoing { .. } if raises_epoch => {
-                let producer = self.successor(fresh)?;
-                let state = self.ending(commit, sender.raised(), version, wall);
+            Phase::Ongoing { .. } if bumps_epoch => {
+                let producer = self.bumped_or_new_producer(unused_id)?;
+                let state = self.prepare_end(outcome, sender.raised(), version, wall_time);
                 Ok(Decision::Change(Self { producer, previous: Some(sender), ..state }))
             }
             Phase::Ongoing { .. } => {
-                Ok(Decision::Change(self.ending(commit, sender, version, wall)))
+                Ok(Decision::Change(self.prepare_end(outcome, sender, version, wall_time)))
             }
             // The client has begun its next transaction, and no partition of it was added yet.
-            Phase::Ending { .. } if raises_epoch => {
+            Phase::Ending { .. } if bumps_epoch => {
                 Err(TransactionError::ConcurrentTransactions.into())
             }
             // Records may be under way that would begin the transaction. The new epoch fences them.
-            Phase::Empty | Phase::Ended { .. } if raises_epoch && !commit => {
-                let producer = self.successor(fresh)?;
-                let state = self.with(Phase::Ended { committed: false }, wall);
+            Phase::Empty | Phase::Ended { .. } if bumps_epoch && !commit => {
+                let producer = self.bumped_or_new_producer(unused_id)?;
+                let state = self.with_phase(Phase::Ended { committed: false }, wall_time);
                 let previous = Some(sender);
-                Ok(Decision::Change(Self { producer, previous, started: wall, version, ..state }))
+                Ok(Decision::Change(Self {
+                    producer,
+                    previous,
+                    started: wall_time,
+                    version,
+                    ..state
+                }))
             }
-            // The client did not get the answer.
+            // The client did not get the response.
             Phase::Ending { committed, .. } | Phase::Ended { committed }
-                if !raises_epoch && *committed == commit =>
+                if !bumps_epoch && *committed == commit =>
             {
                 Ok(Decision::Keep)
             }
@@ -166,21 +196,21 @@ impl State {
         }
     }
 
-    /// The producer ends a transaction that is being ended or is over: the answer was lost, or the transaction
-    /// timed out.
-    fn end_again(
+    /// Handles an EndTxn that still has the producer's previous epoch: the response was lost, or the transaction timed out. It succeeds only if it asks for the outcome that the transaction has.
+    fn retry_end(
         &self,
-        commit: bool,
-        fresh: Option<ProducerId>,
-        wall: Timestamp,
+        outcome: Outcome,
+        unused_id: Option<ProducerId>,
+        wall_time: Timestamp,
     ) -> Result<Decision, Rejection> {
+        let commit = outcome == Outcome::Commit;
         match self.phase {
             Phase::Ending { committed, .. } | Phase::Ended { committed } if committed == commit => {
-                let producer = self.held(fresh)?;
+                let producer = self.current_or_new_producer(unused_id)?;
                 if producer == self.producer {
                     return Ok(Decision::Keep);
                 }
-                let state = self.with(self.phase.clone(), wall);
+                let state = self.with_phase(self.phase.clone(), wall_time);
                 Ok(Decision::Change(Self { producer, ..state }))
             }
             Phase::Ending { committed: true, .. } | Phase::Ended { committed: true } => {
@@ -193,58 +223,65 @@ impl State {
         }
     }
 
-    /// Aborts the open transaction without a request of its producer. `owner` is the producer if it may go on.
-    pub(super) fn aborted(&self, owner: Option<Producer>, wall: Timestamp) -> Self {
+    /// Returns the state in which the coordinator aborts the open transaction under a bumped epoch, without a request of its producer. `owner` is that producer if it may continue afterwards.
+    pub(super) fn force_abort(&self, owner: Option<Producer>, wall_time: Timestamp) -> Self {
         let marker = self.producer.raised();
         // Kafka may leave a transaction with the largest epoch. Partitions take an equal one in version 1.
         let version = if marker == self.producer { 1 } else { 2 };
-        let state = self.ending(false, marker, version, wall);
+        let state = self.prepare_end(Outcome::Abort, marker, version, wall_time);
         Self { producer: marker, previous: owner, ..state }
     }
 
-    /// Returns the state to continue with after a recovery has lost later states. Their epochs are unknown, so this takes the
-    /// largest epoch: every client is fenced, and the next one gets a new producer id. An open transaction may lack partitions,
-    /// and is aborted.
-    pub(super) fn fenced(&self, wall: Timestamp) -> Self {
+    /// Returns the state to continue with after an unclean election has lost later states. Their epochs are unknown, so this takes the largest epoch: every client is fenced, and the next one gets a new producer id. An open transaction may lack partitions, and is aborted.
+    pub(super) fn fence_all(&self, wall_time: Timestamp) -> Self {
         let producer = Producer { epoch: ProducerEpoch(i16::MAX), ..self.producer };
         let state = match self.phase {
-            Phase::Ongoing { .. } => self.ending(false, producer, 1, wall),
+            // Abort, with markers of transaction version 1.
+            Phase::Ongoing { .. } => self.prepare_end(Outcome::Abort, producer, 1, wall_time),
             // A transaction that already has an outcome keeps it.
             Phase::Ending { .. } => self.clone(),
-            _ => self.with(self.phase.clone(), wall),
+            _ => self.with_phase(self.phase.clone(), wall_time),
         };
         Self { producer, previous: None, ..state }
     }
 
     /// A copy of this state that also knows where the transaction that it commits starts in each partition.
-    pub(super) fn with_starts(&self, mut known: Starts) -> Self {
+    pub(super) fn with_starts(&self, mut known_starts: Starts) -> Self {
         let mut state = self.clone();
         if let Phase::Ending { committed: true, partitions, starts, .. } = &mut state.phase {
-            known.retain(|partition, _| partitions.contains(partition));
-            *starts = known;
+            known_starts.retain(|partition, _| partitions.contains(partition));
+            *starts = known_starts;
         }
         state
     }
 
     /// Returns the state once every partition has its marker.
-    pub(super) fn complete(&self, wall: Timestamp) -> Self {
+    pub(super) fn complete(&self, wall_time: Timestamp) -> Self {
         let committed = matches!(self.phase, Phase::Ending { committed: true, .. });
-        self.with(Phase::Ended { committed }, wall)
+        self.with_phase(Phase::Ended { committed }, wall_time)
     }
 
-    /// Gives the open transaction its outcome.
-    fn ending(&self, committed: bool, marker: Producer, version: i8, wall: Timestamp) -> Self {
+    /// Returns the state in which the open transaction has its outcome, and waits for its markers. They are written under the producer id and epoch `marker`.
+    fn prepare_end(
+        &self,
+        outcome: Outcome,
+        marker: Producer,
+        version: i8,
+        wall_time: Timestamp,
+    ) -> Self {
         let partitions = match &self.phase {
             Phase::Ongoing { partitions } => partitions.clone(),
             Phase::Empty | Phase::Ending { .. } | Phase::Ended { .. } => BTreeSet::new(),
         };
+        let committed = outcome == Outcome::Commit;
         let starts = Starts::new();
-        let state = self.with(Phase::Ending { committed, marker, partitions, starts }, wall);
+        let state =
+            self.with_phase(Phase::Ending { committed, marker, partitions, starts }, wall_time);
         Self { version, ..state }
     }
 
-    /// The state in another phase.
-    fn with(&self, phase: Phase, wall: Timestamp) -> Self {
+    /// A copy of this transaction state in another phase, updated at `wall_time`. The checksum of unclean elections is reset.
+    fn with_phase(&self, phase: Phase, wall_time: Timestamp) -> Self {
         Self {
             producer: self.producer,
             previous: self.previous,
@@ -252,11 +289,12 @@ impl State {
             phase,
             started: self.started,
             losses: 0,
-            updated: wall,
+            updated: wall_time,
             version: self.version,
         }
     }
 
+    /// Checks that a request has the current producer id and epoch. An exhausted epoch belongs to no client.
     fn check_sender(&self, sender: Producer) -> Result<(), TransactionError> {
         if sender.id != self.producer.id {
             Err(TransactionError::InvalidProducerIdMapping)
@@ -267,21 +305,23 @@ impl State {
         }
     }
 
-    /// The current producer id and epoch, for a client that repeats a request. If a timeout has exhausted the epochs, it is the
-    /// `fresh` id.
-    fn held(&self, fresh: Option<ProducerId>) -> Result<Producer, Rejection> {
-        if self.producer.is_exhausted() { first(fresh) } else { Ok(self.producer) }
+    /// The current producer id and epoch, for a client that repeats a request. If a timeout has exhausted the epochs, it is `unused_id`.
+    fn current_or_new_producer(
+        &self,
+        unused_id: Option<ProducerId>,
+    ) -> Result<Producer, Rejection> {
+        if self.producer.is_exhausted() { new_producer(unused_id) } else { Ok(self.producer) }
     }
 
-    /// The producer id with its next epoch, or the `fresh` id if the epochs are exhausted.
-    fn successor(&self, fresh: Option<ProducerId>) -> Result<Producer, Rejection> {
-        let raised = self.producer.raised();
-        if raised.is_exhausted() { first(fresh) } else { Ok(raised) }
+    /// The producer id with its next epoch, or `unused_id` if the epochs are exhausted.
+    fn bumped_or_new_producer(&self, unused_id: Option<ProducerId>) -> Result<Producer, Rejection> {
+        let bumped = self.producer.raised();
+        if bumped.is_exhausted() { new_producer(unused_id) } else { Ok(bumped) }
     }
 }
 
-/// The unused producer id `fresh` with epoch 0. Asks the driver for an id if there is none.
-fn first(fresh: Option<ProducerId>) -> Result<Producer, Rejection> {
-    let id = fresh.ok_or(Rejection::NeedsProducerId)?;
+/// The producer id `unused_id` with epoch 0. Asks the driver for an id if there is none.
+fn new_producer(unused_id: Option<ProducerId>) -> Result<Producer, Rejection> {
+    let id = unused_id.ok_or(Rejection::NeedsProducerId)?;
     Ok(Producer { id, epoch: ProducerEpoch(0) })
 }

@@ -24,13 +24,13 @@ use records::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-const PREVIOUS_ID: u32 = 0;
-const NEXT_ID: u32 = 1;
-const CLIENT_VERSION: u32 = 2;
-const NEXT_EPOCH: u32 = 3;
-const PREVIOUS_EPOCH: u32 = 1_000;
-const STARTS: u32 = 1_001;
-const LOSSES: u32 = 1_002;
+const TAG_PREVIOUS_ID: u32 = 0;
+const TAG_NEXT_ID: u32 = 1;
+const TAG_CLIENT_VERSION: u32 = 2;
+const TAG_NEXT_EPOCH: u32 = 3;
+const TAG_PREVIOUS_EPOCH: u32 = 1_000;
+const TAG_START_OFFSETS: u32 = 1_001;
+const TAG_ELECTION_CHECKSUM: u32 = 1_002;
 
 /// A decoded key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub enum Key {
     Unknown(i16),
 }
 
-/// Decodes a key.
+/// Decodes the key of a record in `__transaction_state`.
 ///
 /// # Errors
 /// The key has a known version and is malformed.
@@ -62,7 +62,7 @@ pub fn encode_key(transactional_id: &str) -> Vec<u8> {
     out
 }
 
-/// The value of a transactional id, version 1.
+/// Encodes the state of a transactional id as Kafka's `TransactionLogValue`, version 1. While a transaction is being ended, the main fields have the producer id and epoch of its markers, and tagged fields have those of the client.
 #[must_use]
 pub fn encode(state: &State) -> Vec<u8> {
     let no_partitions = BTreeSet::new();
@@ -76,7 +76,7 @@ pub fn encode(state: &State) -> Vec<u8> {
     out.extend_from_slice(&producer.id.0.to_be_bytes());
     out.extend_from_slice(&producer.epoch.0.to_be_bytes());
     out.extend_from_slice(&state.timeout_ms.to_be_bytes());
-    out.push(status(state.phase.name()));
+    out.push(status_code(state.phase.name()));
     match state.phase {
         Phase::Empty => put_varint(&mut out, 0), // null, as Kafka writes it
         _ => put_partitions(&mut out, partitions),
@@ -84,25 +84,35 @@ pub fn encode(state: &State) -> Vec<u8> {
 
     out.extend_from_slice(&state.updated.0.to_be_bytes());
     out.extend_from_slice(&state.started.0.to_be_bytes());
-    let next = (producer.id != state.producer.id).then_some(state.producer.id.0);
-    let next_epoch = (next.is_none() && producer != state.producer).then_some(state.producer.epoch);
-    let version = Some(state.version).filter(|v| *v != 0);
+    let next_id = (producer.id != state.producer.id).then_some(state.producer.id.0);
+    let next_epoch =
+        (next_id.is_none() && producer != state.producer).then_some(state.producer.epoch);
+    let version = Some(state.version).filter(|client_version| *client_version != 0);
     put_tagged(
         &mut out,
         &[
-            (PREVIOUS_ID, state.previous.map(|p| p.id.0.to_be_bytes().to_vec())),
-            (NEXT_ID, next.map(|id| id.to_be_bytes().to_vec())),
-            (CLIENT_VERSION, version.map(|v| i16::from(v).to_be_bytes().to_vec())),
-            (NEXT_EPOCH, next_epoch.map(|epoch| epoch.0.to_be_bytes().to_vec())),
-            (PREVIOUS_EPOCH, state.previous.map(|p| p.epoch.0.to_be_bytes().to_vec())),
-            (STARTS, encode_starts(&state.phase)),
-            (LOSSES, (state.losses != 0).then(|| state.losses.to_be_bytes().to_vec())),
+            (TAG_PREVIOUS_ID, state.previous.map(|previous| previous.id.0.to_be_bytes().to_vec())),
+            (TAG_NEXT_ID, next_id.map(|id| id.to_be_bytes().to_vec())),
+            (
+                TAG_CLIENT_VERSION,
+                version.map(|client_version| i16::from(client_version).to_be_bytes().to_vec()),
+            ),
+            (TAG_NEXT_EPOCH, next_epoch.map(|epoch| epoch.0.to_be_bytes().to_vec())),
+            (
+                TAG_PREVIOUS_EPOCH,
+                state.previous.map(|previous| previous.epoch.0.to_be_bytes().to_vec()),
+            ),
+            (TAG_START_OFFSETS, encode_starts(&state.phase)),
+            (
+                TAG_ELECTION_CHECKSUM,
+                (state.losses != 0).then(|| state.losses.to_be_bytes().to_vec()),
+            ),
         ],
     );
     out
 }
 
-/// Encodes the field [`STARTS`]: where the ending transaction starts in each partition. `None` if no start is known.
+/// Encodes the tagged field that says where a transaction that is being ended starts in each partition: an offset and a leader epoch, each -1 if unknown. `None` if no start is known.
 fn encode_starts(phase: &Phase) -> Option<Vec<u8>> {
     let Phase::Ending { partitions, starts, .. } = phase else { return None };
     if starts.is_empty() {
@@ -110,36 +120,39 @@ fn encode_starts(phase: &Phase) -> Option<Vec<u8>> {
     }
 
     let mut out = Vec::new();
-    for start in partitions.iter().map(|it| starts.get(it)) {
-        out.extend_from_slice(&start.map_or(-1, |it| it.offset.0).to_be_bytes());
-        out.extend_from_slice(&start.and_then(|it| it.epoch).map_or(-1, |it| it.0).to_be_bytes());
+    for start in partitions.iter().map(|partition| starts.get(partition)) {
+        out.extend_from_slice(&start.map_or(-1, |start| start.offset.0).to_be_bytes());
+        out.extend_from_slice(
+            &start.and_then(|start| start.epoch).map_or(-1, |epoch| epoch.0).to_be_bytes(),
+        );
     }
-    Some(out).filter(|it| !it.is_empty())
+    Some(out).filter(|bytes| !bytes.is_empty())
 }
 
 /// The number of a state in records.
-fn status(state: TransactionState) -> u8 {
-    let index = TransactionState::ALL.iter().position(|s| *s == state);
+fn status_code(state: TransactionState) -> u8 {
+    let index = TransactionState::ALL.iter().position(|candidate| *candidate == state);
     index.and_then(|index| u8::try_from(index).ok()).unwrap_or_default()
 }
 
-/// Appends partitions, grouped by topic.
+/// Encodes a transaction's partitions, grouped by topic, in Kafka's compact encoding.
 fn put_partitions(out: &mut Vec<u8>, partitions: &BTreeSet<TopicPartition>) {
     let mut topics: Vec<(&str, Vec<i32>)> = Vec::new();
     for (topic, partition) in partitions {
         match topics.last_mut() {
-            Some((last, numbers)) if *last == &**topic => numbers.push(*partition),
+            Some((last_topic, indexes)) if *last_topic == &**topic => indexes.push(*partition),
             _ => topics.push((topic, vec![*partition])),
         }
     }
 
     put_count(out, topics.len());
-    for (topic, numbers) in topics {
+    for (topic, indexes) in topics {
         put_compact_string(out, topic);
-        put_count(out, numbers.len());
-        for number in numbers {
-            out.extend_from_slice(&number.to_be_bytes());
+        put_count(out, indexes.len());
+        for index in indexes {
+            out.extend_from_slice(&index.to_be_bytes());
         }
+        // No tagged fields.
         put_varint(out, 0);
     }
 }
@@ -149,6 +162,7 @@ fn put_count(out: &mut Vec<u8>, count: usize) {
     put_varint(out, u32::try_from(count).unwrap_or(u32::MAX).saturating_add(1));
 }
 
+/// Encodes the tagged fields of a flexible structure, leaving out those that are `None`.
 fn put_tagged(out: &mut Vec<u8>, fields: &[(u32, Option<Vec<u8>>)]) {
     let present = fields.iter().filter_map(|(tag, bytes)| Some((*tag, bytes.as_ref()?)));
     put_varint(out, u32::try_from(present.clone().count()).unwrap_or(0));
@@ -168,10 +182,10 @@ struct DecodedTags {
     next_epoch: Option<i16>,
     version: i16,
     starts: Vec<Option<Start>>,
-    losses: i64,
+    election_checksum: i64,
 }
 
-/// Decodes a value of any version.
+/// Decodes Kafka's `TransactionLogValue` of any version.
 ///
 /// # Errors
 /// The version is unknown, or the value is malformed.
@@ -193,37 +207,36 @@ pub fn decode(bytes: &[u8]) -> Result<State, Malformed> {
     let started = Timestamp(reader.i64()?);
     let mut tagged = DecodedTags::default();
     if flexible {
-        reader.tagged(|tag, bytes| read_tagged(&mut tagged, tag, bytes))?;
+        reader.tagged_fields(|tag, bytes| read_tagged(&mut tagged, tag, bytes))?;
     }
 
-    let recorded = producer(id, epoch)?;
-    let phase = phase(status, recorded, partitions, &tagged.starts);
+    let recorded = decode_producer(id, epoch)?;
+    let phase = decode_phase(status, recorded, partitions, &tagged.starts);
     let producer = match phase {
-        Phase::Ending { .. } | Phase::Ended { .. } => next(recorded, &tagged)?,
+        Phase::Ending { .. } | Phase::Ended { .. } => client_producer(recorded, &tagged)?,
         Phase::Empty | Phase::Ongoing { .. } => recorded,
     };
     Ok(State {
         producer,
-        previous: previous(producer, &phase, &tagged),
+        previous: previous_producer(producer, &phase, &tagged),
         timeout_ms,
         phase,
         started,
-        losses: tagged.losses,
+        losses: tagged.election_checksum,
         updated,
         version: i8::try_from(tagged.version).map_err(|_| Malformed::OutOfRange)?,
     })
 }
 
-fn producer(id: i64, epoch: i16) -> Result<Producer, Malformed> {
+fn decode_producer(id: i64, epoch: i16) -> Result<Producer, Malformed> {
     if id < 0 || epoch < 0 {
         return Err(Malformed::OutOfRange);
     }
     Ok(Producer { id: ProducerId(id), epoch: ProducerEpoch(epoch) })
 }
 
-/// Builds the phase of a decoded record. `marker` is the record's producer, and `starts` has an entry for each partition, in
-/// order.
-fn phase(
+/// Builds the phase of a transaction from its decoded record. `marker` is the record's producer, under which any markers are written. `starts` has the transaction's first offset in each partition, in order.
+fn decode_phase(
     status: TransactionState,
     marker: Producer,
     partitions: BTreeSet<TopicPartition>,
@@ -254,16 +267,16 @@ fn phase(
 }
 
 /// The client's producer id and epoch in a record whose main fields have those of the markers.
-fn next(marker: Producer, tagged: &DecodedTags) -> Result<Producer, Malformed> {
+fn client_producer(marker: Producer, tagged: &DecodedTags) -> Result<Producer, Malformed> {
     match (tagged.next_id, tagged.next_epoch) {
-        (Some(id), epoch) => producer(id, epoch.unwrap_or(0)),
-        (None, Some(epoch)) => producer(marker.id.0, epoch),
+        (Some(id), epoch) => decode_producer(id, epoch.unwrap_or(0)),
+        (None, Some(epoch)) => decode_producer(marker.id.0, epoch),
         (None, None) => Ok(marker),
     }
 }
 
-/// Decodes [`State::previous`]. Kafka stores no previous epoch, so for its records the epoch is derived from the current one.
-fn previous(producer: Producer, phase: &Phase, tagged: &DecodedTags) -> Option<Producer> {
+/// Decodes the producer id and epoch that the client had before the last bump. Kafka stores no previous epoch, so for its records the epoch is derived from the current one, and only after a transaction of version 2 has ended.
+fn previous_producer(producer: Producer, phase: &Phase, tagged: &DecodedTags) -> Option<Producer> {
     let id = ProducerId(tagged.previous_id?);
     let epoch = match tagged.previous_epoch {
         Some(epoch) => ProducerEpoch(epoch),
@@ -271,6 +284,7 @@ fn previous(producer: Producer, phase: &Phase, tagged: &DecodedTags) -> Option<P
             return None;
         }
         None if id == producer.id => ProducerEpoch(producer.epoch.0.checked_sub(1)?),
+        // The producer id has changed, which happens when its epochs are exhausted.
         None => Producer::EPOCH_MAX,
     };
     (epoch.0 >= 0).then_some(Producer { id, epoch })
@@ -289,7 +303,7 @@ fn read_partitions(
             partitions.insert((Arc::clone(&topic), reader.i32()?));
         }
         if flexible {
-            reader.tagged(|_, _| Ok(()))?;
+            reader.tagged_fields(|_, _| Ok(()))?;
         }
     }
     Ok(partitions)
@@ -311,13 +325,14 @@ fn read_count(reader: &mut Reader<'_>, flexible: bool) -> Result<usize, Malforme
 fn read_tagged(tagged: &mut DecodedTags, tag: u32, bytes: &[u8]) -> Result<(), Malformed> {
     let mut reader = Reader::new(bytes);
     match tag {
-        PREVIOUS_ID => tagged.previous_id = Some(reader.i64()?).filter(|id| *id >= 0),
-        NEXT_ID => tagged.next_id = Some(reader.i64()?).filter(|id| *id >= 0),
-        CLIENT_VERSION => tagged.version = reader.i16()?,
-        NEXT_EPOCH => tagged.next_epoch = Some(reader.i16()?).filter(|epoch| *epoch >= 0),
-        PREVIOUS_EPOCH => tagged.previous_epoch = Some(reader.i16()?),
-        LOSSES => tagged.losses = reader.i64()?,
-        STARTS => {
+        TAG_PREVIOUS_ID => tagged.previous_id = Some(reader.i64()?).filter(|id| *id >= 0),
+        TAG_NEXT_ID => tagged.next_id = Some(reader.i64()?).filter(|id| *id >= 0),
+        TAG_CLIENT_VERSION => tagged.version = reader.i16()?,
+        TAG_NEXT_EPOCH => tagged.next_epoch = Some(reader.i16()?).filter(|epoch| *epoch >= 0),
+        TAG_PREVIOUS_EPOCH => tagged.previous_epoch = Some(reader.i16()?),
+        TAG_ELECTION_CHECKSUM => tagged.election_checksum = reader.i64()?,
+        TAG_START_OFFSETS => {
+            // Each entry has an `i64` offset and an `i32` leader epoch.
             for _ in 0..bytes.len() / 12 {
                 let offset = Offset(reader.i64()?);
                 let epoch = reader.i32()?;

@@ -1,9 +1,6 @@
 //! One partition of `__transaction_state`: all transactional ids that hash to it.
 //!
-//! The driver replays the log into a shard, marks it as loaded, and then passes it requests and ticks. The
-//! state changes before the records are committed; replies and endings wait for the records (see
-//! [`TransactionEffects`]). Nothing is undone: when an append fails, the driver closes the shard and replays
-//! the log into a new one.
+//! The driver replays the log into a shard, marks it as loaded, and then passes it requests and ticks. The state changes before the records are committed; replies and marker writes wait for the records (see [`TransactionEffects`]). Nothing is undone: when an append fails, the driver closes the shard and replays the log into a new one.
 //!
 //! Deadlines are monotonic. Only after a replay are they computed from the times of day in the records.
 //!
@@ -20,11 +17,11 @@ use super::request::{
     AddPartitionsRequest, EndRequest, GATEWAY_PREFIX, InitRequest, MarkersWritten,
     TransactionRequest, is_of_gateway,
 };
-use super::rules::{Decision, Rejection, create};
+use super::rules::{Decision, Outcome, Rejection, initial_state};
 use super::schema;
 use super::state::{Phase, Producer, State, TopicPartition};
 use crate::effects::Token;
-use crate::effects::record::{CoordinatorRecord, weight};
+use crate::effects::record::{CoordinatorRecord, records_size};
 use crate::shard::ReplayCounts;
 use crate::timers::{Timer, Timers};
 use records::Timestamp;
@@ -47,10 +44,10 @@ enum Availability {
 pub struct TransactionShard {
     config: TransactionConfig,
     availability: Availability,
-    pub(super) entries: BTreeMap<Arc<str>, Entry>,
+    pub(super) entries: BTreeMap<Arc<str>, TransactionEntry>,
     timers: Timers<Arc<str>>,
-    /// The number of the last ending.
-    endings: u64,
+    /// The sequence of the last marker write.
+    last_write_sequence: u64,
     replayed: ReplayCounts,
     /// The log has lost its end, so the replayed states may be old.
     has_lost_records: bool,
@@ -58,35 +55,40 @@ pub struct TransactionShard {
 
 /// A transactional id.
 #[derive(Debug)]
-pub(super) struct Entry {
+pub(super) struct TransactionEntry {
     pub(super) state: State,
     /// Due when an open transaction times out, or when an idle transactional id expires.
     timer: Timer,
-    /// The number of the ending.
-    ending: u64,
-    /// Partitions of the ending without a marker.
-    pub(super) unmarked: BTreeSet<TopicPartition>,
+    /// The sequence of its last marker write.
+    write_sequence: u64,
+    /// The partitions that still lack their marker.
+    pub(super) partitions_without_marker: BTreeSet<TopicPartition>,
 }
 
-impl Entry {
+impl TransactionEntry {
     fn new(state: State) -> Self {
-        Self { state, timer: Timer::default(), ending: 0, unmarked: BTreeSet::new() }
+        Self {
+            state,
+            timer: Timer::default(),
+            write_sequence: 0,
+            partitions_without_marker: BTreeSet::new(),
+        }
     }
 
-    /// If the transaction has an outcome, gives its ending the next number and returns it, for the driver to write the markers.
-    fn begin_ending(&mut self, id: &Arc<str>, endings: &mut u64) -> Option<Ending> {
+    /// If the transaction is being committed or aborted, returns the task of writing its markers, under the shard's next sequence number. Otherwise `None`.
+    fn start_marker_write(&mut self, id: &Arc<str>, last_sequence: &mut u64) -> Option<Ending> {
         let Phase::Ending { committed, marker, partitions, starts } = &self.state.phase else {
             return None;
         };
 
-        *endings += 1;
-        self.ending = *endings;
-        self.unmarked.clone_from(partitions);
+        *last_sequence += 1;
+        self.write_sequence = *last_sequence;
+        self.partitions_without_marker.clone_from(partitions);
         Some(Ending {
             // Before version 2, only a recovery moves the producer past the marker.
             may_be_over: self.state.version < 2 && *marker != self.state.producer,
             starts: starts.clone(),
-            number: self.ending,
+            number: self.write_sequence,
             transactional_id: Arc::clone(id),
             producer_id: marker.id,
             epoch: marker.epoch,
@@ -100,12 +102,12 @@ impl Entry {
 /// The context of a transition.
 struct Context<'a> {
     now: Duration,
-    wall: Timestamp,
+    wall_time: Timestamp,
     effects: &'a mut TransactionEffects,
 }
 
 impl TransactionShard {
-    /// An empty shard, to replay a log into. Refuses requests until [`TransactionShard::loaded`] is called.
+    /// An empty shard, to replay a log into. Rejects requests until [`TransactionShard::loaded`] is called.
     #[must_use]
     pub fn new(config: TransactionConfig) -> Self {
         Self {
@@ -113,57 +115,57 @@ impl TransactionShard {
             availability: Availability::Loading,
             entries: BTreeMap::new(),
             timers: Timers::default(),
-            endings: 0,
+            last_write_sequence: 0,
             replayed: ReplayCounts::default(),
             has_lost_records: false,
         }
     }
 
-    /// Handles a request. The reply is in these effects.
+    /// Handles a request to the transaction coordinator. The reply is in the returned effects.
     ///
-    /// `now` is monotonic. `wall` is the time of day, for records.
+    /// `now` is monotonic. `wall_time` is the time of day, for records.
     pub fn handle(
         &mut self,
         now: Duration,
-        wall: Timestamp,
+        wall_time: Timestamp,
         token: Token,
         request: TransactionRequest,
     ) -> TransactionEffects {
         let mut effects = TransactionEffects::default();
-        let refused = match self.availability {
+        let rejection = match self.availability {
             Availability::Loaded(_) | Availability::Running => None,
             Availability::Loading => Some(TransactionError::CoordinatorLoadInProgress),
             Availability::Closed(error) => Some(error),
         };
-        if let Some(error) = refused {
+        if let Some(error) = rejection {
             effects.replies.push((token, request.refuse(error)));
             return effects;
         }
 
-        let context = &mut Context { now, wall, effects: &mut effects };
-        self.resume(context);
+        let context = &mut Context { now, wall_time, effects: &mut effects };
+        self.resume_after_load(context);
         // Even an error may depend on a record that is not committed yet.
         context.effects.barrier = true;
 
         let reply = match request {
             TransactionRequest::Init(request) => {
-                reply(self.init(context, &request), TransactionReply::Init)
+                to_reply(self.init(context, &request), TransactionReply::Init)
             }
             TransactionRequest::AddPartitions(request) => {
                 TransactionReply::AddPartitions(self.add_partitions(context, request))
             }
             TransactionRequest::End(request) => {
-                reply(self.end(context, request), TransactionReply::End)
+                to_reply(self.end(context, request), TransactionReply::End)
             }
             TransactionRequest::MarkersWritten(report) => {
-                self.markers_written(context, &report);
+                self.on_markers_written(context, &report);
                 TransactionReply::MarkersWritten
             }
             TransactionRequest::Describe { transactional_id } => {
                 TransactionReply::Describe(self.describe(&transactional_id))
             }
             TransactionRequest::List(request) => {
-                TransactionReply::List(Ok(self.list(wall, request)))
+                TransactionReply::List(Ok(self.list(wall_time, request)))
             }
         };
         effects.replies.push((token, reply));
@@ -181,104 +183,134 @@ impl TransactionShard {
         if id.is_empty() || id.len() > limits::ID_BYTES_MAX {
             return Err(TransactionError::InvalidRequest.into());
         }
-        if !timeout.is_ok_and(|t| !t.is_zero() && t <= self.config.timeout_max) {
+        if !timeout.is_ok_and(|duration| !duration.is_zero() && duration <= self.config.timeout_max)
+        {
             return Err(TransactionError::InvalidTransactionTimeout.into());
         }
 
-        let InitRequest { timeout_ms, known, fresh, .. } = *request;
+        let InitRequest { timeout_ms, known: current_producer, fresh: unused_producer_id, .. } =
+            *request;
         match self.entries.get_key_value(id) {
             Some((id, entry)) => {
                 let id = Arc::clone(id);
-                let decision = entry.state.init(known, timeout_ms, fresh, context.wall)?;
-                self.decide(context, &id, decision)
+                let decision = entry.state.init(
+                    current_producer,
+                    timeout_ms,
+                    unused_producer_id,
+                    context.wall_time,
+                )?;
+                self.apply_decision(context, &id, decision)
             }
+            // The ids of the broker's own gateways do not count against the limit. Kafka has no error code for that limit.
             None if !is_of_gateway(id) && self.client_id_count() >= self.config.ids_max => {
                 Err(TransactionError::UnknownServerError.into())
             }
             None => {
-                let state = create(known, timeout_ms, fresh, context.wall)?;
-                self.decide(context, &id.into(), Decision::Change(state))
+                let state = initial_state(
+                    current_producer,
+                    timeout_ms,
+                    unused_producer_id,
+                    context.wall_time,
+                )?;
+                self.apply_decision(context, &id.into(), Decision::Change(state))
             }
         }
     }
 
-    /// Adds partitions to the producer's transaction. With `verify_only`, changes nothing and returns those that are not in it.
+    /// Adds partitions to the producer's transaction. With `verify_only`, changes nothing and returns those that are not in it. Fails if the transaction's record would leave no space for its end.
     fn add_partitions(
         &mut self,
         context: &mut Context<'_>,
         request: AddPartitionsRequest,
     ) -> Result<Vec<TopicPartition>, TransactionError> {
-        let (id, entry) = self.find(&request.transactional_id)?;
-        let AddPartitionsRequest { producer, partitions, version, losses, .. } = request;
+        let (id, entry) = self.find_entry(&request.transactional_id)?;
+        let AddPartitionsRequest {
+            producer, partitions, version, losses: unclean_elections, ..
+        } = request;
         if request.verify_only {
-            return entry.state.missing(producer, partitions);
+            return entry.state.missing_partitions(producer, partitions);
         }
 
-        let Some(mut state) = entry.state.add(producer, partitions, version, context.wall)? else {
+        let Some(mut state) =
+            entry.state.add_partitions(producer, partitions, version, context.wall_time)?
+        else {
             return Ok(Vec::new());
         };
 
-        let is_new = |it: &TopicPartition| !matches!(&entry.state.phase, Phase::Ongoing { partitions } if partitions.contains(it));
+        // Remember the new partitions' last unclean elections, so that the commit can tell whether one has happened since.
+        let is_new = |partition: &TopicPartition| !matches!(&entry.state.phase, Phase::Ongoing { partitions } if partitions.contains(partition));
         let added: BTreeMap<_, _> =
-            losses.into_iter().filter(|(partition, _)| is_new(partition)).collect();
-        state.losses = entry.state.losses + added.values().map(|it| i64::from(*it)).sum::<i64>();
-        let record = record(&id, &state);
+            unclean_elections.into_iter().filter(|(partition, _)| is_new(partition)).collect();
+        state.losses =
+            entry.state.losses + added.values().map(|checksum| i64::from(*checksum)).sum::<i64>();
+        let record = state_record(&id, &state);
         let bytes_max = self.config.records_bytes_max.saturating_sub(limits::END_BYTES);
-        if weight(std::slice::from_ref(&record)) > bytes_max {
+        if records_size(std::slice::from_ref(&record)) > bytes_max {
             return Err(TransactionError::UnknownServerError);
         }
 
         context.effects.records.push(record);
-        self.set(context, &id, state);
+        self.enter_state(context, &id, state);
         Ok(Vec::new())
     }
 
-    /// Handles EndTxn. The client has to retry if the open transaction is no longer the one that the driver has checked.
+    /// Handles EndTxn. Before a commit, the caller checks the open transaction with its partitions. The client has to retry if another transaction has begun since that check.
     fn end(
         &mut self,
         context: &mut Context<'_>,
         request: EndRequest,
     ) -> Result<Producer, Rejection> {
-        let (id, entry) = self.find(&request.transactional_id)?;
-        let EndRequest { producer, commit, version, fresh, starts, checked, .. } = request;
-        if checked.is_some_and(|it| it != self.mark_of(&id))
+        let (id, entry) = self.find_entry(&request.transactional_id)?;
+        let EndRequest {
+            producer,
+            commit,
+            version,
+            fresh: unused_producer_id,
+            starts,
+            checked: checked_transaction,
+            ..
+        } = request;
+        if checked_transaction.is_some_and(|token| token != self.mark_of(&id))
             && matches!(entry.state.phase, Phase::Ongoing { .. })
         {
             return Err(TransactionError::ConcurrentTransactions.into());
         }
 
-        let mut decision = entry.state.end(producer, commit, version, fresh, context.wall)?;
+        let outcome = if commit { Outcome::Commit } else { Outcome::Abort };
+        let mut decision =
+            entry.state.end(producer, outcome, version, unused_producer_id, context.wall_time)?;
         if let Decision::Change(state) = &mut decision
             && !starts.is_empty()
         {
-            // Every transaction must be able to end, also one whose partitions fill the record.
-            let whole = state.with_starts(starts);
-            if weight(&[record(&id, &whole)]) <= self.config.records_bytes_max {
-                *state = whole;
+            // Store the transaction's start offsets only if they fit. Every transaction must be able to end, also one whose partitions fill the record.
+            let with_starts = state.with_starts(starts);
+            if records_size(&[state_record(&id, &with_starts)]) <= self.config.records_bytes_max {
+                *state = with_starts;
             }
         }
-        self.decide(context, &id, decision)
+        self.apply_decision(context, &id, decision)
     }
 
-    /// Notes the partitions that have their marker, and completes the transaction once all have. Ignores reports about earlier
-    /// endings.
-    fn markers_written(&mut self, context: &mut Context<'_>, report: &MarkersWritten) {
+    /// Records the partitions that have their marker, and completes the transaction once all have. Ignores reports about earlier marker writes.
+    fn on_markers_written(&mut self, context: &mut Context<'_>, report: &MarkersWritten) {
         let Some(entry) = self.entries.get_mut(&report.transactional_id) else { return };
-        if entry.ending != report.ending || !matches!(entry.state.phase, Phase::Ending { .. }) {
+        if entry.write_sequence != report.ending
+            || !matches!(entry.state.phase, Phase::Ending { .. })
+        {
             return;
         }
 
         for partition in &report.partitions {
-            entry.unmarked.remove(partition);
+            entry.partitions_without_marker.remove(partition);
         }
 
-        if entry.unmarked.is_empty() {
-            let state = entry.state.complete(context.wall);
-            self.store(context, &report.transactional_id, state);
+        if entry.partitions_without_marker.is_empty() {
+            let state = entry.state.complete(context.wall_time);
+            self.store_state(context, &report.transactional_id, state);
         }
     }
 
-    fn find(&self, id: &str) -> Result<(Arc<str>, &Entry), TransactionError> {
+    fn find_entry(&self, id: &str) -> Result<(Arc<str>, &TransactionEntry), TransactionError> {
         if id.is_empty() {
             return Err(TransactionError::InvalidRequest);
         }
@@ -288,7 +320,7 @@ impl TransactionShard {
     }
 
     /// Stores the state that `decision` has, if any, and returns the producer id and epoch for the reply.
-    fn decide(
+    fn apply_decision(
         &mut self,
         context: &mut Context<'_>,
         id: &Arc<str>,
@@ -296,45 +328,49 @@ impl TransactionShard {
     ) -> Result<Producer, Rejection> {
         match decision {
             Decision::Keep => {}
-            Decision::Change(state) => self.store(context, id, state),
+            Decision::Change(state) => self.store_state(context, id, state),
             Decision::Retry(state) => {
-                self.store(context, id, state);
+                self.store_state(context, id, state);
                 return Err(TransactionError::ConcurrentTransactions.into());
             }
         }
         let entry = self.entries.get(id);
-        entry.map(|e| e.state.producer).ok_or(TransactionError::UnknownServerError.into())
+        entry.map(|entry| entry.state.producer).ok_or(TransactionError::UnknownServerError.into())
     }
 
     /// Records a new state and enters it.
-    fn store(&mut self, context: &mut Context<'_>, id: &Arc<str>, state: State) {
-        context.effects.records.push(record(id, &state));
-        self.set(context, id, state);
+    fn store_state(&mut self, context: &mut Context<'_>, id: &Arc<str>, state: State) {
+        context.effects.records.push(state_record(id, &state));
+        self.enter_state(context, id, state);
     }
 
-    /// Enters a new state that is already recorded: sets the deadline, and begins with the markers.
-    fn set(&mut self, context: &mut Context<'_>, id: &Arc<str>, state: State) {
+    /// Enters a new state whose record is already written. A new transaction gets its timeout, and an idle id its expiry. A transaction that has just got its outcome starts to write its markers.
+    fn enter_state(&mut self, context: &mut Context<'_>, id: &Arc<str>, state: State) {
         let phase = state.phase.name();
-        let begins = self.entries.get(id).is_none_or(|entry| entry.state.phase.name() != phase);
+        let is_new_phase =
+            self.entries.get(id).is_none_or(|entry| entry.state.phase.name() != phase);
         let entry = match self.entries.entry(Arc::clone(id)) {
             btree_map::Entry::Occupied(entry) => {
                 let entry = entry.into_mut();
                 entry.state = state;
                 entry
             }
-            btree_map::Entry::Vacant(entry) => entry.insert(Entry::new(state)),
+            btree_map::Entry::Vacant(entry) => entry.insert(TransactionEntry::new(state)),
         };
 
-        let after = match entry.state.phase {
-            Phase::Ongoing { .. } if begins => timeout(&entry.state),
-            Phase::Ending { .. } if begins => {
-                return context.effects.endings.extend(entry.begin_ending(id, &mut self.endings));
+        let delay = match entry.state.phase {
+            Phase::Ongoing { .. } if is_new_phase => transaction_timeout(&entry.state),
+            Phase::Ending { .. } if is_new_phase => {
+                return context
+                    .effects
+                    .endings
+                    .extend(entry.start_marker_write(id, &mut self.last_write_sequence));
             }
             // The deadline of the transaction stays. Nothing happens when it passes during the ending.
             Phase::Ongoing { .. } | Phase::Ending { .. } => return,
             Phase::Empty | Phase::Ended { .. } => self.config.expiration_of(id),
         };
-        let due = context.now.saturating_add(after);
+        let due = context.now.saturating_add(delay);
         self.timers.arm(&mut entry.timer, due, || Arc::clone(id));
     }
 
@@ -343,7 +379,7 @@ impl TransactionShard {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Duration> {
         match self.availability {
-            Availability::Loaded(at) => Some(at),
+            Availability::Loaded(loaded_at) => Some(loaded_at),
             Availability::Loading | Availability::Running | Availability::Closed(_) => {
                 self.timers.next()
             }
@@ -352,31 +388,32 @@ impl TransactionShard {
 
     /// Aborts transactions that have timed out, and removes transactional ids that have expired. Stops when
     /// the records fill a batch; the rest is due at once.
-    pub fn tick(&mut self, now: Duration, wall: Timestamp) -> TransactionEffects {
+    pub fn tick(&mut self, now: Duration, wall_time: Timestamp) -> TransactionEffects {
         let mut effects = TransactionEffects::default();
-        let context = &mut Context { now, wall, effects: &mut effects };
-        self.resume(context);
+        let context = &mut Context { now, wall_time, effects: &mut effects };
+        self.resume_after_load(context);
         let mut bytes = 0;
         while bytes < self.config.records_bytes_max {
             let Some(id) = self.timers.pop(now) else { break };
-            let before = context.effects.records.len();
-            self.fire(context, &id);
-            bytes += weight(context.effects.records.get(before..).unwrap_or_default());
+            let records_before = context.effects.records.len();
+            self.on_timeout(context, &id);
+            bytes +=
+                records_size(context.effects.records.get(records_before..).unwrap_or_default());
         }
         effects
     }
 
-    /// Handles a popped timer: aborts a transaction that has timed out, or deletes an idle transactional id.
-    fn fire(&mut self, context: &mut Context<'_>, id: &Arc<str>) {
+    /// Handles a transactional id's timer, unless it was postponed: aborts a transaction that has timed out, or deletes an idle transactional id.
+    fn on_timeout(&mut self, context: &mut Context<'_>, id: &Arc<str>) {
         let Some(entry) = self.entries.get_mut(id) else { return };
-        if !self.timers.fires(&mut entry.timer, context.now, Arc::clone(id)) {
+        if !self.timers.confirm_due(&mut entry.timer, context.now, Arc::clone(id)) {
             return;
         }
         match entry.state.phase {
             Phase::Ongoing { .. } => {
                 // Its producer may go on: nobody has taken over.
-                let state = entry.state.aborted(Some(entry.state.producer), context.wall);
-                self.store(context, id, state);
+                let state = entry.state.force_abort(Some(entry.state.producer), context.wall_time);
+                self.store_state(context, id, state);
             }
             Phase::Ending { .. } => {}
             Phase::Empty | Phase::Ended { .. } => {
@@ -387,28 +424,26 @@ impl TransactionShard {
         }
     }
 
-    /// Closes the shard because an append of its records failed. Refuses all later requests with
-    /// `CoordinatorNotAvailable`. Clients then look for the coordinator again, and find the new shard that the
-    /// driver loads from the log.
+    /// Closes the shard because an append of its records failed. Rejects all later requests with `CoordinatorNotAvailable`. Clients then look for the coordinator again, and find the new shard that the driver loads from the log.
+    #[deprecated = "RN:pub:4535937:failed:close_after_failure"]
     pub fn failed(&mut self) {
         self.close(TransactionError::CoordinatorNotAvailable);
     }
 
-    /// Closes the shard. Refuses all later requests with `error`, which is `NotCoordinator` if the partition
-    /// has moved.
+    /// Closes the shard. Rejects all later requests with `error`, which is `NotCoordinator` if the partition has moved.
     pub fn close(&mut self, error: TransactionError) {
         self.entries.clear();
         self.timers.clear();
         self.availability = Availability::Closed(error);
     }
 
-    /// Whether `id` may be used: it exists, belongs to a gateway, or the ids of its [scope](access::Acls::scope) are within their
-    /// part of the limit.
+    /// Whether the shard's limit allows the transactional `id`: it exists, belongs to one of the broker's own gateways, or the ids that its ACL allows (its [scope](access::Acls::scope)) are within their part of the limit.
     #[must_use]
+    #[deprecated = "RN:pub:5999933:has_room_for:has_capacity_for"]
     pub fn has_room_for(&self, id: &str, scope: Option<&str>) -> bool {
         let count_in_scope = || {
             let in_scope = access::share::in_scope(&self.entries, scope);
-            in_scope.filter(|it| !it.state.producer.id.is_reserved()).count()
+            in_scope.filter(|entry| !entry.state.producer.id.is_reserved()).count()
         };
         is_of_gateway(id)
             || self.entries.contains_key(id)
@@ -426,7 +461,7 @@ impl TransactionShard {
     /// Whether an id has a transaction that lacks its outcome or a marker.
     #[must_use]
     pub fn is_open(&self, id: &str) -> bool {
-        self.entries.get(id).is_some_and(|it| it.state.phase.is_open())
+        self.entries.get(id).is_some_and(|entry| entry.state.phase.is_open())
     }
 
     /// The number of transactional ids.
@@ -436,22 +471,23 @@ impl TransactionShard {
     }
 }
 
-fn reply(
+/// Converts the outcome of InitProducerId or EndTxn to its reply. `NeedsProducerId` asks the caller to repeat the request with an unused producer id.
+fn to_reply(
     outcome: Result<Producer, Rejection>,
-    reply: impl FnOnce(Result<Producer, TransactionError>) -> TransactionReply,
+    wrap: impl FnOnce(Result<Producer, TransactionError>) -> TransactionReply,
 ) -> TransactionReply {
     match outcome {
-        Ok(producer) => reply(Ok(producer)),
-        Err(Rejection::Error(error)) => reply(Err(error)),
+        Ok(producer) => wrap(Ok(producer)),
+        Err(Rejection::Error(error)) => wrap(Err(error)),
         Err(Rejection::NeedsProducerId) => TransactionReply::NeedsProducerId,
     }
 }
 
-fn record(id: &str, state: &State) -> CoordinatorRecord {
+fn state_record(id: &str, state: &State) -> CoordinatorRecord {
     CoordinatorRecord { key: schema::encode_key(id), value: Some(schema::encode(state)) }
 }
 
 /// The timeout of the transactions. A record may have a negative one.
-fn timeout(state: &State) -> Duration {
+fn transaction_timeout(state: &State) -> Duration {
     Duration::from_millis(u64::try_from(state.timeout_ms).unwrap_or(0))
 }

@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-/// A topic and the number of a partition.
+/// A topic and a partition index.
 pub type TopicPartition = (Arc<str>, i32);
 
 /// The first record of a transaction in a partition. It identifies the transaction there, because clients before version 2 use
 /// one producer epoch for many.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:7154700:Start:TransactionStart"]
 pub struct Start {
     /// Its offset.
     pub offset: Offset,
@@ -21,12 +22,14 @@ pub struct Start {
 impl Start {
     /// Whether both name the same record.
     #[must_use]
+    #[deprecated = "RN:pub:8846449:is:is_same_record"]
     pub fn is(self, other: Start) -> bool {
         self.offset == other.offset && self.epoch.zip(other.epoch).is_none_or(|(a, b)| a == b)
     }
 }
 
 /// Where a transaction starts in each partition that has records of it.
+#[deprecated = "RN:pub:2117983:Starts:TransactionStarts"]
 pub type Starts = BTreeMap<TopicPartition, Start>;
 
 /// The identity of a producer, for the coordinator and for partitions.
@@ -46,6 +49,7 @@ impl Producer {
 
     /// The producer with the next epoch, which may be one that no client may get. The largest epoch stays.
     #[must_use]
+    #[deprecated = "RN:pub:2639981:raised:with_next_epoch"]
     pub const fn raised(self) -> Self {
         Self { id: self.id, epoch: ProducerEpoch(self.epoch.0.saturating_add(1)) }
     }
@@ -59,11 +63,13 @@ impl Producer {
 
 /// Everything that is recorded of a transactional id.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:5294102:State:TransactionMetadata"]
 pub struct State {
     /// The producer whose requests are accepted. No client has it yet if its epoch is exhausted.
     pub producer: Producer,
     /// The value of `producer` before its own last request, or a timeout, changed it. The client may not know of the change, so
     /// its next request may still carry this value. `None` once a new transaction begins, and if another client has taken over.
+    #[deprecated = "RN:pub:1763445:previous:previous_producer"]
     pub previous: Option<Producer>,
     /// The timeout of its transactions.
     pub timeout_ms: i32,
@@ -73,6 +79,7 @@ pub struct State {
     pub started: Timestamp,
     /// The sum of the checksums of the last unclean elections of the open transaction's partitions, each as it was when the
     /// partition was added. If it has changed since, records of the transaction may be gone.
+    #[deprecated = "RN:pub:2707633:losses:election_checksum"]
     pub losses: i64,
     /// The time of the last change.
     pub updated: Timestamp,
@@ -82,6 +89,7 @@ pub struct State {
 
 /// How far the transaction is.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:6856057:Phase:TransactionPhase"]
 pub enum Phase {
     /// The producer has had no transaction.
     Empty,
@@ -159,6 +167,7 @@ impl fmt::Display for TransactionState {
 impl Phase {
     /// The phase as clients see it.
     #[must_use]
+    #[deprecated = "RN:pub:908425:name:to_state"]
     pub const fn name(&self) -> TransactionState {
         match self {
             Self::Empty => TransactionState::Empty,

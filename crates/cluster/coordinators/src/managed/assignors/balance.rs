@@ -13,40 +13,46 @@ pub(super) fn balance(
     owners: &mut [Option<usize>],
     loads: &mut [usize],
 ) -> bool {
-    let mut items: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+    let mut items_by_owner: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
     for (item, owner) in owners.iter().enumerate() {
         if let Some(owner) = owner {
-            items.entry(*owner).or_default().push(item);
+            items_by_owner.entry(*owner).or_default().push(item);
         }
     }
 
     // Compute each holder's quota. Starting from the loads of their other work, the holder with the lowest load takes the next
     // item. In a tie, a holder that can keep an item that it already owns wins.
-    let owned = |rank: usize| items.get(&holders[rank]).map_or(&[][..], Vec::as_slice);
+    let owned = |holder_index: usize| {
+        items_by_owner.get(&holders[holder_index]).map_or(&[][..], Vec::as_slice)
+    };
     let mut quotas = vec![0; holders.len()];
     let mut lightest = BinaryHeap::with_capacity(holders.len());
-    for (rank, &holder) in holders.iter().enumerate() {
-        loads[holder] -= owned(rank).len();
-        lightest.push(Reverse((loads[holder], owned(rank).is_empty(), rank)));
+    for (holder_index, &holder) in holders.iter().enumerate() {
+        loads[holder] -= owned(holder_index).len();
+        lightest.push(Reverse((loads[holder], owned(holder_index).is_empty(), holder_index)));
     }
 
     let mut receivers = Vec::new();
     for _ in 0..owners.len() {
-        let Some(Reverse((load, needs_item, rank))) = lightest.pop() else { break };
-        receivers.extend(needs_item.then_some(holders[rank]));
-        quotas[rank] += 1;
-        loads[holders[rank]] = load + 1;
-        lightest.push(Reverse((load + 1, quotas[rank] >= owned(rank).len(), rank)));
+        let Some(Reverse((load, needs_new_item, holder_index))) = lightest.pop() else { break };
+        receivers.extend(needs_new_item.then_some(holders[holder_index]));
+        quotas[holder_index] += 1;
+        loads[holders[holder_index]] = load + 1;
+        lightest.push(Reverse((
+            load + 1,
+            quotas[holder_index] >= owned(holder_index).len(),
+            holder_index,
+        )));
     }
 
-    for (rank, quota) in quotas.into_iter().enumerate() {
-        let owned = owned(rank);
+    for (holder_index, quota) in quotas.into_iter().enumerate() {
+        let owned = owned(holder_index);
         let surplus = owned.len().saturating_sub(quota);
         // Release the surplus at even distances, so that the holder loses a part of each topic.
         (1..=surplus).for_each(|nth| owners[owned[nth * owned.len() / surplus - 1]] = None);
     }
 
-    let free = owners.iter_mut().filter(|owner| owner.is_none());
-    free.zip(&receivers).for_each(|(owner, &receiver)| *owner = Some(receiver));
+    let unowned = owners.iter_mut().filter(|owner| owner.is_none());
+    unowned.zip(&receivers).for_each(|(owner, &receiver)| *owner = Some(receiver));
     !receivers.is_empty()
 }

@@ -2,44 +2,52 @@
 
 use std::collections::BTreeMap;
 
-use crate::managed::member::{Member, Source, Unit, Units};
+use crate::managed::member::{ManagedMember, Source, Unit, Units};
 
 /// Topics that have the same subscribers. Most groups have one pool.
-pub(crate) struct Pool {
-    /// The subscribers, sorted.
-    pub(crate) slots: Vec<usize>,
+pub(crate) struct TopicPool {
+    /// The subscribers, as sorted indexes into the assignor's members.
+    pub(crate) member_indexes: Vec<usize>,
     /// The topics, each with its number of partitions.
     pub(crate) sources: Vec<(Source, i32)>,
 }
 
-impl Pool {
+impl TopicPool {
     pub(super) fn units(&self) -> Vec<Unit> {
         self.sources.iter().flat_map(|(source, count)| source.clone().units(0..*count)).collect()
     }
 
     /// For each unit, a subscriber that had it before.
-    pub(super) fn owners(&self, units: &[Unit], previous: &Previous<'_>) -> Vec<Option<usize>> {
-        units.iter().map(|unit| self.holders(unit, previous).next()).collect()
+    pub(super) fn previous_owners(
+        &self,
+        units: &[Unit],
+        previous: &PreviousTargets<'_>,
+    ) -> Vec<Option<usize>> {
+        units.iter().map(|unit| self.previous_holders(unit, previous).next()).collect()
     }
 
-    /// The slots of this pool's subscribers that had `unit` in their previous target.
-    pub(super) fn holders(
+    /// The indexes of this pool's subscribers that had `unit` (a partition or task) in their previous target assignment.
+    pub(super) fn previous_holders(
         &self,
         unit: &Unit,
-        previous: &Previous<'_>,
+        previous: &PreviousTargets<'_>,
     ) -> impl Iterator<Item = usize> {
-        let slots = previous.get(unit).into_iter().flatten().copied();
-        slots.filter(|slot| self.slots.binary_search(slot).is_ok())
+        let member_indexes = previous.get(unit).into_iter().flatten().copied();
+        member_indexes
+            .filter(|member_index| self.member_indexes.binary_search(member_index).is_ok())
     }
 }
 
-/// The slots that have each unit in their previous target.
-pub(super) type Previous<'a> = BTreeMap<&'a Unit, Vec<usize>>;
+/// The indexes of the members that have each unit in their previous target.
+pub(super) type PreviousTargets<'a> = BTreeMap<&'a Unit, Vec<usize>>;
 
-pub(super) fn previous<'a>(members: &[&'a Member]) -> Previous<'a> {
-    let mut previous = Previous::new();
-    for (slot, member) in members.iter().enumerate() {
-        member.target.iter().for_each(|unit| previous.entry(unit).or_default().push(slot));
+pub(super) fn index_previous_targets<'a>(members: &[&'a ManagedMember]) -> PreviousTargets<'a> {
+    let mut previous = PreviousTargets::new();
+    for (member_index, member) in members.iter().enumerate() {
+        member
+            .target_assignment
+            .iter()
+            .for_each(|unit| previous.entry(unit).or_default().push(member_index));
     }
     previous
 }
@@ -48,11 +56,11 @@ pub(super) fn add_loads(loads: &mut [usize], owners: &[Option<usize>]) {
     owners.iter().flatten().for_each(|&owner| loads[owner] += 1);
 }
 
-/// Adds each unit to the target of its owner.
-pub(super) fn hand_out(targets: &mut [Units], units: &[Unit], owners: &[Option<usize>]) {
+/// Adds each unit (a partition or task) to the target assignment of its owner, which is an index into `targets`.
+pub(super) fn add_to_targets(targets: &mut [Units], units: &[Unit], owners: &[Option<usize>]) {
     for (unit, owner) in units.iter().zip(owners) {
-        if let Some(slot) = *owner {
-            targets[slot].insert(unit.clone());
+        if let Some(member_index) = *owner {
+            targets[member_index].insert(unit.clone());
         }
     }
 }

@@ -4,10 +4,10 @@
 //! prefers a process that has its state. Standby copies go to other processes.
 
 use super::balance;
-use super::pool::{Pool, Previous, add_loads, hand_out, previous};
+use super::pool::{PreviousTargets, TopicPool, add_loads, add_to_targets, index_previous_targets};
 use crate::limits;
 use crate::managed::cluster::Rules;
-use crate::managed::member::{Member, Source, Unit, Units};
+use crate::managed::member::{ManagedMember, Source, Unit, Units};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,124 +18,162 @@ pub(in crate::managed) struct Tasks {
     pub(in crate::managed) stateless: Vec<(Source, i32)>,
 }
 
-struct Plan<'a> {
-    members: &'a [&'a Member],
-    previous: Previous<'a>,
-    /// The slots that report local state of each task, the most advanced first.
-    reported: BTreeMap<&'a Unit, BTreeSet<(Reverse<i64>, usize)>>,
-    /// The slots of each process.
-    processes: BTreeMap<&'a str, Vec<usize>>,
+struct StickyAssignment<'a> {
+    members: &'a [&'a ManagedMember],
+    previous: PreviousTargets<'a>,
+    /// The indexes of the members that report local state of each task, the most advanced first.
+    reported_state: BTreeMap<&'a Unit, BTreeSet<(Reverse<i64>, usize)>>,
+    /// The indexes of the members of each process.
+    members_by_process: BTreeMap<&'a str, Vec<usize>>,
     loads: Vec<usize>,
     targets: Vec<Units>,
 }
 
-pub(in crate::managed) fn sticky(members: &[&Member], tasks: &Tasks, rules: &Rules) -> Vec<Units> {
-    let mut plan = Plan {
+/// The `sticky` assignor of streams groups. It balances the stateful tasks, then the stateless ones, then the standby copies, and prefers members that have a task's state. Returns the assignment of each of `members`.
+pub(in crate::managed) fn assign_sticky(
+    members: &[&ManagedMember],
+    tasks: &Tasks,
+    config: &Rules,
+) -> Vec<Units> {
+    let mut plan = StickyAssignment {
         members,
-        previous: previous(members),
-        reported: BTreeMap::new(),
-        processes: BTreeMap::new(),
+        previous: index_previous_targets(members),
+        reported_state: BTreeMap::new(),
+        members_by_process: BTreeMap::new(),
         loads: vec![0; members.len()],
         targets: vec![Units::new(); members.len()],
     };
 
-    for (slot, member) in members.iter().enumerate() {
-        plan.processes.entry(&member.profile.process.id).or_default().push(slot);
+    for (member_index, member) in members.iter().enumerate() {
+        plan.members_by_process.entry(&member.profile.process.id).or_default().push(member_index);
         for (task, offset) in &member.task_offsets {
-            plan.reported.entry(task).or_default().insert((Reverse(*offset), slot));
+            plan.reported_state.entry(task).or_default().insert((Reverse(*offset), member_index));
         }
     }
 
-    let stateful = plan.place_active(&tasks.stateful);
-    plan.place_active(&tasks.stateless);
-    plan.place_standbys(stateful, rules);
+    let stateful_owners = plan.assign_active_tasks(&tasks.stateful);
+    plan.assign_active_tasks(&tasks.stateless);
+    plan.assign_standby_tasks(stateful_owners, config);
     plan.targets
 }
 
-impl<'a> Plan<'a> {
-    fn process(&self, slot: usize) -> &'a str {
-        &self.members[slot].profile.process.id
+impl<'a> StickyAssignment<'a> {
+    fn process_id(&self, member_index: usize) -> &'a str {
+        &self.members[member_index].profile.process.id
     }
 
-    /// The slots that have local state of a task, the best candidate first.
-    fn warm_slots(&self, task: &Unit) -> Vec<usize> {
+    /// The indexes of the members that have local state of a task, the best candidate first.
+    fn members_with_state(&self, task: &Unit) -> Vec<usize> {
         let roles = [task.in_role(Source::Standby), Some(task.clone())];
-        let held = roles.iter().flatten().filter_map(|unit| self.previous.get(unit)).flatten();
-        let reported = self.reported.get(task).into_iter().flatten().map(|(_, slot)| slot);
-        held.chain(reported).copied().take(limits::TASK_CANDIDATES_MAX).collect()
+        let previous_holders =
+            roles.iter().flatten().filter_map(|unit| self.previous.get(unit)).flatten();
+        let reported = self
+            .reported_state
+            .get(task)
+            .into_iter()
+            .flatten()
+            .map(|(_, member_index)| member_index);
+        previous_holders.chain(reported).copied().take(limits::TASK_CANDIDATES_MAX).collect()
     }
 
-    /// Assigns the active tasks of `sources`, preferring members that have their state. Returns each task with its owner's slot.
-    fn place_active(&mut self, sources: &[(Source, i32)]) -> Vec<(Unit, usize)> {
-        let pool = Pool { slots: (0..self.members.len()).collect(), sources: sources.to_vec() };
+    /// Assigns the active tasks of `subtopologies`, each given with its number of tasks. A task stays with its previous owner unless that member is overloaded, and otherwise prefers a member or process that has its state. Returns each task with its owner's index.
+    fn assign_active_tasks(&mut self, subtopologies: &[(Source, i32)]) -> Vec<(Unit, usize)> {
+        let pool = TopicPool {
+            member_indexes: (0..self.members.len()).collect(),
+            sources: subtopologies.to_vec(),
+        };
         let tasks = pool.units();
-        let mut owners = pool.owners(&tasks, &self.previous);
-        let quota = self.quota(tasks.len());
+        let mut owners = pool.previous_owners(&tasks, &self.previous);
+        let quota = self.fair_load_max(tasks.len());
         add_loads(&mut self.loads, &owners);
 
         for (task, owner) in tasks.iter().zip(&mut owners) {
-            if owner.is_some_and(|slot| self.loads[slot] <= quota) {
+            if owner.is_some_and(|member_index| self.loads[member_index] <= quota) {
                 continue;
             }
 
-            let warm = self.warm_slots(task);
-            let siblings = warm.iter().flat_map(|&slot| &self.processes[self.process(slot)]);
-            let mut candidates = warm.iter().chain(siblings.take(limits::TASK_CANDIDATES_MAX));
-            if let Some(&slot) = candidates.find(|&&slot| self.loads[slot] < quota) {
-                self.loads[slot] += 1;
-                if let Some(old) = owner.replace(slot) {
-                    self.loads[old] -= 1;
+            let with_state = self.members_with_state(task);
+            let same_process = with_state
+                .iter()
+                .flat_map(|&member_index| &self.members_by_process[self.process_id(member_index)]);
+            let mut candidates =
+                with_state.iter().chain(same_process.take(limits::TASK_CANDIDATES_MAX));
+            if let Some(&member_index) =
+                candidates.find(|&&member_index| self.loads[member_index] < quota)
+            {
+                self.loads[member_index] += 1;
+                if let Some(old_owner) = owner.replace(member_index) {
+                    self.loads[old_owner] -= 1;
                 }
             }
         }
 
-        // Order the slots by their thread number within their process, so that a few tasks do not all end up in one process.
-        let threads = self.processes.values().flat_map(|slots| slots.iter().copied().enumerate());
-        let order: Vec<usize> = BTreeSet::from_iter(threads).into_iter().map(|(_, s)| s).collect();
+        // Order the members by their thread number within their process, so that a few tasks do not all end up in one process.
+        let threads =
+            self.members_by_process.values().flat_map(|slots| slots.iter().copied().enumerate());
+        let order: Vec<usize> =
+            BTreeSet::from_iter(threads).into_iter().map(|(_, index)| index).collect();
         balance(&order, &mut owners, &mut self.loads);
-        hand_out(&mut self.targets, &tasks, &owners);
+        add_to_targets(&mut self.targets, &tasks, &owners);
         tasks.into_iter().zip(owners).filter_map(|(task, owner)| Some((task, owner?))).collect()
     }
 
-    /// The highest fair load once `more` tasks are placed.
-    fn quota(&self, more: usize) -> usize {
-        (self.loads.iter().sum::<usize>() + more).div_ceil(self.members.len().max(1))
+    /// The highest fair load once `added_tasks` more are placed.
+    fn fair_load_max(&self, added_tasks: usize) -> usize {
+        (self.loads.iter().sum::<usize>() + added_tasks).div_ceil(self.members.len().max(1))
     }
 
-    /// Assigns the standby copies of stateful tasks, each given with the slot of its active owner. No process gets two copies of
-    /// a task.
-    fn place_standbys(&mut self, mut tasks: Vec<(Unit, usize)>, rules: &Rules) {
-        let copies = rules.standby_replicas.min(self.processes.len().saturating_sub(1));
-        let quota = self.quota(tasks.len() * copies);
-        // The slots of each process by load, and the lightest slot of each process.
-        let by_load =
-            |slots: &[usize]| slots.iter().map(|&slot| (self.loads[slot], slot)).collect();
-        let mut threads: BTreeMap<&str, BTreeSet<(usize, usize)>> =
-            self.processes.iter().map(|(&id, slots)| (id, by_load(slots))).collect();
-        let mut lightest: BTreeSet<_> =
-            threads.values().filter_map(|t| t.first().copied()).collect();
+    /// Assigns the standby copies of stateful tasks, each given with the index of its active owner. A copy prefers a member that has the task's state, and then the member with the lowest load. No process gets two copies of a task.
+    fn assign_standby_tasks(&mut self, mut tasks: Vec<(Unit, usize)>, config: &Rules) {
+        let copies = config.standby_replicas.min(self.members_by_process.len().saturating_sub(1));
+        let quota = self.fair_load_max(tasks.len() * copies);
+        // The members (threads) of each process by load, and the least loaded member of each process.
+        let by_load = |member_indexes: &[usize]| {
+            member_indexes
+                .iter()
+                .map(|&member_index| (self.loads[member_index], member_index))
+                .collect()
+        };
+        let mut threads: BTreeMap<&str, BTreeSet<(usize, usize)>> = self
+            .members_by_process
+            .iter()
+            .map(|(&id, member_indexes)| (id, by_load(member_indexes)))
+            .collect();
+        let mut lightest: BTreeSet<_> = threads
+            .values()
+            .filter_map(|process_threads| process_threads.first().copied())
+            .collect();
 
-        // Place first the copies that can stay where their state is, before other copies fill those slots.
-        tasks.sort_by_cached_key(|(task, owner)| self.warm_slots(task).iter().all(|s| s == owner));
+        // Place first the copies that can stay where their state is, before other copies fill those members.
+        tasks.sort_by_cached_key(|(task, owner)| {
+            self.members_with_state(task).iter().all(|index| index == owner)
+        });
         for (task, owner) in tasks {
             let mut holders = vec![owner];
             for _ in 0..copies {
-                let warm = self.warm_slots(&task).into_iter().filter(|&s| self.loads[s] < quota);
-                let best = warm
-                    .chain(lightest.iter().map(|&(_, slot)| slot))
-                    .find(|&slot| holders.iter().all(|&h| self.process(h) != self.process(slot)));
-                let Some(slot) = best else { break };
-                let threads = threads.entry(self.process(slot)).or_default();
+                let with_state = self
+                    .members_with_state(&task)
+                    .into_iter()
+                    .filter(|&index| self.loads[index] < quota);
+                let best = with_state
+                    .chain(lightest.iter().map(|&(_, member_index)| member_index))
+                    .find(|&member_index| {
+                        holders
+                            .iter()
+                            .all(|&holder| self.process_id(holder) != self.process_id(member_index))
+                    });
+                let Some(member_index) = best else { break };
+                let threads = threads.entry(self.process_id(member_index)).or_default();
                 if let Some(first) = threads.first() {
                     lightest.remove(first);
                 }
 
-                threads.remove(&(self.loads[slot], slot));
-                self.loads[slot] += 1;
-                threads.insert((self.loads[slot], slot));
+                threads.remove(&(self.loads[member_index], member_index));
+                self.loads[member_index] += 1;
+                threads.insert((self.loads[member_index], member_index));
                 lightest.extend(threads.first());
-                self.targets[slot].extend(task.in_role(Source::Standby));
-                holders.push(slot);
+                self.targets[member_index].extend(task.in_role(Source::Standby));
+                holders.push(member_index);
             }
         }
     }

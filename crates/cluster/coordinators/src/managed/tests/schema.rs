@@ -24,7 +24,7 @@ fn records_of_kafka_are_read_and_written_back_unchanged() {
         let mut expected = Vec::new();
         for (key, value) in records_of_kafka() {
             let decoded = RecordKey::decode(&key).unwrap().unwrap();
-            if decoded.kind == kind {
+            if decoded.group_type == kind {
                 ManagedGroup::replay(&mut group, &decoded, Some(&value)).unwrap();
                 expected.push(CoordinatorRecord { key, value: Some(value) });
             }

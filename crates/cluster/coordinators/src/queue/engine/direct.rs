@@ -8,100 +8,127 @@ use std::time::Duration;
 use records::Offset;
 use records::delivery::Progress;
 
+use super::super::in_flight::{DeliveryState, InFlightRange};
 use super::super::limits::DIRECT_RECORDS_MAX;
-use super::super::open::{Phase, Run};
 use super::super::terms::Holder;
-use super::{Queue, holds};
+use super::{Queue, is_acquired_by};
 
 impl Queue {
     /// The first record at or after `from` that nobody has and that is not done, with its deliveries so far. The log may
     /// not have it yet.
     #[must_use]
+    #[deprecated = "RN:pub:2221277:head:first_available"]
     pub fn head(&self, from: Offset) -> (Offset, i16) {
-        let ready = self.open.ready_since(from).next();
-        ready.map_or((self.end.max(from), 0), |run| (run.offsets.start.max(from), run.deliveries))
+        let ready = self.in_flight.available_from(from).next();
+        ready.map_or((self.end_offset.max(from), 0), |run| {
+            (run.offsets.start.max(from), run.delivery_count)
+        })
     }
 
-    /// Whether the record at `offset` can become open without exceeding the limit on open records.
+    /// Whether the record at `offset` can become in-flight without exceeding the limit on in-flight records.
     #[must_use]
+    #[deprecated = "RN:pub:7106039:reaches:can_track"]
     pub fn reaches(&self, offset: Offset) -> bool {
-        offset < self.end || offset - self.end < DIRECT_RECORDS_MAX - self.open.count()
+        offset < self.end_offset
+            || offset - self.end_offset < DIRECT_RECORDS_MAX - self.in_flight.count()
     }
 
-    /// Opens all records below `end` that were never delivered. Returns false, and changes nothing, if that would exceed the
-    /// limit on open records.
+    /// Starts to track all records below `end` that were never delivered, as available ones. Returns false, and changes nothing, if that would exceed the limit on in-flight records.
+    #[deprecated = "RN:pub:5540128:open_until:track_until"]
     pub fn open_until(&mut self, end: Offset) -> bool {
-        let reaches = self.reaches(end - 1);
-        if reaches && end > self.end {
-            self.open.put(Run { offsets: self.end..end, deliveries: 0, phase: Phase::Ready });
-            self.end = end;
+        let is_within_limit = self.reaches(end - 1);
+        if is_within_limit && end > self.end_offset {
+            self.in_flight.insert(InFlightRange {
+                offsets: self.end_offset..end,
+                delivery_count: 0,
+                state: DeliveryState::Available,
+            });
+            self.end_offset = end;
         }
-        reaches
+        is_within_limit
     }
 
-    /// Gives a record to a holder, and counts the delivery. Returns false if it is not free.
+    /// Acquires the record at `offset` for the consumer `holder` with a lock that never expires, and counts the delivery. Returns false if the record is not available, or would exceed the limit on in-flight records.
+    #[deprecated = "RN:pub:5043953:hold:acquire_record"]
     pub fn hold(&mut self, offset: Offset, holder: &Holder) -> bool {
         let offsets = offset..offset.next();
-        let (head, deliveries) = self.head(offset);
-        if head != offset || !self.reaches(offset) {
+        let (first_available, deliveries) = self.head(offset);
+        if first_available != offset || !self.reaches(offset) {
             return false;
         }
 
-        if offset < self.end {
-            self.open.take(&offsets);
+        if offset < self.end_offset {
+            self.in_flight.take(&offsets);
         } else {
+            // The records that this skips become available.
             self.open_until(offset);
-            self.end = offsets.end;
+            self.end_offset = offsets.end;
         }
 
-        let phase = Phase::Held { by: holder.clone(), until: Duration::MAX };
-        self.open.put(Run { offsets, deliveries: deliveries.saturating_add(1), phase });
+        let state = DeliveryState::Acquired { holder: holder.clone(), until: Duration::MAX };
+        self.in_flight.insert(InFlightRange {
+            offsets,
+            delivery_count: deliveries.saturating_add(1),
+            state,
+        });
         true
     }
 
-    /// Whether a holder has a record.
+    /// Whether the consumer `holder` has acquired the record at `offset`.
     #[must_use]
     pub fn is_held_by(&self, offset: Offset, holder: &Holder) -> bool {
-        self.open
-            .since(offset)
+        self.in_flight
+            .ranges_from(offset)
             .next()
-            .is_some_and(|run| run.offsets.start <= offset && holds(holder, run))
+            .is_some_and(|range| range.offsets.start <= offset && is_acquired_by(holder, range))
     }
 
-    /// Marks records as done, even if another holder has them.
+    /// Marks records as done, even if another consumer has acquired them. Does nothing if they are beyond the limit on in-flight records.
+    #[deprecated = "RN:pub:7804001:finish:mark_done"]
     pub fn finish(&mut self, offsets: Range<Offset>) {
         if !self.open_until(offsets.end) {
             return;
         }
-        for run in self.open.take(&offsets) {
-            self.record(run.offsets, Progress::Done);
+        for range in self.in_flight.take(&offsets) {
+            self.record_progress(range.offsets, Progress::Done);
         }
     }
 
     /// Makes the records among `offsets` that `holder` has acquired available again. With `counts_as_delivery`, their last delivery is
     /// stored as failed. Otherwise it is taken off their delivery count.
+    #[deprecated = "RN:pub:4706738:put_back:release_records"]
     pub fn put_back(&mut self, holder: &Holder, offsets: Range<Offset>, counts_as_delivery: bool) {
-        // A run is a range of consecutive records in the same state.
-        let held = self.open.since(offsets.start).take_while(|run| run.offsets.start < offsets.end);
-        let held = held
-            .filter(|run| holds(holder, run))
-            .map(|run| run.offsets.start.max(offsets.start)..run.offsets.end.min(offsets.end));
-        for offsets in held.collect::<Vec<_>>() {
-            for run in self.open.take(&offsets) {
+        let acquired = self
+            .in_flight
+            .ranges_from(offsets.start)
+            .take_while(|range| range.offsets.start < offsets.end);
+        let acquired = acquired.filter(|range| is_acquired_by(holder, range)).map(|range| {
+            range.offsets.start.max(offsets.start)..range.offsets.end.min(offsets.end)
+        });
+        for offsets in acquired.collect::<Vec<_>>() {
+            for range in self.in_flight.take(&offsets) {
                 let deliveries = if counts_as_delivery {
-                    self.record(run.offsets.clone(), Progress::Failed(run.deliveries, None));
-                    run.deliveries
+                    self.record_progress(
+                        range.offsets.clone(),
+                        Progress::Failed(range.delivery_count, None),
+                    );
+                    range.delivery_count
                 } else {
-                    run.deliveries - 1
+                    range.delivery_count - 1
                 };
-                self.open.put(Run { phase: Phase::Ready, deliveries, ..run });
+                self.in_flight.insert(InFlightRange {
+                    state: DeliveryState::Available,
+                    delivery_count: deliveries,
+                    ..range
+                });
             }
         }
     }
 
-    /// How many records below [`Queue::end`] wait for a consumer, and how many are held.
+    /// How many records below [`Queue::end_offset`] wait for a consumer, and how many are held.
     #[must_use]
+    #[deprecated = "RN:pub:7033137:open_counts:in_flight_counts"]
     pub fn open_counts(&self) -> (i64, i64) {
-        (self.open.count() - self.open.held(), self.open.held())
+        (self.in_flight.count() - self.in_flight.acquired_count(), self.in_flight.acquired_count())
     }
 }

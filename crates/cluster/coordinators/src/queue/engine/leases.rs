@@ -1,7 +1,6 @@
 //! Leases: locks on single records, each with its own deadline, in the order of their keys.
 //!
-//! Invariant: a record is leased only if the earlier records in its line (those with the same ordering key) are done, or are in
-//! the same response.
+//! Invariant: a record is leased only if the earlier records with its ordering key are done, or are in the same response.
 //!
 //! A new lease does not trigger a write, and is stored with the next one. Losing it only repeats a delivery.
 
@@ -10,133 +9,169 @@ use std::time::Duration;
 use records::Offset;
 use records::delivery::Progress;
 
-use super::{Queue, holds};
-use crate::queue::lines::Line;
-use crate::queue::open::{Phase, Run};
-use crate::queue::terms::{Allowance, Extension, Holder, Lease, NotHeld, RELEASED, Rules, Verdict};
+use super::{Queue, is_acquired_by};
+use crate::queue::in_flight::{DeliveryState, InFlightRange};
+use crate::queue::key_order::Line;
+use crate::queue::terms::{
+    Allowance, Extension, Holder, Lease, NotHeld, RELEASED_TOKEN, Rules, Verdict,
+};
 
 impl Queue {
-    /// The record that the driver has to lease or skip next, if the log has one there.
+    /// The record that the driver has to lease or skip next, if the log has one there. That is the first available record, or an earlier one whose ordering key this leader has not read yet.
     #[must_use]
-    pub fn candidate(&self, rules: &Rules) -> Option<Offset> {
+    #[deprecated = "RN:pub:8876641:candidate:next_lease_candidate"]
+    pub fn candidate(&self, config: &Rules) -> Option<Offset> {
         let is_strict = true;
-        let next = self.next(Offset::ZERO, &Allowance::new(1, is_strict), rules)?;
-        Some(self.lines.unread.first().map_or(next, |unread| next.min(*unread)))
+        let next = self.next(Offset::ZERO, &Allowance::new(1, is_strict), config)?;
+        Some(self.key_order.unknown_keys.first().map_or(next, |unread| next.min(*unread)))
     }
 
-    /// Leases the [`Queue::candidate`] and returns its delivery count. `line` is the hash of its ordering key. `None` if the
-    /// record has to wait for an earlier one with that key, or if an earlier leader leased it and only its key was missing.
-    pub fn lease(&mut self, line: Option<Line>, lease: &Lease, rules: &Rules) -> Option<i16> {
-        let offset = self.candidate(rules)?;
-        if let Some(line) = line {
-            self.lines.join(offset, line);
+    /// Leases the [`Queue::candidate`] to a consumer, and returns its delivery count. `key_hash` is the hash of its ordering key. `None` if the record has to wait for an earlier one with that key, or if an earlier leader leased it and only its key was missing.
+    pub fn lease(&mut self, key_hash: Option<Line>, lease: &Lease, config: &Rules) -> Option<i16> {
+        let offset = self.candidate(config)?;
+        if let Some(key_hash) = key_hash {
+            self.key_order.insert(offset, key_hash);
         }
-        if self.lines.unread.remove(&offset) {
+        if self.key_order.unknown_keys.remove(&offset) {
             return None;
         }
 
         let offsets = offset..offset.next();
-        let failed = self.open.take(&offsets).first().map_or(0, |run| run.deliveries);
-        self.end = self.end.max(offsets.end);
+        let failed_deliveries =
+            self.in_flight.take(&offsets).first().map_or(0, |range| range.delivery_count);
+        self.end_offset = self.end_offset.max(offsets.end);
 
-        // Only a first delivery lets the next record of its line into the same response. So a record that keeps failing does not
-        // use up the attempts of those behind it.
-        let lets_next_follow =
-            |run: &Run| lease.is_sequential && run.deliveries == 1 && holds(&lease.holder, run);
+        // Only a first delivery lets the next record with its key into the same response. So a record that keeps failing does not use up the attempts of those behind it.
+        let lets_next_follow = |range: &InFlightRange| {
+            lease.is_sequential && range.delivery_count == 1 && is_acquired_by(&lease.holder, range)
+        };
         if self
-            .lines
-            .before(offset)
-            .is_some_and(|before| !self.run_at(before).is_some_and(lets_next_follow))
+            .key_order
+            .previous_with_key(offset)
+            .is_some_and(|previous| !self.range_at(previous).is_some_and(lets_next_follow))
         {
-            self.open.put(Run { offsets, deliveries: failed, phase: Phase::Blocked });
+            self.in_flight.insert(InFlightRange {
+                offsets,
+                delivery_count: failed_deliveries,
+                state: DeliveryState::Blocked,
+            });
             return None;
         }
 
-        let phase = Phase::Held { by: lease.holder.clone(), until: lease.until };
-        let count = failed.saturating_add(1);
-        let run = Run { offsets, deliveries: lease.last_attempt.counted(count, rules), phase };
-        if lets_next_follow(&run)
-            && let Some(next) = self.lines.after(offset)
+        let state = DeliveryState::Acquired { holder: lease.holder.clone(), until: lease.until };
+        let delivery_count = failed_deliveries.saturating_add(1);
+        let range = InFlightRange {
+            offsets,
+            delivery_count: lease.last_attempt.stored_delivery_count(delivery_count, config),
+            state,
+        };
+        if lets_next_follow(&range)
+            && let Some(next) = self.key_order.next_with_key(offset)
         {
             self.unblock(next);
         }
 
-        let hold = rules.hold(lease.token, lease.until);
-        self.changes.add(run.offsets.clone(), Progress::Failed(run.deliveries, Some(hold)));
-        self.open.put(run);
-        Some(count)
+        let stored_lease = config.stored_hold(lease.token, lease.until);
+        self.unstored_changes
+            .add(range.offsets.clone(), Progress::Failed(range.delivery_count, Some(stored_lease)));
+        self.in_flight.insert(range);
+        Some(delivery_count)
     }
 
-    /// Gives a leased record a new deadline. The call may be repeated, because its answer can get lost.
+    /// Gives the record that is leased under `token` the new deadline `until`. Every extension except a renewal increments the token. The call may be repeated, because its response can get lost.
+    #[deprecated = "RN:pub:4539835:extend:extend_lease"]
     pub fn extend(
         &mut self,
         (offset, token): (Offset, i64),
         (extension, until): (Extension, Duration),
-        rules: &Rules,
+        config: &Rules,
     ) -> Result<(), NotHeld> {
-        let next_token = token.saturating_add((extension != Extension::Renew).into());
-        let run = self.run_at(offset).ok_or(NotHeld(offset))?;
-        let by = Lease::holder_of(next_token);
-        if !holds(&Lease::holder_of(token), run) {
-            let is_repeated = holds(&by, run);
+        let next_token = match extension {
+            Extension::Renew => token,
+            Extension::Replace | Extension::Suspend => token.saturating_add(1),
+        };
+        let range = self.range_at(offset).ok_or(NotHeld(offset))?;
+        let next_holder = Lease::holder_of(next_token);
+        if !is_acquired_by(&Lease::holder_of(token), range) {
+            let is_repeated = is_acquired_by(&next_holder, range);
             return if is_repeated { Ok(()) } else { Err(NotHeld(offset)) };
         }
 
         let offsets = offset..offset.next();
-        let mut deliveries = run.deliveries;
-        self.record(
+        let mut deliveries = range.delivery_count;
+        self.record_progress(
             offsets.clone(),
-            Progress::Failed(deliveries, Some(rules.hold(next_token, until))),
+            Progress::Failed(deliveries, Some(config.stored_hold(next_token, until))),
         );
+        // A suspended delivery does not count under this leader.
         if extension == Extension::Suspend {
             deliveries = (deliveries - 1).max(0);
         }
 
-        self.open.take(&offsets);
-        self.open.put(Run { offsets, deliveries, phase: Phase::Held { by, until } });
+        self.in_flight.take(&offsets);
+        self.in_flight.insert(InFlightRange {
+            offsets,
+            delivery_count: deliveries,
+            state: DeliveryState::Acquired { holder: next_holder, until },
+        });
         Ok(())
     }
 
-    /// Settles a leased record.
+    /// Acknowledges the record that is leased under `token`. If it is to be delivered again, also stores that the lease has ended.
+    #[deprecated = "RN:pub:9843699:settle_lease:acknowledge_lease"]
     pub fn settle_lease(
         &mut self,
         (offset, token): (Offset, i64),
-        verdict: Verdict,
-        (now, rules): (Duration, &Rules),
+        ack_type: Verdict,
+        (now, config): (Duration, &Rules),
     ) -> Result<(), NotHeld> {
         let offsets = offset..offset.next();
-        self.settle(&Lease::holder_of(token), &[(offsets.clone(), verdict)], (now, rules))?;
+        self.settle(&Lease::holder_of(token), &[(offsets.clone(), ack_type)], (now, config))?;
 
-        let (deliveries, until) = match self.run_at(offset) {
-            Some(&Run { deliveries, phase: Phase::Ready, .. }) => (deliveries, now),
-            Some(&Run { deliveries, phase: Phase::Waiting { until }, .. }) => (deliveries, until),
+        let (deliveries, until) = match self.range_at(offset) {
+            Some(&InFlightRange {
+                delivery_count: deliveries,
+                state: DeliveryState::Available,
+                ..
+            }) => (deliveries, now),
+            Some(&InFlightRange {
+                delivery_count: deliveries,
+                state: DeliveryState::Waiting { until },
+                ..
+            }) => (deliveries, until),
             _ => return Ok(()),
         };
         // Stored progress only advances, so a wait without this token would not replace the stored lease.
-        self.record(offsets, Progress::Failed(deliveries, Some(rules.hold(RELEASED, until))));
+        self.record_progress(
+            offsets,
+            Progress::Failed(deliveries, Some(config.stored_hold(RELEASED_TOKEN, until))),
+        );
         Ok(())
     }
 
-    /// The records of a holder, with their delivery counts.
+    /// The offsets of the records that `holder` has leased, with their delivery counts.
     #[must_use]
     pub fn leased_to(&self, holder: &Holder) -> Vec<(Offset, i16)> {
-        let runs = self.open.since(Offset::ZERO).filter(|run| holds(holder, run));
-        runs.flat_map(|run| {
-            (run.offsets.start.0..run.offsets.end.0).map(|at| (Offset(at), run.deliveries))
-        })
-        .collect()
+        let ranges =
+            self.in_flight.ranges_from(Offset::ZERO).filter(|range| is_acquired_by(holder, range));
+        ranges
+            .flat_map(|range| {
+                (range.offsets.start.0..range.offsets.end.0)
+                    .map(|offset| (Offset(offset), range.delivery_count))
+            })
+            .collect()
     }
 
     /// Makes the record at `offset` ready, if it was waiting for an earlier record with its ordering key.
     pub(super) fn unblock(&mut self, offset: Offset) {
-        if self.run_at(offset).is_some_and(|run| run.phase == Phase::Blocked) {
-            for run in self.open.take(&(offset..offset.next())) {
-                self.open.put(Run { phase: Phase::Ready, ..run });
+        if self.range_at(offset).is_some_and(|range| range.state == DeliveryState::Blocked) {
+            for range in self.in_flight.take(&(offset..offset.next())) {
+                self.in_flight.insert(InFlightRange { state: DeliveryState::Available, ..range });
             }
         }
     }
 
-    fn run_at(&self, offset: Offset) -> Option<&Run> {
-        self.open.since(offset).next().filter(|run| run.offsets.start <= offset)
+    fn range_at(&self, offset: Offset) -> Option<&InFlightRange> {
+        self.in_flight.ranges_from(offset).next().filter(|range| range.offsets.start <= offset)
     }
 }

@@ -104,7 +104,7 @@ fn an_answer_that_has_records_already_passes_a_last_retry() {
     let mut bench = Bench::new(Rules { deliveries_max: 2, ..RULES });
     bench.acquire(1);
     bench.settle(0..1, Verdict::Release);
-    let allowance = Allowance { is_untouched: false, ..Allowance::new(5, false) };
+    let allowance = Allowance { is_unused: false, ..Allowance::new(5, false) };
     assert_eq!(bench.queue.next(Offset::ZERO, &allowance, &bench.rules), Some(Offset(1)));
 }
 

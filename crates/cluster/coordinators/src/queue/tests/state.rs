@@ -6,7 +6,7 @@ use records::delivery::{Progress, QueueId, QueueState, StateError};
 use records::{Offset, Timestamp};
 
 use super::{ID, Store};
-use crate::queue::ledger::Ledger;
+use crate::queue::progress::ProgressRanges;
 
 #[test]
 fn a_new_leader_a_reset_and_a_deletion_fence_writers() {
@@ -77,9 +77,9 @@ proptest! {
     fn ranges_keep_the_highest_progress_of_each_record(
         steps in prop::collection::vec((0..30_i64, 0..10_i64, 0..4_usize, 0..8_i64), 0..20),
     ) {
-        let held = Progress::Failed(1, Some(super::RULES.hold(7, std::time::Duration::ZERO)));
+        let held = Progress::Failed(1, Some(super::RULES.stored_hold(7, std::time::Duration::ZERO)));
         let kinds = [Progress::Failed(1, None), held, Progress::Dead(1), Progress::Done];
-        let (mut ledger, mut model) = (Ledger::default(), std::collections::BTreeMap::new());
+        let (mut ledger, mut model) = (ProgressRanges::default(), std::collections::BTreeMap::new());
         for (first, len, kind, start) in steps {
             ledger.add(Offset(first)..Offset(first + len), kinds[kind]);
             ledger.merge(Some(Offset(start)), &[]);
@@ -90,7 +90,7 @@ proptest! {
         }
         model.retain(|at, _| Some(Offset(*at)) >= ledger.start());
         let done = model.values().filter(|it| **it == Progress::Done).count();
-        prop_assert_eq!(usize::try_from(ledger.done()), Ok(done));
+        prop_assert_eq!(usize::try_from(ledger.done_count()), Ok(done));
         let ranges = ledger.ranges();
         prop_assert_eq!(ledger.len(), ranges.len() + ranges.iter().filter(|it| it.progress == held).count());
         let each = ranges.iter().flat_map(|it| (it.offsets.start.0..it.offsets.end.0).map(|at| (at, it.progress)));

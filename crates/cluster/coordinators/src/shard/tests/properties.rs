@@ -163,7 +163,7 @@ impl World {
 
     /// A current member of the group, or a member id that was given out recently.
     fn id(&self, group: usize, who: usize) -> String {
-        let members = self.shard.groups.get(GROUPS[group]).map(|g| g.metadata().members);
+        let members = self.shard.groups.get(GROUPS[group]).map(|g| g.to_metadata().members);
         if let Some(member) = members.iter().flatten().nth(who) {
             return member.member_id.to_string();
         }
@@ -173,12 +173,12 @@ impl World {
     }
 
     fn member_count(&self, group: usize) -> usize {
-        self.shard.groups.get(GROUPS[group]).map_or(0, |g| g.metadata().members.len())
+        self.shard.groups.get(GROUPS[group]).map_or(0, |g| g.to_metadata().members.len())
     }
 
     /// The leader.
     fn leader(&self, group: usize) -> usize {
-        let metadata = self.shard.groups.get(GROUPS[group]).map(|g| g.metadata());
+        let metadata = self.shard.groups.get(GROUPS[group]).map(|g| g.to_metadata());
         let members = metadata.iter().flat_map(|m| m.members.iter().map(move |member| (m, member)));
         members
             .enumerate()
@@ -274,7 +274,7 @@ impl World {
             Op::Sync { who, instance, behind } => {
                 let generation = generation - behind;
                 let member_id = self.id(group, *who);
-                let members = current.map(|g| g.metadata().members).unwrap_or_default();
+                let members = current.map(|g| g.to_metadata().members).unwrap_or_default();
                 let assignments = members.iter().map(|m| Assignment {
                     member_id: m.member_id.to_string(),
                     assignment: format!("{}|{}", self.tokens, m.member_id).into_bytes().into(),
@@ -452,12 +452,16 @@ impl World {
                     continue;
                 };
 
-                assert_eq!(live.offsets.all(), replayed.offsets.all(), "{kind}: offsets of {id}");
+                assert_eq!(
+                    live.offsets.fetch_all(),
+                    replayed.offsets.fetch_all(),
+                    "{kind}: offsets of {id}"
+                );
                 assert!(replayed.generation <= live.generation, "{kind}: {id}");
                 if matches!(live.state, GroupState::Stable | GroupState::Empty) {
                     assert_eq!(durable(live), durable(replayed), "{kind}: {id}");
                     assert_eq!(live.state, replayed.state, "{kind}: {id}");
-                    assert_eq!(live.subscribed, replayed.subscribed, "{kind}: {id}");
+                    assert_eq!(live.subscribed_topics, replayed.subscribed_topics, "{kind}: {id}");
                 }
             }
         }
@@ -470,7 +474,7 @@ impl World {
 
 /// The part of a group that its record must contain. A simple group has no record.
 fn durable(group: &crate::group::Group) -> GroupMetadata {
-    let mut metadata = group.metadata();
+    let mut metadata = group.to_metadata();
     if metadata.protocol_type.is_empty() {
         metadata.state_since = Timestamp::NONE;
     }
@@ -527,7 +531,7 @@ fn the_world_reaches_stable_groups() {
 
     let group = &world.shard.groups["g"];
     assert_eq!((group.state, group.generation), (GroupState::Stable, 2));
-    let members = group.metadata().members;
+    let members = group.to_metadata().members;
     let shares: BTreeSet<_> = members.iter().map(|m| m.assignment.clone()).collect();
     assert_eq!((members.len(), shares.len()), (2, 2));
     world.check_replay();

@@ -188,7 +188,7 @@ impl Script {
             let line = match group
                 .managed
                 .as_ref()
-                .map(|m| self.shard.describe_managed(&group.id, m.kind))
+                .map(|m| self.shard.describe_managed(&group.id, m.group_type))
             {
                 Some(managed) => format!("= {} {}", group.id, text::summary(&managed.unwrap())),
                 None => summary(group),
@@ -458,14 +458,14 @@ fn one_partition((topic, partition, _): (&str, i32, &str)) -> TopicPartitions {
 
 /// A group in one line.
 fn summary(group: &crate::group::Group) -> String {
-    let metadata = group.metadata();
+    let metadata = group.to_metadata();
     let mut line = format!("= {} {} generation={}", group.id, group.state, group.generation);
     if let Some(leader) = metadata.leader {
         let ids: Vec<&str> = metadata.members.iter().map(|m| &*m.member_id).collect();
         write!(line, " leader={leader} members=[{}]", ids.join(" ")).unwrap();
     }
-    if !group.pending.is_empty() {
-        write!(line, " pending={}", group.pending.len()).unwrap();
+    if !group.pending_members.is_empty() {
+        write!(line, " pending={}", group.pending_members.len()).unwrap();
     }
     if !group.offsets.is_empty() {
         write!(line, " offsets={}", group.offsets.len()).unwrap();

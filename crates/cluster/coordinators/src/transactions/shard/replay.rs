@@ -1,6 +1,8 @@
 //! Loads a shard from its partition.
 
-use super::{Availability, Context, Entry, TransactionShard, record, timeout};
+use super::{
+    Availability, Context, TransactionEntry, TransactionShard, state_record, transaction_timeout,
+};
 use crate::schema::cursor::Malformed;
 use crate::shard::ReplayCounts;
 use crate::transactions::schema::{self, Key};
@@ -13,7 +15,7 @@ impl TransactionShard {
     /// Applies the next record of the log. Skips and counts records that cannot be decoded: one bad record
     /// must not make all transactional ids of the partition unavailable.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) {
-        match self.apply(key, value) {
+        match self.apply_record(key, value) {
             Ok(true) => self.replayed.applied += 1,
             Ok(false) => self.replayed.skipped += 1,
             Err(_) => self.replayed.malformed += 1,
@@ -22,16 +24,17 @@ impl TransactionShard {
 
     /// The counts so far.
     #[must_use]
+    #[deprecated = "RN:pub:4533264:replayed:replay_counts"]
     pub fn replayed(&self) -> ReplayCounts {
         self.replayed
     }
 
-    /// Decodes and applies one record of the log. Returns false if its key has an unknown version.
-    fn apply(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<bool, Malformed> {
+    /// Decodes and applies one record of `__transaction_state`. A `value` of `None` is a tombstone. Returns false if the key has an unknown version.
+    fn apply_record(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<bool, Malformed> {
         let Key::TransactionalId(id) = schema::decode_key(key)? else { return Ok(false) };
         match value {
             Some(value) => {
-                self.entries.insert(id.into(), Entry::new(schema::decode(value)?));
+                self.entries.insert(id.into(), TransactionEntry::new(schema::decode(value)?));
             }
             None => {
                 self.entries.remove(id.as_str());
@@ -51,7 +54,7 @@ impl TransactionShard {
         &self,
         id: &str,
     ) -> impl Iterator<Item = &crate::transactions::state::TopicPartition> {
-        let open = self.entries.get(id).and_then(|it| match &it.state.phase {
+        let open = self.entries.get(id).and_then(|entry| match &entry.state.phase {
             Phase::Ongoing { partitions } => Some(partitions),
             Phase::Empty | Phase::Ending { .. } | Phase::Ended { .. } => None,
         });
@@ -60,61 +63,68 @@ impl TransactionShard {
 
     /// [`State::losses`](crate::transactions::State::losses) of an id.
     #[must_use]
+    #[deprecated = "RN:pub:963649:losses_of:election_checksum_of"]
     pub fn losses_of(&self, id: &str) -> i64 {
-        self.entries.get(id).map_or(0, |it| it.state.losses)
+        self.entries.get(id).map_or(0, |entry| entry.state.losses)
     }
 
     /// A value that distinguishes the open transaction of `id` from its earlier and later ones.
     #[must_use]
+    #[deprecated = "RN:pub:2070999:mark_of:transaction_token"]
     pub fn mark_of(&self, id: &str) -> (u64, records::Timestamp) {
-        self.entries
-            .get(id)
-            .map_or((0, records::Timestamp::NONE), |it| (it.ending, it.state.started))
+        self.entries.get(id).map_or((0, records::Timestamp::NONE), |entry| {
+            (entry.write_sequence, entry.state.started)
+        })
     }
 
-    /// Notes that an unclean election has discarded the end of the replayed log. The first request or tick then fences every
-    /// producer.
+    /// Records that an unclean election has discarded the end of the replayed log. The first request or tick then fences every producer.
+    #[deprecated = "RN:pub:6115816:recovered:mark_log_truncated"]
     pub fn recovered(&mut self) {
         self.has_lost_records = true;
     }
 
     /// Ends the replay. From now on the shard takes requests. The effects of the next request or tick have the
     /// transactions whose markers may be missing.
+    #[deprecated = "RN:pub:5416139:loaded:finish_loading"]
     pub fn loaded(&mut self, now: Duration) {
         self.availability = Availability::Loaded(now);
     }
 
-    /// Sets the deadlines after a replay, and begins again with the markers of transactions that were being
-    /// ended.
-    pub(super) fn resume(&mut self, context: &mut Context<'_>) {
+    /// Runs once after a replay: sets the deadlines, and restarts the marker writes of transactions that were being ended. If the log has lost records, it first fences every producer.
+    pub(super) fn resume_after_load(&mut self, context: &mut Context<'_>) {
         let Availability::Loaded(_) = self.availability else { return };
         self.availability = Availability::Running;
         for (id, entry) in &mut self.entries {
             if self.has_lost_records {
-                entry.state = entry.state.fenced(context.wall);
-                context.effects.records.push(record(id, &entry.state));
+                entry.state = entry.state.fence_all(context.wall_time);
+                context.effects.records.push(state_record(id, &entry.state));
             }
 
             let state = &entry.state;
-            let left = match state.phase {
-                Phase::Ongoing { .. } => left(timeout(state), state.started, context.wall),
+            let remaining = match state.phase {
+                Phase::Ongoing { .. } => {
+                    remaining_time(transaction_timeout(state), state.started, context.wall_time)
+                }
                 Phase::Empty | Phase::Ended { .. } => {
-                    left(self.config.expiration_of(id), state.updated, context.wall)
+                    remaining_time(self.config.expiration_of(id), state.updated, context.wall_time)
                 }
                 Phase::Ending { .. } => {
-                    context.effects.endings.extend(entry.begin_ending(id, &mut self.endings));
+                    context
+                        .effects
+                        .endings
+                        .extend(entry.start_marker_write(id, &mut self.last_write_sequence));
                     context.effects.barrier = true;
                     continue;
                 }
             };
-            let due = context.now.saturating_add(left);
+            let due = context.now.saturating_add(remaining);
             self.timers.arm(&mut entry.timer, due, || Arc::clone(id));
         }
     }
 }
 
-/// How much of the period `whole`, which began at `since`, is left at `wall`. The clock may have been set back meanwhile.
-fn left(whole: Duration, since: Timestamp, wall: Timestamp) -> Duration {
-    let passed = Duration::from_millis(u64::try_from(wall.ms_since(since)).unwrap_or(0));
-    whole.saturating_sub(passed)
+/// How much of the `period` that began at `since` is left at `wall_time`. The clock may have been set back meanwhile.
+fn remaining_time(period: Duration, since: Timestamp, wall_time: Timestamp) -> Duration {
+    let elapsed = Duration::from_millis(u64::try_from(wall_time.ms_since(since)).unwrap_or(0));
+    period.saturating_sub(elapsed)
 }

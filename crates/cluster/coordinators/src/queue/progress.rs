@@ -11,15 +11,15 @@ use records::delivery::{Progress, StateRange};
 
 /// The progress of a queue: its start offset, below which all records are done, and the progress of ranges after it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Ledger {
+pub(super) struct ProgressRanges {
     start: Option<Offset>,
     /// The end and the progress of each range, by its first offset.
     ranges: BTreeMap<Offset, (Offset, Progress)>,
-    done: i64,
-    holds: usize,
+    done_count: i64,
+    hold_count: usize,
 }
 
-impl Ledger {
+impl ProgressRanges {
     pub(super) fn start(&self) -> Option<Offset> {
         self.start
     }
@@ -31,20 +31,20 @@ impl Ledger {
 
     /// The number of ranges plus the number of their holds, because a hold takes about as many bytes as a range.
     pub(super) fn len(&self) -> usize {
-        self.ranges.len() + self.holds
+        self.ranges.len() + self.hold_count
     }
 
     /// How many records from the start on are done.
-    pub(super) fn done(&self) -> i64 {
-        self.done
+    pub(super) fn done_count(&self) -> i64 {
+        self.done_count
     }
 
-    /// The offsets that are not done, in order. Some ranges may be empty.
-    pub(super) fn unfinished(&self) -> impl Iterator<Item = Range<Offset>> {
+    /// The offset ranges that are not done, in order: the gaps between the done ranges. Some may be empty.
+    pub(super) fn unfinished_ranges(&self) -> impl Iterator<Item = Range<Offset>> {
         let done = self.ranges.iter().filter(|(_, (_, progress))| *progress == Progress::Done);
         let done = done.map(|(first, (end, _))| *first..*end).chain([Offset::MAX..Offset::MAX]);
-        done.scan(self.start.unwrap_or_default(), |from, done| {
-            Some(std::mem::replace(from, done.end)..done.start)
+        done.scan(self.start.unwrap_or_default(), |gap_start, done| {
+            Some(std::mem::replace(gap_start, done.end)..done.start)
         })
     }
 
@@ -53,12 +53,12 @@ impl Ledger {
         self.ranges.iter().map(range).collect()
     }
 
-    /// Raises the start, and adds ranges.
+    /// Raises the start offset to `start`, dropping the progress below it, and then adds the progress of `ranges`.
     pub(super) fn merge(&mut self, start: Option<Offset>, ranges: &[StateRange]) {
         self.start = self.start.max(start);
         if let Some(start) = self.start {
-            while let Some((offsets, progress)) = self.take_last(Offset::ZERO..start) {
-                self.put(start..offsets.end, progress);
+            while let Some((offsets, progress)) = self.take_last_overlapping(Offset::ZERO..start) {
+                self.insert_range(start..offsets.end, progress);
             }
         }
         for range in ranges {
@@ -68,61 +68,68 @@ impl Ledger {
 
     /// Raises the progress of `offsets` to at least `progress`. Splits the ranges that overlap only in part.
     pub(super) fn add(&mut self, offsets: Range<Offset>, progress: Progress) {
-        let mut at = offsets.start.max(self.start.unwrap_or_default());
+        let mut cursor = offsets.start.max(self.start.unwrap_or_default());
         let end = offsets.end;
-        let overlapping: Vec<_> = std::iter::from_fn(|| self.take_last(at..end)).collect();
-        for (old, before) in overlapping.into_iter().rev() {
-            let overlap = old.start.max(at)..old.end.min(end);
-            self.put(old.start..at, before);
-            self.put(at..old.start, progress);
-            at = overlap.end;
-            self.put(overlap, before.max(progress));
-            self.put(end..old.end, before);
+        let overlapping: Vec<_> =
+            std::iter::from_fn(|| self.take_last_overlapping(cursor..end)).collect();
+        for (old_range, old_progress) in overlapping.into_iter().rev() {
+            let overlap = old_range.start.max(cursor)..old_range.end.min(end);
+            self.insert_range(old_range.start..cursor, old_progress);
+            self.insert_range(cursor..old_range.start, progress);
+            cursor = overlap.end;
+            self.insert_range(overlap, old_progress.max(progress));
+            self.insert_range(end..old_range.end, old_progress);
         }
-        self.put(at..end, progress);
+        self.insert_range(cursor..end, progress);
     }
 
-    /// Removes the last range that has one of the offsets.
-    fn take_last(&mut self, offsets: Range<Offset>) -> Option<(Range<Offset>, Progress)> {
+    /// Removes and returns the last range that overlaps `offsets`.
+    fn take_last_overlapping(
+        &mut self,
+        offsets: Range<Offset>,
+    ) -> Option<(Range<Offset>, Progress)> {
         let (&first, &(end, progress)) = self.ranges.range(..offsets.end).next_back()?;
         if offsets.is_empty() || end <= offsets.start {
             return None;
         }
         self.ranges.remove(&first);
-        self.holds -= holds(progress);
+        self.hold_count -= count_holds(progress);
         if progress == Progress::Done {
-            self.done -= end - first;
+            self.done_count -= end - first;
         }
         Some((first..end, progress))
     }
 
     /// Inserts a range that overlaps no other, and merges it with neighbours that have the same progress.
-    fn put(&mut self, mut offsets: Range<Offset>, progress: Progress) {
+    fn insert_range(&mut self, mut offsets: Range<Offset>, progress: Progress) {
         if offsets.is_empty() {
             return;
         }
         if progress == Progress::Done {
-            self.done += offsets.end - offsets.start;
+            self.done_count += offsets.end - offsets.start;
         }
 
         if let Some(&(end, _)) = self.ranges.get(&offsets.end).filter(|next| next.1 == progress) {
             self.ranges.remove(&offsets.end);
-            self.holds -= holds(progress);
+            self.hold_count -= count_holds(progress);
             offsets.end = end;
         }
 
         match self.ranges.range_mut(..offsets.start).next_back() {
-            Some((_, before)) if *before == (offsets.start, progress) => before.0 = offsets.end,
+            Some((_, previous)) if *previous == (offsets.start, progress) => {
+                previous.0 = offsets.end;
+            }
             _ => {
                 self.ranges.insert(offsets.start, (offsets.end, progress));
-                self.holds += holds(progress);
+                self.hold_count += count_holds(progress);
             }
         }
     }
 }
 
-/// How many of some offsets are not done, given a queue's start and its ranges.
+/// How many of `offsets` a share group has not finished, given its start offset and the stored progress `ranges` after it.
 #[must_use]
+#[deprecated = "RN:pub:8409520:unfinished:count_unfinished"]
 pub fn unfinished(start: Offset, ranges: &[StateRange], offsets: Range<Offset>) -> i64 {
     let from = offsets.start.max(start);
     let end = offsets.end;
@@ -132,6 +139,7 @@ pub fn unfinished(start: Offset, ranges: &[StateRange], offsets: Range<Offset>) 
     (end - from).max(0) - done.sum::<i64>()
 }
 
-fn holds(progress: Progress) -> usize {
+/// 1 if the progress has a hold (a lease or a retry delay), otherwise 0.
+fn count_holds(progress: Progress) -> usize {
     matches!(progress, Progress::Failed(_, Some(_))).into()
 }

@@ -1,6 +1,6 @@
 //! The context of a transition: the time, the settings, the timers, and the effects so far.
 
-use super::member::Member;
+use super::member::ClassicMember;
 use crate::config::GroupConfig;
 use crate::effects::record::CoordinatorRecord;
 use crate::effects::{Effects, Token};
@@ -14,7 +14,7 @@ pub(crate) struct Context<'a> {
     pub(crate) config: &'a GroupConfig,
     pub(crate) timers: &'a mut Timers,
     pub(crate) now: Duration,
-    pub(crate) wall: Timestamp,
+    pub(crate) wall_time: Timestamp,
     pub(crate) effects: &'a mut Effects,
 }
 
@@ -23,19 +23,24 @@ impl Context<'_> {
         self.effects.replies.push((token, reply));
     }
 
-    pub(crate) fn record(&mut self, record: CoordinatorRecord) {
+    pub(crate) fn append_record(&mut self, record: CoordinatorRecord) {
         self.effects.records.push(record);
     }
 
-    /// The time `after` from now, or the largest possible time if that overflows.
-    pub(crate) fn at(&self, after: Duration) -> Duration {
-        self.now.saturating_add(after)
+    /// The time `delay` from now, or the largest possible time if that overflows.
+    pub(crate) fn deadline_after(&self, delay: Duration) -> Duration {
+        self.now.saturating_add(delay)
     }
 
-    pub(super) fn arm_session(&mut self, group: &Arc<str>, member: &mut Member, timeout: Duration) {
-        let due = self.at(timeout);
+    pub(super) fn arm_session_timer(
+        &mut self,
+        group: &Arc<str>,
+        member: &mut ClassicMember,
+        timeout: Duration,
+    ) {
+        let due = self.deadline_after(timeout);
         let id = &member.id;
-        self.timers.arm(&mut member.session, due, || TimerKey::Session {
+        self.timers.arm(&mut member.session_timer, due, || TimerKey::Session {
             group: Arc::clone(group),
             member: Arc::clone(id),
         });

@@ -1,9 +1,10 @@
-//! A refusal by a managed group: an error with its reason in words.
+//! An error of a managed group, with its reason in words.
 
 use crate::error::GroupError;
 
 /// An error with a message for the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:2969419:Refused:DetailedGroupError"]
 pub struct Refused {
     /// The error.
     pub error: GroupError,
@@ -13,6 +14,7 @@ pub struct Refused {
 
 impl GroupError {
     /// The error with a message of its own.
+    #[deprecated = "RN:pub:5512439:because:with_message"]
     pub fn because(self, message: impl Into<String>) -> Refused {
         Refused { error: self, message: message.into() }
     }

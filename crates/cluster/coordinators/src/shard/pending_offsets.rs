@@ -5,7 +5,7 @@
 //! last. That is why an entry stays until its transaction ends, even if a later commit made it void.
 
 use crate::effects::record::CoordinatorRecord;
-use crate::offsets::tombstone;
+use crate::offsets::offset_tombstone;
 use crate::reply::CommittedOffset;
 use records::ProducerId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,51 +66,51 @@ impl PendingOffsets {
     }
 
     /// Makes all earlier commits for a partition void, because its offset was set or removed since.
-    pub(super) fn outdate(&mut self, group: &str, topic: &str, partition: i32) {
+    pub(super) fn invalidate(&mut self, group: &str, topic: &str, partition: i32) {
         let Some(commits) = self.groups.get_mut(group) else { return };
         let entries = commits.get_mut(&(topic.into(), partition));
         entries.into_iter().flatten().for_each(|entry| entry.offset = None);
     }
 
-    /// Makes the commits of a group for the selected topics void, and adds the records that say so.
+    /// Invalidates a group's pending transactional commits that `should_remove` selects, and adds a tombstone for each of their partitions.
     pub(super) fn remove_where(
         &mut self,
         group: &str,
         records: &mut Vec<CoordinatorRecord>,
-        selects: impl Fn(&str, &CommittedOffset) -> bool,
+        should_remove: impl Fn(&str, &CommittedOffset) -> bool,
     ) {
         let Some(commits) = self.groups.get_mut(group) else { return };
         for ((topic, partition), entries) in commits {
             let mut is_selected = false;
             for entry in entries {
-                if entry.offset.take_if(|offset| selects(topic, offset)).is_some() {
+                if entry.offset.take_if(|offset| should_remove(topic, offset)).is_some() {
                     is_selected = true;
                 }
             }
             if is_selected {
-                records.push(tombstone(group, topic, *partition));
+                records.push(offset_tombstone(group, topic, *partition));
             }
         }
     }
 
-    /// Ends a producer's transaction. Returns the offsets that count if it was committed.
-    pub(super) fn settle(
+    /// Ends a producer's transaction, and forgets its pending offset commits. If it was committed, returns those offsets that no later commit has superseded.
+    pub(super) fn end_transaction(
         &mut self,
         producer: ProducerId,
         is_committed: bool,
     ) -> Vec<(GroupPartition, CommittedOffset)> {
-        let mut settled = Vec::new();
+        let mut committed = Vec::new();
         for group_partition in self.producers.remove(&producer).unwrap_or_default() {
             let (group, topic, partition) = &group_partition;
             let Some(commits) = self.groups.get_mut(group) else { continue };
             let key = (Arc::clone(topic), *partition);
             let Some(entries) = commits.get_mut(&key) else { continue };
-            if let Some(at) = entries.iter().position(|entry| entry.producer == producer) {
-                let entry = entries.remove(at);
+            if let Some(position) = entries.iter().position(|entry| entry.producer == producer) {
+                let entry = entries.remove(position);
                 if is_committed && let Some(offset) = entry.offset {
                     // Earlier commits of transactions that end later do not count any more.
-                    entries.iter_mut().take(at).for_each(|earlier| earlier.offset = None);
-                    settled.push((group_partition.clone(), offset));
+                    entries.iter_mut().take(position).for_each(|earlier| earlier.offset = None);
+                    committed.push((group_partition.clone(), offset));
                 }
             }
 
@@ -121,7 +121,7 @@ impl PendingOffsets {
                 self.groups.remove(&group_partition.0);
             }
         }
-        settled
+        committed
     }
 
     /// How many offsets wait for the end of their transaction.

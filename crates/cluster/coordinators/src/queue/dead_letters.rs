@@ -12,7 +12,7 @@ use records::stamps::{DEAD_LETTER_SOURCES, dead_letter_sources};
 use records::{Batch, BatchBuilder, BatchError, Codec, Offset, Record, Timestamp};
 
 use super::terms::{Cause, DeadRange};
-use crate::delay::stored::HIDDEN;
+use crate::delay::stored::HIDDEN_HEADER;
 
 /// A batch takes no further dead letter once it has this size.
 const BATCH_BYTES: usize = 512 * 1024;
@@ -25,16 +25,16 @@ const RECORD_OVERHEAD: usize = 32;
 const HEADER_OVERHEAD: usize = 10;
 
 /// The prefix of the headers that the broker adds to a dead letter.
-const PREFIX: &[u8] = b"__dlq.errors.";
+const DLQ_HEADER_PREFIX: &[u8] = b"__dlq.errors.";
 
 /// Builds one batch of dead letters.
 #[derive(Debug)]
 pub struct DeadLetterBatch {
     /// The group, the topic and the partition.
-    origin: (Arc<str>, Arc<str>, i32),
+    source: (Arc<str>, Arc<str>, i32),
     topic_id: Option<String>,
     is_stamped: bool,
-    left: VecDeque<DeadRange>,
+    remaining: VecDeque<DeadRange>,
     written: Vec<DeadRange>,
     batch: BatchBuilder,
     now: Timestamp,
@@ -42,21 +42,20 @@ pub struct DeadLetterBatch {
 }
 
 impl DeadLetterBatch {
-    /// Starts an empty batch. `origin` is the group, the topic and the partition of the records in `dead`, which are in offset
-    /// order.
+    /// Starts an empty batch for a dead-letter topic. `source` is the group, the topic and the partition of the records in `dead_ranges`, which are in offset order.
     #[must_use]
     pub fn new(
-        origin: (Arc<str>, Arc<str>, i32),
-        dead: Vec<DeadRange>,
+        source: (Arc<str>, Arc<str>, i32),
+        dead_ranges: Vec<DeadRange>,
         now: Timestamp,
         bytes_max: usize,
     ) -> DeadLetterBatch {
         let batch = BatchBuilder::new(Codec::None);
         DeadLetterBatch {
-            origin,
+            source,
             topic_id: None,
             is_stamped: true,
-            left: dead.into(),
+            remaining: dead_ranges.into(),
             written: Vec::new(),
             batch,
             now,
@@ -78,8 +77,9 @@ impl DeadLetterBatch {
 
     /// The offset of the next record that needs a dead letter. `None` if the batch is complete.
     #[must_use]
+    #[deprecated = "RN:pub:3957409:wanted:next_offset"]
     pub fn wanted(&self) -> Option<Offset> {
-        self.left.front().map(|range| range.offsets.start)
+        self.remaining.front().map(|range| range.offsets.start)
     }
 
     /// Adds a dead letter that refers to the next record, without a copy of it.
@@ -87,32 +87,33 @@ impl DeadLetterBatch {
         self.add(None);
     }
 
-    /// Adds dead letters with copies for the next record, and for all other dead records up to the end of the batch in `bytes`.
-    /// That must be the first batch that the log has at or after the next record.
+    /// Adds dead letters with copies for the next dead record, and for all others up to the end of the batch in `bytes`. That must be the first batch that the log has at or after the next dead record. A record that the batch lacks gets a dead letter without a copy.
     pub fn add_copies(&mut self, bytes: &[u8]) -> Result<(), BatchError> {
         let batch = Batch::parse(bytes)?;
         batch.check_crc()?;
-        let unpacked = batch.uncompressed_records(UNPACKED_BYTES_MAX).unwrap_or_default();
+        let section = batch.uncompressed_records(UNPACKED_BYTES_MAX).unwrap_or_default();
         let offset_of =
             |record: &Record<'_>| batch.header.base_offset + i64::from(record.offset_delta);
 
-        let mut records = batch.records(&unpacked).map_while(Result::ok).peekable();
+        let mut records = batch.records(&section).map_while(Result::ok).peekable();
         let mut next = self.wanted();
-        while let Some(wanted) = next {
-            while records.next_if(|record| offset_of(record) < wanted).is_some() {}
-            let record = records.next_if(|record| offset_of(record) == wanted);
-            let id = record.as_ref().filter(|original| !{ original.headers }.any(is_id)).map(
-                |original| {
+        while let Some(dead_offset) = next {
+            while records.next_if(|record| offset_of(record) < dead_offset).is_some() {}
+            let record = records.next_if(|record| offset_of(record) == dead_offset);
+            // A record without a message id header gets the id that its position in the source log gives it.
+            let message_id = record
+                .as_ref()
+                .filter(|original| !{ original.headers }.any(is_id))
+                .map(|original| {
                     let time = original.timestamp(&batch.header).0;
                     full_id(
-                        &derived_id(&self.origin.1, self.origin.2, wanted.0, time),
+                        &derived_id(&self.source.1, self.source.2, dead_offset.0, time),
                         [original.key, original.value],
                         original.headers,
                     )
-                },
-            );
-            self.add_named(record.as_ref(), id.as_deref());
-            next = self.wanted().filter(|wanted| *wanted < batch.header.next_offset());
+                });
+            self.add_with_message_id(record.as_ref(), message_id.as_deref());
+            next = self.wanted().filter(|dead_offset| *dead_offset < batch.header.next_offset());
         }
         Ok(())
     }
@@ -125,18 +126,17 @@ impl DeadLetterBatch {
 
     /// Adds the dead letter for the next record, with a copy of `original` if there is one.
     pub fn add(&mut self, original: Option<&Record<'_>>) {
-        self.add_named(original, None);
+        self.add_with_message_id(original, None);
     }
 
-    /// Adds the dead letter for the next record, or completes the batch if it has no room. `id` is the message id that `original`
-    /// derives from its topic, partition and offset.
-    fn add_named(&mut self, original: Option<&Record<'_>>, id: Option<&str>) {
-        let Some(dead) = self.left.front().cloned() else { return };
-        let offset = dead.offsets.start;
-        let (group, topic, partition) = &self.origin;
+    /// Adds the dead letter for the next dead record, with the headers of KIP-1191, or completes the batch if it is full. The dead letter has a copy of `original` unless that would be too large. `message_id` is the id that `original` derives from its topic, partition and offset.
+    fn add_with_message_id(&mut self, original: Option<&Record<'_>>, message_id: Option<&str>) {
+        let Some(dead_range) = self.remaining.front().cloned() else { return };
+        let offset = dead_range.offsets.start;
+        let (group, topic, partition) = &self.source;
 
         // Applications compare these texts with Kafka's.
-        let message = match dead.cause {
+        let message = match dead_range.cause {
             Cause::Rejected => "Offset rejected by client.",
             Cause::Exhausted => "Offset delivery count exceeded the threshold.",
             Cause::Unresolved => "No producer resolved the transaction.",
@@ -146,23 +146,26 @@ impl DeadLetterBatch {
             ("__dlq.errors.partition", partition.to_string()),
             ("__dlq.errors.offset", offset.to_string()),
             ("__dlq.errors.group", group.to_string()),
-            ("__dlq.errors.delivery.count", dead.deliveries.to_string()),
+            ("__dlq.errors.delivery.count", dead_range.deliveries.to_string()),
             ("__dlq.errors.message", message.to_owned()),
         ];
 
         let copied = original.into_iter().flat_map(|record| record.headers);
+        // The broker's stamp lists the topics from which the record was dead-lettered.
         let sources = self.is_stamped.then(|| dead_letter_sources(topic, copied.clone()));
         let copied: Vec<_> = copied
-            .filter(|(name, _)| !name.starts_with(PREFIX) && *name != HIDDEN.as_bytes())
+            .filter(|(name, _)| {
+                !name.starts_with(DLQ_HEADER_PREFIX) && *name != HIDDEN_HEADER.as_bytes()
+            })
             .map(|(name, value)| (String::from_utf8_lossy(name), value))
             .collect();
         let mut headers: Vec<_> = copied.iter().map(|(name, value)| (&**name, *value)).collect();
-        headers.extend(id.map(|it| (FIRST_ID, Some(it.as_bytes()))));
+        headers.extend(message_id.map(|id| (FIRST_ID, Some(id.as_bytes()))));
         headers.extend(dlq_headers.iter().map(|(name, value)| (*name, Some(value.as_bytes()))));
         headers.extend(sources.as_ref().map(|list| (DEAD_LETTER_SOURCES, Some(list.as_bytes()))));
 
         let topic_id = if original.is_none() { self.topic_id.as_ref() } else { None };
-        headers.extend(topic_id.map(|it| ("__dlq.errors.topic.id", Some(it.as_bytes()))));
+        headers.extend(topic_id.map(|id| ("__dlq.errors.topic.id", Some(id.as_bytes()))));
         let (key, value) = original.map_or((None, None), |record| (record.key, record.value));
         let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
         let header_sizes =
@@ -175,14 +178,18 @@ impl DeadLetterBatch {
         if !self.batch.is_empty()
             && self.batch.size_estimate() + bytes > self.bytes_max.min(BATCH_BYTES)
         {
-            return self.left.clear();
+            // The batch is full. The remaining records are left to a later batch.
+            return self.remaining.clear();
         }
 
         self.batch.push(self.now, key, value, &headers);
-        self.left.pop_front();
-        if offset.next() < dead.offsets.end {
-            self.left.push_front(DeadRange { offsets: offset.next()..dead.offsets.end, ..dead });
+        self.remaining.pop_front();
+        if offset.next() < dead_range.offsets.end {
+            self.remaining.push_front(DeadRange {
+                offsets: offset.next()..dead_range.offsets.end,
+                ..dead_range
+            });
         }
-        self.written.push(DeadRange { offsets: offset..offset.next(), ..dead });
+        self.written.push(DeadRange { offsets: offset..offset.next(), ..dead_range });
     }
 }

@@ -1,0 +1,172 @@
+//! Selects the timers to handle next, in order and within a memory budget.
+//!
+//! The driver asks for an offset range, offers every timer that it finds there, and repeats that until there is no range left. It then appends the selected timers. If a read or an append fails, the [`Timers`] no longer match the log and have to be loaded again.
+//!
+//! Invariant: the selection is a prefix of the waiting timers in its order. So one checkpoint covers any prefix of the selection, and nothing that still waits.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use records::{Offset, Timestamp};
+
+use super::key::Key;
+use super::timers::{Mark, Timer, TimerSpan, Timers};
+
+/// What happens to the selected timers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:4108924:Purpose:TimerAction"]
+pub enum Purpose {
+    /// Fires the timers that are due at this time, in the order of their keys.
+    Fire(Timestamp),
+    /// Moves the timers below this offset to the end of the log, in the order of their offsets.
+    Move(Offset),
+}
+
+/// A timer that was selected to fire or to move.
+#[derive(Debug)]
+pub struct SelectedTimer<T> {
+    /// The timer.
+    pub timer: Timer,
+    /// The content that the driver offered with the timer.
+    pub content: T,
+    /// Covers this timer and those that were selected before it.
+    #[deprecated = "RN:pub:3356843:mark:checkpoint"]
+    pub mark: Mark,
+}
+
+#[derive(Debug)]
+struct Candidate<T> {
+    timer: Timer,
+    content: T,
+    span_index: usize,
+    memory_bytes: usize,
+}
+
+/// One pass that selects a batch of timers to fire or to move.
+#[derive(Debug)]
+#[deprecated = "RN:pub:7285292:Round:TimerSelection"]
+pub struct Round<'a, T> {
+    timers: &'a mut Timers,
+    action: Purpose,
+    /// The spans still to visit, each as its lowest rank and its index. The next span is the last element.
+    unvisited_spans: Vec<(Key, usize)>,
+    current_span_index: usize,
+    /// Only timers of a lower rank are selected. The bound is lowered when the budget is used up.
+    rank_limit: Key,
+    candidates: BTreeMap<Key, Candidate<T>>,
+    memory_bytes: usize,
+    memory_bytes_max: usize,
+}
+
+impl Purpose {
+    /// The sort key of a timer in a selection: its own key for firing, and its offset for moving.
+    fn rank(self, key: Key, offset: Offset) -> Key {
+        match self {
+            Purpose::Fire(_) => key,
+            Purpose::Move(_) => Key { due: Timestamp(0), origin: offset },
+        }
+    }
+}
+
+impl<'a, T> Round<'a, T> {
+    /// Begins to select the delayed records that `action` applies to: those that are due, or those that have to move to the end of the log. The selection takes at most `memory_bytes_max`, or a single timer. It visits the spans (offset ranges with timers) in the order of their lowest rank.
+    pub fn new(timers: &'a mut Timers, action: Purpose, memory_bytes_max: usize) -> Round<'a, T> {
+        let rank_limit = match action {
+            Purpose::Fire(now) => Key { due: now, origin: Offset::MAX },
+            Purpose::Move(end_offset) => action.rank(Key::MAX, end_offset),
+        };
+        let ranks = timers.spans.iter().map(|span| action.rank(span.first, span.start));
+        let mut unvisited_spans: Vec<_> =
+            ranks.zip(0..).filter(|(rank, _)| *rank < rank_limit).collect();
+        unvisited_spans.sort_unstable_by_key(|(rank, _)| Reverse(*rank));
+        let candidates = BTreeMap::new();
+        Round {
+            timers,
+            action,
+            unvisited_spans,
+            current_span_index: 0,
+            rank_limit,
+            candidates,
+            memory_bytes: 0,
+            memory_bytes_max,
+        }
+    }
+
+    /// The offsets whose timers the caller has to offer next. `None` once no span can add to the selection.
+    pub fn next_range(&mut self) -> Option<Range<Offset>> {
+        (_, self.current_span_index) =
+            self.unvisited_spans.pop().filter(|(rank, _)| *rank < self.rank_limit)?;
+        // Empty the span. `put_back` rebuilds it from the timers that are not selected.
+        let span = std::mem::replace(
+            self.timers.spans.get_mut(self.current_span_index)?,
+            TimerSpan::EMPTY,
+        );
+        Some(span.start..span.end)
+    }
+
+    /// Whether a timer was recalled. It is offered like any other, so that a checkpoint covers it.
+    #[must_use]
+    pub fn is_recalled(&self, timer: Timer) -> bool {
+        self.timers.pending.is_recalled(timer.key)
+    }
+
+    /// Offers the timer of a delayed record in the current offset range for selection. `load` returns the record's content and its size in bytes. While the selection exceeds its memory limit, the timers that sort last are put back.
+    pub fn offer(&mut self, timer: Timer, load: impl FnOnce() -> (T, usize)) {
+        if self.timers.is_done(timer) {
+            return;
+        }
+
+        let rank = self.action.rank(timer.key, timer.offset);
+        if rank >= self.rank_limit {
+            return self.put_back(timer, self.current_span_index);
+        }
+
+        let (content, bytes) = load();
+        let memory_bytes = bytes + size_of::<(Key, Candidate<T>)>();
+        self.memory_bytes += memory_bytes;
+        self.candidates.insert(
+            rank,
+            Candidate { timer, content, span_index: self.current_span_index, memory_bytes },
+        );
+        while self.memory_bytes > self.memory_bytes_max
+            && self.candidates.len() > 1
+            && let Some((rank, evicted)) = self.candidates.pop_last()
+        {
+            // Lower the limit, so that the selection stays a prefix of the sort order.
+            self.rank_limit = rank;
+            self.memory_bytes -= evicted.memory_bytes;
+            self.put_back(evicted.timer, evicted.span_index);
+        }
+    }
+
+    /// Puts a timer that is not selected back into the span with index `span`.
+    fn put_back(&mut self, timer: Timer, span: usize) {
+        if let Some(span) = self.timers.spans.get_mut(span) {
+            span.add(timer);
+        }
+    }
+
+    /// Returns the selected timers of delayed records in order, each with a checkpoint that covers it and those before it. From now on, [`Timers`] counts them as done.
+    #[must_use]
+    pub fn finish(self) -> Vec<SelectedTimer<T>> {
+        let Round { timers, action, candidates, .. } = self;
+        // Drop the offset spans whose timers are all selected or done.
+        timers.spans.retain(|span| *span != TimerSpan::EMPTY);
+        timers.spans.shrink_to(2 * timers.spans.len());
+        let with_checkpoint = |Candidate { timer, content, .. }| {
+            let checkpoint = match action {
+                Purpose::Fire(_) => Mark { below: timers.scanned(), through: timer.key },
+                Purpose::Move(_) => Mark::all_below(timer.offset.next()),
+            };
+            SelectedTimer { timer, content, mark: checkpoint }
+        };
+
+        let selected: Vec<SelectedTimer<T>> =
+            candidates.into_values().map(with_checkpoint).collect();
+        if let Some(last) = selected.last() {
+            timers.mark(last.mark);
+        }
+        selected
+    }
+}
