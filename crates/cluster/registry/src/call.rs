@@ -1,15 +1,16 @@
-//! Everything that a caller can ask. Each variant names the type of its answer.
+//! Every call of the registry's API. Each variant names the type of its response.
 
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::mark::Mark;
-use crate::refusal::{Code, Refusal};
+use crate::error::{Code, Refusal};
+use crate::schema_id::Mark;
 use crate::views::{Config, Mode, Submission};
 
 /// Selects a version of a subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:1056351:Which:VersionSelector"]
 pub enum Which {
     /// The one with the highest number.
     Latest,
@@ -20,10 +21,11 @@ pub enum Which {
 impl FromStr for Which {
     type Err = Refusal;
 
+    /// Parses a version in a URL of Confluent's API: a positive number, or `latest`, for which -1 is an alias.
     fn from_str(text: &str) -> Result<Which, Refusal> {
         match text.trim().parse() {
             Ok(-1) => Ok(Which::Latest),
-            Ok(number @ 1..) => Ok(Which::Number(number)),
+            Ok(version @ 1..) => Ok(Which::Number(version)),
             _ if text.trim().eq_ignore_ascii_case("latest") => Ok(Which::Latest),
             _ => Err(Code::BAD_VERSION.because(format_args!(
                 "The version '{text:.60}' is invalid. It must be a number from 1 to 2147483647, or \"latest\"."
@@ -34,6 +36,7 @@ impl FromStr for Which {
 
 /// Filters versions by whether they are soft-deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:4553683:Shown:DeletedFilter"]
 pub enum Shown {
     /// Those that are not deleted.
     #[default]
@@ -56,6 +59,7 @@ pub struct Page {
 /// A call. Where a subject is optional, `None` is the whole registry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the fields are the parameters of Confluent's API")]
+#[deprecated = "RN:pub:64467:Call:RegistryCall"]
 pub enum Call {
     /// Adds a version, unless the subject has the schema. Gives a [`crate::Version`].
     Register { subject: String, submission: Submission, normalize: bool },

@@ -4,31 +4,32 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use crate::call::{Shown, Which};
+use crate::error::{Code, Refusal};
 use crate::limits::{ANSWER_BYTES_MAX, IMPORTS_BYTES_MAX, IMPORTS_MAX};
-use crate::mark::Mark;
-use crate::refusal::{Code, Refusal};
 use crate::request::{Digest, Earlier, Reply, Resolved, Stamp};
+use crate::schema_id::Mark;
 use crate::state::Registry;
-use crate::stored::{Body, Entry};
+use crate::stored::{SchemaBody, VersionEntry};
 use crate::views::{Bundle, Definition, Import, Level, Reference, Use, Version};
 
 /// A version's number, and what is stored about it.
-pub(crate) type NumberedEntry = (i32, Entry);
+pub(crate) type VersionWithEntry = (i32, VersionEntry);
 
 impl Shown {
     /// Whether a version counts.
     #[must_use]
+    #[deprecated = "RN:pub:6653015:has:includes"]
     pub fn has(self, is_deleted: bool) -> bool {
         self == Shown::All || is_deleted == (self == Shown::Deleted)
     }
 }
 
-pub(crate) fn no_subject(subject: &str) -> Refusal {
+pub(crate) fn subject_not_found(subject: &str) -> Refusal {
     Code::NO_SUBJECT.because(format_args!("Subject '{subject}' not found."))
 }
 
-fn no_schema(mark: Mark) -> Refusal {
-    Code::NO_SCHEMA.because(format_args!("Schema {mark} not found."))
+fn schema_not_found(schema_id: Mark) -> Refusal {
+    Code::NO_SCHEMA.because(format_args!("Schema {schema_id} not found."))
 }
 
 /// The schemas that some references lead to, while they are collected.
@@ -36,122 +37,133 @@ fn no_schema(mark: Mark) -> Refusal {
 struct ImportSet {
     imports: Vec<Import>,
     subjects: BTreeSet<String>,
-    seen: BTreeMap<String, i32>,
+    ids_by_name: BTreeMap<String, i32>,
     bytes: usize,
 }
 
 impl Registry {
-    /// The versions of a subject that `shown` admits, the oldest first.
+    /// The versions of a subject, the oldest first. `filter` says whether soft-deleted ones count.
     pub(crate) fn versions(
         &self,
         subject: &str,
-        shown: Shown,
-    ) -> impl DoubleEndedIterator<Item = NumberedEntry> {
-        let all = self.subjects.get(subject).into_iter().flatten();
-        all.filter(move |(_, entry)| shown.has(entry.is_deleted))
-            .map(|(number, entry)| (*number, *entry))
+        filter: Shown,
+    ) -> impl DoubleEndedIterator<Item = VersionWithEntry> {
+        let entries = self.subjects.get(subject).into_iter().flatten();
+        entries
+            .filter(move |(_, entry)| filter.has(entry.is_deleted))
+            .map(|(version, entry)| (*version, *entry))
     }
 
-    pub(crate) fn entry(&self, subject: &str, version: i32) -> Option<Entry> {
+    pub(crate) fn version_entry(&self, subject: &str, version: i32) -> Option<VersionEntry> {
         self.subjects.get(subject)?.get(&version).copied()
     }
 
-    pub(crate) fn numbers(&self, subject: &str, shown: Shown) -> Result<Vec<i32>, Refusal> {
-        let numbers = Vec::from_iter(self.versions(subject, shown).map(|it| it.0));
-        let exists =
-            !numbers.is_empty() || shown == Shown::Deleted && self.subjects.contains_key(subject);
-        if exists { Ok(numbers) } else { Err(no_subject(subject)) }
-    }
-
-    /// Finds a numbered or the latest version of a subject. `shown` says whether soft-deleted versions count.
-    pub(crate) fn find(
+    pub(crate) fn version_numbers(
         &self,
         subject: &str,
-        which: Which,
-        shown: Shown,
-    ) -> Result<NumberedEntry, Refusal> {
+        filter: Shown,
+    ) -> Result<Vec<i32>, Refusal> {
+        let numbers = Vec::from_iter(self.versions(subject, filter).map(|(version, _)| version));
+        let exists =
+            !numbers.is_empty() || filter == Shown::Deleted && self.subjects.contains_key(subject);
+        if exists { Ok(numbers) } else { Err(subject_not_found(subject)) }
+    }
+
+    /// Finds a numbered or the latest version of a subject. `filter` says whether soft-deleted versions count.
+    pub(crate) fn find_version(
+        &self,
+        subject: &str,
+        selector: Which,
+        filter: Shown,
+    ) -> Result<VersionWithEntry, Refusal> {
         let latest =
-            self.versions(subject, shown).next_back().ok_or_else(|| no_subject(subject))?;
-        let Which::Number(number) = which else { return Ok(latest) };
-        let entry = self.entry(subject, number).filter(|it| shown.has(it.is_deleted));
+            self.versions(subject, filter).next_back().ok_or_else(|| subject_not_found(subject))?;
+        let Which::Number(version) = selector else { return Ok(latest) };
+        let entry =
+            self.version_entry(subject, version).filter(|entry| filter.has(entry.is_deleted));
         entry
-            .map(|it| (number, it))
-            .ok_or_else(|| Code::NO_VERSION.because(format_args!("Version {number} not found.")))
+            .map(|entry| (version, entry))
+            .ok_or_else(|| Code::NO_VERSION.because(format_args!("Version {version} not found.")))
     }
 
     /// Finds the newest version of `subject` whose schema has this digest. Failing that, the newest whose schema has it once its
     /// references are inlined.
-    pub(crate) fn with_digest(
+    pub(crate) fn find_by_digest(
         &self,
         subject: &str,
         digest: &Digest,
-        shown: Shown,
-    ) -> Option<NumberedEntry> {
-        let is_same = |(_, entry): &NumberedEntry| {
+        filter: Shown,
+    ) -> Option<VersionWithEntry> {
+        let is_same = |(_, entry): &VersionWithEntry| {
             self.schemas.get(&entry.id).is_some_and(|schema| schema.digest == *digest)
         };
-        let is_alike = |(_, entry): &NumberedEntry| {
-            self.body(entry.id).is_ok_and(|body| body.written_out == Some(*digest))
+        let is_same_inlined = |(_, entry): &VersionWithEntry| {
+            self.schema_body(entry.id).is_ok_and(|body| body.written_out == Some(*digest))
         };
-        let versions = || self.versions(subject, shown);
-        versions().rfind(is_same).or_else(|| versions().rfind(is_alike))
+        let versions = || self.versions(subject, filter);
+        versions().rfind(is_same).or_else(|| versions().rfind(is_same_inlined))
     }
 
+    /// Replies with the version of `subject` whose schema has this digest.
     pub(crate) fn look_up(
         &self,
         subject: &str,
         digest: &Digest,
-        shown: Shown,
+        filter: Shown,
     ) -> Result<Reply, Refusal> {
-        self.find(subject, Which::Latest, shown)?;
-        let found = self.with_digest(subject, digest, shown);
-        let found = found.ok_or_else(|| Code::NO_SCHEMA.because("Schema not found."))?;
-        self.version(subject, found).map(Reply::Version)
+        // An unknown subject has another error than an unknown schema.
+        self.find_version(subject, Which::Latest, filter)?;
+        let matching = self.find_by_digest(subject, digest, filter);
+        let matching = matching.ok_or_else(|| Code::NO_SCHEMA.because("Schema not found."))?;
+        self.version_view(subject, matching).map(Reply::Version)
     }
 
     /// Replies with the newest version of `subject` whose metadata has all `properties`.
-    pub(crate) fn with_metadata(
+    pub(crate) fn look_up_by_metadata(
         &self,
         subject: &str,
         properties: &[(String, String)],
-        shown: Shown,
+        filter: Shown,
     ) -> Result<Reply, Refusal> {
-        self.find(subject, Which::Latest, shown)?;
+        // An unknown subject has another error than unknown metadata.
+        self.find_version(subject, Which::Latest, filter)?;
         let has_all = |metadata: &str| {
             let metadata: serde_json::Value = serde_json::from_str(metadata).unwrap_or_default();
             properties.iter().all(|(key, value)| metadata["properties"][key] == *value)
         };
-        let found = self.versions(subject, shown).rfind(|(_, entry)| {
-            self.body(entry.id).is_ok_and(|body| body.metadata.as_deref().is_some_and(has_all))
+        let matching = self.versions(subject, filter).rfind(|(_, entry)| {
+            self.schema_body(entry.id)
+                .is_ok_and(|body| body.metadata.as_deref().is_some_and(has_all))
         });
-        let found =
-            found.ok_or_else(|| Code::NO_SCHEMA.because("No version has this metadata."))?;
-        self.version(subject, found).map(Reply::Version)
+        let matching =
+            matching.ok_or_else(|| Code::NO_SCHEMA.because("No version has this metadata."))?;
+        self.version_view(subject, matching).map(Reply::Version)
     }
 
-    pub(crate) fn body(&self, id: i32) -> Result<&Body, Refusal> {
-        let body = self.schemas.get(&id).and_then(|it| it.body.as_ref());
-        body.ok_or_else(|| no_schema(Mark::Id(id)))
+    pub(crate) fn schema_body(&self, id: i32) -> Result<&SchemaBody, Refusal> {
+        let body = self.schemas.get(&id).and_then(|schema| schema.body.as_ref());
+        body.ok_or_else(|| schema_not_found(Mark::Id(id)))
     }
 
+    /// The schema `id` as Confluent's API shows it. Fails if it does not exist, or was deleted permanently.
     fn definition(&self, id: i32) -> Result<Definition, Refusal> {
-        let body = self.body(id)?;
+        let body = self.schema_body(id)?;
         Ok(Definition {
             id,
-            guid: self.schemas.get(&id).map(|it| it.guid),
+            guid: self.schemas.get(&id).map(|schema| schema.guid),
             schema_type: body.format,
-            references: body.references.iter().map(|it| it.0.clone()).collect(),
-            metadata: body.metadata.as_deref().and_then(|it| serde_json::from_str(it).ok()),
+            references: body.references.iter().map(|(reference, _)| reference.clone()).collect(),
+            metadata: body.metadata.as_deref().and_then(|json| serde_json::from_str(json).ok()),
             rule_set: None,
             schema: body.text.clone(),
         })
     }
 
     /// Builds the reply for one version of a subject, with the definition of its schema.
-    pub(crate) fn version(
+    pub(crate) fn version_view(
         &self,
         subject: &str,
-        (version, entry): NumberedEntry,
+        (version, entry): VersionWithEntry,
     ) -> Result<Version, Refusal> {
         Ok(Version {
             subject: subject.to_owned(),
@@ -162,206 +174,232 @@ impl Registry {
         })
     }
 
-    fn with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a String> {
+    fn subjects_with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a String> {
         let from = self.subjects.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
-        from.map(|it| it.0).take_while(move |it| it.starts_with(prefix))
+        from.map(|(subject, _)| subject).take_while(move |subject| subject.starts_with(prefix))
     }
 
-    pub(crate) fn names(&self, prefix: &str, shown: Shown) -> Reply {
+    pub(crate) fn list_subjects(&self, prefix: &str, filter: Shown) -> Reply {
         let is_deleted = |name: &str| self.versions(name, Shown::Live).next_back().is_none();
         Reply::Names(
-            self.with_prefix(prefix).filter(|it| shown.has(is_deleted(it))).cloned().collect(),
+            self.subjects_with_prefix(prefix)
+                .filter(|subject| filter.has(is_deleted(subject)))
+                .cloned()
+                .collect(),
         )
     }
 
     /// Lists the versions of all subjects with this prefix, without their schemas.
-    pub(crate) fn listing(&self, prefix: &str, shown: Shown, latest_only: bool) -> Reply {
-        let mut uses = Vec::new();
-        for subject in self.with_prefix(prefix) {
-            let mut versions = self.versions(subject, shown);
-            let to_use = |(version, _)| Use { subject: subject.clone(), version };
+    pub(crate) fn list_versions(&self, prefix: &str, filter: Shown, latest_only: bool) -> Reply {
+        let mut listed = Vec::new();
+        for subject in self.subjects_with_prefix(prefix) {
+            let mut versions = self.versions(subject, filter);
+            let with_subject = |(version, _)| Use { subject: subject.clone(), version };
             if latest_only {
-                uses.extend(versions.next_back().map(to_use));
+                listed.extend(versions.next_back().map(with_subject));
             } else {
-                uses.extend(versions.map(to_use));
+                listed.extend(versions.map(with_subject));
             }
         }
-        Reply::Uses(uses)
+        Reply::Uses(listed)
     }
 
-    /// Replies with those of the given versions that still exist, with their schemas. Fails if the answer would be too large.
-    pub(crate) fn several(&self, uses: &[Use]) -> Result<Reply, Refusal> {
+    /// Replies with those of the `requested` versions that still exist, with their schemas. Fails if the response would be too large.
+    pub(crate) fn get_versions(&self, requested: &[Use]) -> Result<Reply, Refusal> {
         let mut versions = Vec::new();
         let mut bytes = 0;
-        for Use { subject, version } in uses {
-            let Some(entry) = self.entry(subject, *version) else { continue };
+        for Use { subject, version } in requested {
+            let Some(entry) = self.version_entry(subject, *version) else { continue };
             // The schema's record may have been lost to damage in the log.
-            let Ok(body) = self.body(entry.id) else { continue };
-            bytes += body.bytes();
+            let Ok(body) = self.schema_body(entry.id) else { continue };
+            bytes += body.memory_bytes();
             Code::TOO_LARGE.unless(
                 bytes <= ANSWER_BYTES_MAX,
                 format_args!(
                     "The schemas have more than {ANSWER_BYTES_MAX} bytes. Ask with a lower limit."
                 ),
             )?;
-            versions.push(self.version(subject, (*version, entry))?);
+            versions.push(self.version_view(subject, (*version, entry))?);
         }
         Ok(Reply::Versions(versions))
     }
 
     /// The versions that have the schema `id`, and whether each is soft-deleted.
-    pub(crate) fn uses_of(&self, id: i32) -> impl Iterator<Item = (&Use, bool)> {
-        let from = self.uses.range((id, Use { subject: String::new(), version: 0 })..);
-        from.take_while(move |it| it.0 == id).map(|(_, it)| {
-            (it, self.entry(&it.subject, it.version).is_some_and(|it| it.is_deleted))
+    pub(crate) fn versions_with_schema(&self, id: i32) -> impl Iterator<Item = (&Use, bool)> {
+        let from =
+            self.versions_by_schema.range((id, Use { subject: String::new(), version: 0 })..);
+        from.take_while(move |(schema_id, _)| *schema_id == id).map(|(_, usage)| {
+            let entry = self.version_entry(&usage.subject, usage.version);
+            (usage, entry.is_some_and(|entry| entry.is_deleted))
         })
     }
 
     /// The ids of the schemas that refer to a version.
     pub(crate) fn referrers_of(&self, subject: &str, version: i32) -> impl Iterator<Item = i32> {
         let target = Use { subject: subject.to_owned(), version };
-        self.referrers.range((target.clone(), 0)..=(target, i32::MAX)).map(|it| it.1)
+        self.referrers.range((target.clone(), 0)..=(target, i32::MAX)).map(|(_, id)| *id)
     }
 
-    pub(crate) fn live_referrers(&self, subject: &str, which: Which) -> Result<Reply, Refusal> {
-        let (version, _) = self.find(subject, which, Shown::All)?;
+    /// Replies with the ids of the schemas that refer to a version, and have a version that is not soft-deleted.
+    pub(crate) fn live_referrers(&self, subject: &str, selector: Which) -> Result<Reply, Refusal> {
+        let (version, _) = self.find_version(subject, selector, Shown::All)?;
         let ids = self.referrers_of(subject, version);
         Ok(Reply::Numbers(
-            ids.filter(|id| self.uses_of(*id).any(|(_, is_deleted)| !is_deleted)).collect(),
+            ids.filter(|id| self.versions_with_schema(*id).any(|(_, is_deleted)| !is_deleted))
+                .collect(),
         ))
     }
 
     /// Replies with the ids and GUIDs of a subject's live versions.
-    pub(crate) fn marks(&self, subject: &str) -> Reply {
-        let marks = self.versions(subject, Shown::Live).flat_map(|(_, Entry { id, .. })| {
-            self.schemas.get(&id).map(|it| Mark::Guid(it.guid)).into_iter().chain([Mark::Id(id)])
-        });
-        Reply::Marks(marks.collect())
+    pub(crate) fn live_schema_ids(&self, subject: &str) -> Reply {
+        let schema_ids =
+            self.versions(subject, Shown::Live).flat_map(|(_, VersionEntry { id, .. })| {
+                self.schemas
+                    .get(&id)
+                    .map(|schema| Mark::Guid(schema.guid))
+                    .into_iter()
+                    .chain([Mark::Id(id)])
+            });
+        Reply::Marks(schema_ids.collect())
     }
 
-    /// Replies with the schema that an id or GUID names, with the versions that have it, and optionally with its imports.
-    pub(crate) fn schema(&self, mark: Mark, with_imports: bool) -> Result<Reply, Refusal> {
-        let id = match mark {
+    /// Replies with the schema that an id or GUID names, with the versions that have it, and optionally with its imports: all schemas that its references lead to.
+    pub(crate) fn get_schema(&self, schema_id: Mark, with_imports: bool) -> Result<Reply, Refusal> {
+        let id = match schema_id {
             Mark::Id(id) => id,
             Mark::Guid(guid) => {
-                let mut ids = self.by_guid.range((guid, 0)..=(guid, i32::MAX)).map(|it| it.1);
-                ids.find(|id| self.body(*id).is_ok()).ok_or_else(|| no_schema(mark))?
+                let mut ids = self.by_guid.range((guid, 0)..=(guid, i32::MAX)).map(|(_, id)| *id);
+                ids.find(|id| self.schema_body(*id).is_ok())
+                    .ok_or_else(|| schema_not_found(schema_id))?
             }
         };
 
-        let references = if with_imports { &self.body(id)?.references[..] } else { &[] };
-        let ImportSet { imports, subjects, .. } = self.gather(references)?;
+        let references = if with_imports { &self.schema_body(id)?.references[..] } else { &[] };
+        let ImportSet { imports, subjects, .. } = self.collect_imports(references)?;
         Ok(Reply::Schema {
             bundle: Bundle { definition: self.definition(id)?, imports },
-            uses: self.uses_of(id).map(|(it, is_deleted)| (it.clone(), is_deleted)).collect(),
+            uses: self
+                .versions_with_schema(id)
+                .map(|(usage, is_deleted)| (usage.clone(), is_deleted))
+                .collect(),
             subjects: subjects.into_iter().collect(),
         })
     }
 
     /// Resolves the references of a schema that is submitted to `subject`: pins each to a version and an id, and collects all schemas
     /// that they lead to.
-    pub(crate) fn resolve(
+    pub(crate) fn resolve_references(
         &self,
         subject: &str,
         references: Vec<Reference>,
     ) -> Result<Reply, Refusal> {
         let with_id = |reference: Reference| {
-            let which = if reference.version == -1 {
+            // In Confluent's API, the version -1 is the latest.
+            let selector = if reference.version == -1 {
                 Which::Latest
             } else {
                 Which::Number(reference.version)
             };
-            let (version, entry) =
-                self.find(&reference.subject, which, self.referable(subject)).map_err(|it| {
+            let (version, entry) = self
+                .find_version(&reference.subject, selector, self.referable_versions(subject))
+                .map_err(|error| {
                     Code::BAD_SCHEMA.because(format_args!(
-                        "Invalid schema: its reference '{}' names no schema. {it}",
+                        "Invalid schema: its reference '{}' names no schema. {error}",
                         reference.name
                     ))
                 })?;
             Ok((Reference { version, ..reference }, entry.id))
         };
 
-        let found = references.into_iter().map(with_id).collect::<Result<Vec<_>, Refusal>>()?;
-        let ImportSet { imports, subjects, seen: imported, .. } = self.gather(&found)?;
-        let (references, referred) = found.into_iter().unzip();
+        let pinned = references.into_iter().map(with_id).collect::<Result<Vec<_>, Refusal>>()?;
+        let ImportSet { imports, subjects, ids_by_name: imported, .. } =
+            self.collect_imports(&pinned)?;
+        let (references, referenced_ids) = pinned.into_iter().unzip();
         Ok(Reply::Resolved(Resolved {
             references,
-            referred,
+            referred: referenced_ids,
             imports,
             imported,
             subjects: subjects.into_iter().collect(),
-            normalizes: self.config(Some(subject), true)?.normalize == Some(true),
+            normalizes: self.effective_config(Some(subject)).normalize == Some(true),
         }))
     }
 
-    fn gather(&self, references: &[(Reference, i32)]) -> Result<ImportSet, Refusal> {
-        let mut gathered = ImportSet::default();
-        self.gather_into(references, &mut gathered).map(|()| gathered)
+    fn collect_imports(&self, references: &[(Reference, i32)]) -> Result<ImportSet, Refusal> {
+        let mut imports = ImportSet::default();
+        self.collect_imports_into(references, &mut imports).map(|()| imports)
     }
 
     /// Adds the schemas that `references` lead to, each after its own imports. The limit on imports also bounds the recursion. As in
     /// Confluent's registry, the first schema of a name wins.
-    fn gather_into(
+    fn collect_imports_into(
         &self,
         references: &[(Reference, i32)],
-        all: &mut ImportSet,
+        collected: &mut ImportSet,
     ) -> Result<(), Refusal> {
         for (reference, id) in references {
-            if all.seen.contains_key(&reference.name) {
+            if collected.ids_by_name.contains_key(&reference.name) {
                 continue;
             }
 
-            all.seen.insert(reference.name.clone(), *id);
-            let body = self.body(*id)?;
-            all.bytes += body.bytes();
+            collected.ids_by_name.insert(reference.name.clone(), *id);
+            let body = self.schema_body(*id)?;
+            collected.bytes += body.memory_bytes();
             Code::TOO_LARGE.unless(
-                all.seen.len() <= IMPORTS_MAX && all.bytes <= IMPORTS_BYTES_MAX,
+                collected.ids_by_name.len() <= IMPORTS_MAX && collected.bytes <= IMPORTS_BYTES_MAX,
                 format_args!(
                     "A schema may use {IMPORTS_MAX} others at most, with {IMPORTS_BYTES_MAX} bytes."
                 ),
             )?;
-            self.gather_into(&body.references, all)?;
-            all.subjects.insert(reference.subject.clone());
-            all.imports.push(Import { name: reference.name.clone(), text: body.text.clone() });
+            self.collect_imports_into(&body.references, collected)?;
+            collected.subjects.insert(reference.subject.clone());
+            collected
+                .imports
+                .push(Import { name: reference.name.clone(), text: body.text.clone() });
         }
         Ok(())
     }
 
     /// Returns the compatibility level of a subject, and the versions that a new one must be compared with, the newest first.
-    pub(crate) fn to_compare(&self, subject: &str) -> (Level, Vec<NumberedEntry>) {
-        let level = self.level(subject);
+    pub(crate) fn versions_to_compare(&self, subject: &str) -> (Level, Vec<VersionWithEntry>) {
+        let level = self.compatibility_level(subject);
         let count = match level {
             Level::None => 0,
             _ if level.is_transitive() => usize::MAX,
             _ => 1,
         };
+        // A schema's record may have been lost to damage in the log.
         let intact = self
             .versions(subject, Shown::Live)
             .rev()
-            .filter(|(_, entry)| self.body(entry.id).is_ok());
+            .filter(|(_, entry)| self.schema_body(entry.id).is_ok());
         (level, intact.take(count).collect())
     }
 
     /// Replies with the versions to compare a new schema with, and their imports: the version `against`, or else those that the
     /// subject's compatibility level demands.
-    pub(crate) fn earlier(&self, subject: &str, against: Option<Which>) -> Result<Reply, Refusal> {
-        let (level, mut versions) = self.to_compare(subject);
+    pub(crate) fn reply_with_versions_to_compare(
+        &self,
+        subject: &str,
+        against: Option<Which>,
+    ) -> Result<Reply, Refusal> {
+        let (level, mut versions) = self.versions_to_compare(subject);
         match against {
             None => {}
             Some(Which::Latest) => versions.truncate(1),
-            Some(which) => {
-                let found = self.find(subject, which, Shown::Live);
-                versions = vec![found.map_err(|it| Code::NO_VERSION.because(it))?];
+            Some(selector) => {
+                let selected = self.find_version(subject, selector, Shown::Live);
+                versions = vec![selected.map_err(|error| Code::NO_VERSION.because(error))?];
             }
         }
 
-        let stamp = self.stamp(subject, level, &versions);
+        let stamp = self.compatibility_stamp(subject, level, &versions);
         let mut bundles = Vec::new();
         let mut bytes = 0;
-        for (number, entry) in versions {
-            let body = self.body(entry.id)?;
-            let gathered = self.gather(&body.references)?;
-            bytes += body.bytes() + gathered.bytes;
+        for (version, entry) in versions {
+            let body = self.schema_body(entry.id)?;
+            let imports = self.collect_imports(&body.references)?;
+            bytes += body.memory_bytes() + imports.bytes;
             Code::TOO_LARGE.unless(
                 bytes <= ANSWER_BYTES_MAX,
                 format_args!(
@@ -369,8 +407,8 @@ impl Registry {
                 ),
             )?;
             bundles.push((
-                number,
-                Bundle { definition: self.definition(entry.id)?, imports: gathered.imports },
+                version,
+                Bundle { definition: self.definition(entry.id)?, imports: imports.imports },
             ));
         }
         Ok(Reply::Earlier(Earlier { stamp, versions: bundles }))
@@ -378,9 +416,14 @@ impl Registry {
 }
 
 impl Registry {
-    pub(crate) fn stamp(&self, subject: &str, level: Level, versions: &[NumberedEntry]) -> Stamp {
+    pub(crate) fn compatibility_stamp(
+        &self,
+        subject: &str,
+        level: Level,
+        versions: &[VersionWithEntry],
+    ) -> Stamp {
         let last = self.versions(subject, Shown::All).next_back();
-        let last_version = last.map_or(0, |(number, _)| number);
+        let last_version = last.map_or(0, |(version, _)| version);
         Stamp { level, ids: versions.iter().map(|(_, entry)| entry.id).collect(), last_version }
     }
 }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::call::{Shown, Which};
-use crate::mark::Mark;
+use crate::schema_id::Mark;
 use crate::views::{Bundle, Config, Definition, Import, Level, Mode, Reference, Use, Version};
 
 /// SHA-256 of all that makes two schemas the same.
@@ -11,6 +11,7 @@ pub type Digest = [u8; 32];
 
 /// A schema that has been parsed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[deprecated = "RN:pub:31915:Draft:SchemaDraft"]
 pub struct Draft {
     /// Its id is 0 unless the caller has chosen one.
     pub definition: Definition,
@@ -27,6 +28,7 @@ pub struct Draft {
 /// Identifies the versions that a schema was compared with. It stays valid across a change of leader, because an id never changes its
 /// meaning.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:841751:Stamp:CompatibilityStamp"]
 pub struct Stamp {
     /// The level.
     pub level: Level,
@@ -38,6 +40,7 @@ pub struct Stamp {
 
 /// The versions to compare a schema with.
 #[derive(Debug, Serialize, Deserialize)]
+#[deprecated = "RN:pub:4261459:Earlier:VersionsToCompare"]
 pub struct Earlier {
     /// Identifies these versions, for the next attempt to register.
     pub stamp: Stamp,
@@ -47,6 +50,7 @@ pub struct Earlier {
 
 /// What a parser needs for a submitted schema.
 #[derive(Debug, Serialize, Deserialize)]
+#[deprecated = "RN:pub:632856:Resolved:ResolvedReferences"]
 pub struct Resolved {
     /// The references, with a number for each -1.
     pub references: Vec<Reference>,

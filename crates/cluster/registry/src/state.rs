@@ -5,13 +5,14 @@ use std::ops::AddAssign;
 
 use uuid::Uuid;
 
+use crate::error::Refusal;
 use crate::limits::{
     IDS_SKIPPED, RESTORED_EPOCH_MIN, SKIP_CLOCK_SECONDS_MAX, SKIP_CLOCK_START_MS, SKIPPED_TO_MAX,
 };
-use crate::refusal::Refusal;
 use crate::request::{Digest, Reply, Request};
-use crate::stored::{Entry, Key, Schema, Settings, Value};
+use crate::stored::{Key, Schema, Settings, Value, VersionEntry};
 use crate::views::Use;
+use crate::writing::Deletion;
 
 /// The memory of an entry in all maps, without its texts.
 pub(crate) const ENTRY_BYTES: usize = 256;
@@ -24,19 +25,19 @@ pub type Record = (Vec<u8>, Option<Vec<u8>>);
 pub struct Registry {
     pub(crate) schemas: BTreeMap<i32, Schema>,
     /// No subject is empty.
-    pub(crate) subjects: BTreeMap<String, BTreeMap<i32, Entry>>,
+    pub(crate) subjects: BTreeMap<String, BTreeMap<i32, VersionEntry>>,
     pub(crate) settings: BTreeMap<Option<String>, Settings>,
     /// An import can bring one schema under several ids.
     pub(crate) by_digest: BTreeSet<(Digest, i32)>,
     pub(crate) by_guid: BTreeSet<(Uuid, i32)>,
-    pub(crate) uses: BTreeSet<(i32, Use)>,
+    pub(crate) versions_by_schema: BTreeSet<(i32, Use)>,
     pub(crate) referrers: BTreeSet<(Use, i32)>,
     /// The highest id that has been assigned or reserved.
     pub(crate) id_max: i32,
     pub(crate) bytes: usize,
     /// During a request: the prefix of the subjects that count towards the same per-user limit as the request's subject.
-    pub(crate) scope: Option<String>,
-    written: Vec<Record>,
+    pub(crate) acl_scope: Option<String>,
+    pending_records: Vec<Record>,
 }
 
 /// The size of a registry.
@@ -64,9 +65,10 @@ fn skip_clock_seconds(now_ms: i64) -> i32 {
 }
 
 impl Registry {
-    /// Applies a record of the log. Returns whether it could be read.
+    /// Applies a record of `__schemas`. Returns whether it could be decoded.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) -> bool {
         let Ok(key) = postcard::from_bytes(key) else { return false };
+        // The id counts as used even if the value is damaged.
         if let Key::Schema(id) = key {
             self.id_max = self.id_max.max(id);
         }
@@ -74,6 +76,7 @@ impl Registry {
     }
 
     /// Ends the replay. Each damaged record may have assigned the next id, or any id of an import.
+    #[deprecated = "RN:pub:2484461:begin:finish_replay"]
     pub fn begin(&mut self, damaged_records: i64, now_ms: i64) {
         if damaged_records > 0 {
             let next = self.id_max.saturating_add(damaged_records.try_into().unwrap_or(i32::MAX));
@@ -84,6 +87,7 @@ impl Registry {
     /// Skips the ids that may have been assigned in the part of the log that an unclean election in the leader epoch `epoch` has
     /// discarded. The skip grows with the epoch, because the skip of an earlier recovery may be lost too. The next request returns the
     /// record of the skip.
+    #[deprecated = "RN:pub:8328375:recovered:skip_ids_after_recovery"]
     pub fn recovered(&mut self, epoch: i32, now_ms: i64) {
         if epoch >= RESTORED_EPOCH_MIN {
             return self.restored(now_ms);
@@ -95,12 +99,13 @@ impl Registry {
     /// Skips the ids that may have been assigned since a backup: by the first cluster, or after an
     /// earlier restore of the same backup. Only the time tells two such restores apart. The next
     /// request returns the record of the skip.
+    #[deprecated = "RN:pub:8958325:restored:skip_ids_after_restore"]
     pub fn restored(&mut self, now_ms: i64) {
         let seconds = skip_clock_seconds(now_ms);
         let by_clock = SKIPPED_TO_MAX + IDS_SKIPPED + seconds;
         // This one is higher if the backup was made soon after another restore.
-        let past_known = self.id_max.saturating_add(IDS_SKIPPED + seconds % IDS_SKIPPED);
-        self.reserve_up_to(by_clock.max(past_known));
+        let past_assigned = self.id_max.saturating_add(IDS_SKIPPED + seconds % IDS_SKIPPED);
+        self.reserve_up_to(by_clock.max(past_assigned));
     }
 
     /// Whether any id has been assigned or reserved.
@@ -113,56 +118,75 @@ impl Registry {
         self.write(Key::Reserved, Some(Value::Reserved(id)));
     }
 
-    /// Answers a request, and returns the records to store. The answer may be sent once these and all earlier records are committed.
+    /// Handles a request, and returns the reply with the records to store. The reply may be sent once these and all earlier records are committed.
+    #[deprecated = "RN:pub:3586086:take:handle"]
     pub fn take(&mut self, now_ms: i64, request: Request) -> (Result<Reply, Refusal>, Vec<Record>) {
         let reply = match request {
             Request::Register { subject, draft, checked } => {
                 self.register(now_ms, &subject, *draft, checked.as_ref())
             }
-            Request::Reserve { id } => self.reserve(id),
+            Request::Reserve { id } => self.reserve_ids(id),
             Request::DeleteSubject { subject, permanent } => {
-                self.delete_subject(&subject, permanent)
+                let deletion = if permanent { Deletion::Permanent } else { Deletion::Soft };
+                self.delete_subject(&subject, deletion)
             }
             Request::DeleteVersion { subject, version, permanent } => {
-                self.delete_version(&subject, version, permanent)
+                let deletion = if permanent { Deletion::Permanent } else { Deletion::Soft };
+                self.delete_version(&subject, version, deletion)
             }
             Request::SetConfig { subject, config } => self.set_config(subject, config),
             Request::DeleteConfig { subject } => self.delete_config(subject),
             Request::SetMode { subject, mode, force } => self.set_mode(subject, mode, force),
             Request::DeleteMode { subject } => self.delete_mode(subject),
-            Request::Config { subject, default_to_global } => {
-                self.config(subject.as_deref(), default_to_global).map(Reply::Config)
+            Request::Config { subject, default_to_global: true } => {
+                Ok(Reply::Config(self.effective_config(subject.as_deref())))
             }
-            Request::Mode { subject, default_to_global } => {
-                self.mode(subject.as_deref(), default_to_global).map(Reply::Mode)
+            Request::Config { subject, default_to_global: false } => {
+                self.explicit_config(subject.as_deref()).map(Reply::Config)
             }
-            Request::Resolve { subject, references } => self.resolve(&subject, references),
-            Request::LookUp { subject, digest, shown } => self.look_up(&subject, &digest, shown),
-            Request::WithMetadata { subject, properties, shown } => {
-                self.with_metadata(&subject, &properties, shown)
+            Request::Mode { subject, default_to_global: true } => {
+                Ok(Reply::Mode(self.effective_mode(subject.as_deref())))
             }
-            Request::Earlier { subject, against } => self.earlier(&subject, against),
-            Request::Subjects { prefix, shown } => Ok(self.names(&prefix, shown)),
-            Request::Versions { subject, shown } => {
-                self.numbers(&subject, shown).map(Reply::Numbers)
+            Request::Mode { subject, default_to_global: false } => {
+                self.explicit_mode(subject.as_deref()).map(Reply::Mode)
             }
-            Request::Version { subject, which, shown } => self
-                .find(&subject, which, shown)
-                .and_then(|found| self.version(&subject, found))
+            Request::Resolve { subject, references } => {
+                self.resolve_references(&subject, references)
+            }
+            Request::LookUp { subject, digest, shown: filter } => {
+                self.look_up(&subject, &digest, filter)
+            }
+            Request::WithMetadata { subject, properties, shown: filter } => {
+                self.look_up_by_metadata(&subject, &properties, filter)
+            }
+            Request::Earlier { subject, against } => {
+                self.reply_with_versions_to_compare(&subject, against)
+            }
+            Request::Subjects { prefix, shown: filter } => Ok(self.list_subjects(&prefix, filter)),
+            Request::Versions { subject, shown: filter } => {
+                self.version_numbers(&subject, filter).map(Reply::Numbers)
+            }
+            Request::Version { subject, which: selector, shown: filter } => self
+                .find_version(&subject, selector, filter)
+                .and_then(|selected| self.version_view(&subject, selected))
                 .map(Reply::Version),
-            Request::Listing { prefix, shown, latest_only } => {
-                Ok(self.listing(&prefix, shown, latest_only))
+            Request::Listing { prefix, shown: filter, latest_only } => {
+                Ok(self.list_versions(&prefix, filter, latest_only))
             }
-            Request::Several(uses) => self.several(&uses),
-            Request::Referrers { subject, which } => self.live_referrers(&subject, which),
-            Request::Schema { mark, with_imports } => self.schema(mark, with_imports),
-            Request::Marks { subject } => Ok(self.marks(&subject)),
+            Request::Several(requested) => self.get_versions(&requested),
+            Request::Referrers { subject, which: selector } => {
+                self.live_referrers(&subject, selector)
+            }
+            Request::Schema { mark: schema_id, with_imports } => {
+                self.get_schema(schema_id, with_imports)
+            }
+            Request::Marks { subject } => Ok(self.live_schema_ids(&subject)),
         };
-        (reply, std::mem::take(&mut self.written))
+        (reply, std::mem::take(&mut self.pending_records))
     }
 
-    /// Like [`Registry::take`], with the per-user limits. `scope_of` returns the prefix of the subjects that count towards the same
-    /// limit as a given subject.
+    /// Handles a request like [`Registry::take`], and applies the per-user limits to one that adds data. `scope_of` returns the prefix of the subjects that count towards the same limit as a given subject.
+    #[deprecated = "RN:pub:2335524:take_in_scope:handle_with_limits"]
     pub fn take_in_scope(
         &mut self,
         now_ms: i64,
@@ -173,23 +197,28 @@ impl Registry {
         | Request::SetConfig { subject: Some(subject), .. }
         | Request::SetMode { subject: Some(subject), .. } = &request
         {
-            self.scope = scope_of(subject);
+            self.acl_scope = scope_of(subject);
         }
         let outcome = self.take(now_ms, request);
-        self.scope = None;
+        self.acl_scope = None;
         outcome
     }
 
     /// Its size.
     #[must_use]
+    #[deprecated = "RN:pub:1052549:figures:size"]
     pub fn figures(&self) -> RegistrySize {
-        RegistrySize { subjects: self.subjects.len(), versions: self.uses.len(), bytes: self.bytes }
+        RegistrySize {
+            subjects: self.subjects.len(),
+            versions: self.versions_by_schema.len(),
+            bytes: self.bytes,
+        }
     }
 
     /// Applies a change, and queues its record for the current request.
     pub(crate) fn write(&mut self, key: Key, value: Option<Value>) {
-        let encoded = value.as_ref().map(|it| postcard::to_stdvec(it).unwrap_or_default());
-        self.written.push((postcard::to_stdvec(&key).unwrap_or_default(), encoded));
+        let encoded = value.as_ref().map(|value| postcard::to_stdvec(value).unwrap_or_default());
+        self.pending_records.push((postcard::to_stdvec(&key).unwrap_or_default(), encoded));
         assert!(self.apply(key, value), "a record's value has the kind of its key");
     }
 
@@ -215,39 +244,40 @@ impl Registry {
 
     /// Stores or replaces the schema `id`, and updates the indexes and the byte count.
     fn put_schema(&mut self, id: i32, schema: Schema) {
-        let bytes = |it: &Schema| ENTRY_BYTES + it.body.as_ref().map_or(0, |it| it.bytes());
-        let edges = |it: &Schema| {
-            let references = it.body.iter().flat_map(|it| &it.references);
-            Vec::from_iter(
-                references
-                    .map(|(it, _)| (Use { subject: it.subject.clone(), version: it.version }, id)),
-            )
+        let size_of_schema = |schema: &Schema| {
+            ENTRY_BYTES + schema.body.as_ref().map_or(0, |body| body.memory_bytes())
+        };
+        let referrer_entries = |schema: &Schema| {
+            let references = schema.body.iter().flat_map(|body| &body.references);
+            Vec::from_iter(references.map(|(reference, _)| {
+                (Use { subject: reference.subject.clone(), version: reference.version }, id)
+            }))
         };
 
         if let Some(old) = self.schemas.remove(&id) {
-            self.bytes -= bytes(&old);
+            self.bytes -= size_of_schema(&old);
             self.by_digest.remove(&(old.digest, id));
             self.by_guid.remove(&(old.guid, id));
-            for edge in edges(&old) {
-                self.referrers.remove(&edge);
+            for entry in referrer_entries(&old) {
+                self.referrers.remove(&entry);
             }
         }
 
-        self.bytes += bytes(&schema);
+        self.bytes += size_of_schema(&schema);
         self.by_digest.insert((schema.digest, id));
         self.by_guid.insert((schema.guid, id));
-        self.referrers.extend(edges(&schema));
+        self.referrers.extend(referrer_entries(&schema));
         self.id_max = self.id_max.max(id);
         self.schemas.insert(id, schema);
     }
 
     /// Stores a version, or removes it for `None`, and updates the indexes and the byte count. A subject goes with its last version.
-    fn put_version(&mut self, key: Use, entry: Option<Entry>) {
+    fn put_version(&mut self, key: Use, entry: Option<VersionEntry>) {
         let bytes = ENTRY_BYTES + 2 * key.subject.len();
         let versions = self.subjects.entry(key.subject.clone()).or_default();
         if let Some(old) = versions.remove(&key.version) {
             self.bytes -= bytes;
-            self.uses.remove(&(old.id, key.clone()));
+            self.versions_by_schema.remove(&(old.id, key.clone()));
         }
 
         match entry {
@@ -255,13 +285,14 @@ impl Registry {
                 self.bytes += bytes;
                 versions.insert(key.version, entry);
                 self.id_max = self.id_max.max(entry.id);
-                self.uses.insert((entry.id, key));
+                self.versions_by_schema.insert((entry.id, key));
             }
             None if versions.is_empty() => drop(self.subjects.remove(&key.subject)),
             None => {}
         }
     }
 
+    /// Stores the settings of a subject or of the registry, or removes them for `None`, and updates the byte count.
     fn put_settings(&mut self, subject: Option<String>, settings: Option<Settings>) {
         let bytes = ENTRY_BYTES + subject.as_ref().map_or(0, String::len);
         self.bytes -= self.settings.remove(&subject).map_or(0, |_| bytes);

@@ -22,7 +22,7 @@ pub(crate) enum Key {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Value {
     Schema(Schema),
-    Version(Entry),
+    Version(VersionEntry),
     Settings(Settings),
     Reserved(i32),
 }
@@ -32,11 +32,11 @@ pub(crate) struct Schema {
     pub digest: Digest,
     pub guid: Uuid,
     /// `None` once its last version is deleted permanently.
-    pub body: Option<Body>,
+    pub body: Option<SchemaBody>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Body {
+pub(crate) struct SchemaBody {
     pub format: Format,
     pub text: String,
     /// Each with the id behind it.
@@ -44,11 +44,12 @@ pub(crate) struct Body {
     /// JSON.
     pub metadata: Option<String>,
     /// The digest of the same schema with its references inlined.
+    #[deprecated = "RN:pub:4597452:written_out:inlined_digest"]
     pub written_out: Option<Digest>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Entry {
+pub(crate) struct VersionEntry {
     pub id: i32,
     pub registered_ms: i64,
     pub is_deleted: bool,
@@ -61,10 +62,12 @@ pub(crate) struct Settings {
     pub mode: Option<Mode>,
 }
 
-impl Body {
-    pub(crate) fn bytes(&self) -> usize {
-        let references =
-            self.references.iter().map(|(it, _)| 128 + it.name.len() + 2 * it.subject.len());
+impl SchemaBody {
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let references = self
+            .references
+            .iter()
+            .map(|(reference, _)| 128 + reference.name.len() + 2 * reference.subject.len());
         self.text.len() + self.metadata.as_ref().map_or(0, String::len) + references.sum::<usize>()
     }
 }

@@ -365,7 +365,7 @@ proptest! {
                 _ => led.registry = led.replayed(),
             }
             prop_assert_eq!(&led.replayed(), &led.registry);
-            for id in Vec::from_iter(led.registry.uses.iter().map(|it| it.0)) {
+            for id in Vec::from_iter(led.registry.versions_by_schema.iter().map(|it| it.0)) {
                 let bundle = led.read(id).expect("a version has its schema, and that its references");
                 let content = (bundle.definition.schema, bundle.imports);
                 prop_assert_eq!(seen.entry(id).or_insert_with(|| content.clone()), &content);
@@ -410,7 +410,7 @@ fn the_subjects_of_one_rule_leave_versions_and_bytes_for_others() {
             let subject = format!("{prefix}{number}");
             let mut draft = led.draft(&subject, u8::try_from(number % ids).unwrap(), &[]).unwrap();
             draft.definition.schema = "x".repeat(bytes);
-            let stamp = led.registry.stamp(&subject, crate::Level::None, &[]);
+            let stamp = led.registry.compatibility_stamp(&subject, crate::Level::None, &[]);
             let request =
                 Request::Register { subject, draft: Box::new(draft), checked: Some(stamp) };
             led.registry.take_in_scope(7, request, |_| Some(prefix.to_owned())).0.is_ok()

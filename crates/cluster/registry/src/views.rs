@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use uuid::Uuid;
 
-use crate::refusal::{Code, Refusal};
+use crate::error::{Code, Refusal};
 
 /// Declares an enum whose variants have the names that the API uses. Records store their positions: add at the end.
 macro_rules! named {
@@ -39,9 +39,9 @@ macro_rules! named {
             type Err = Refusal;
 
             fn from_str(text: &str) -> Result<$name, Refusal> {
-                let wanted = text.trim().replace('-', "_");
-                let found = $name::ALL.iter().find(|it| it.name().eq_ignore_ascii_case(&wanted));
-                found.copied().ok_or_else(|| {
+                let requested = text.trim().replace('-', "_");
+                let variant = $name::ALL.iter().find(|candidate| candidate.name().eq_ignore_ascii_case(&requested));
+                variant.copied().ok_or_else(|| {
                     let all = [$($text),+].join(", ");
                     $code.because(format_args!("Invalid {} '{text:.60}'. Valid values are {all}.", $what))
                 })
@@ -155,6 +155,7 @@ pub struct Submission {
 /// A stored schema.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[deprecated = "RN:pub:9657080:Definition:SchemaDefinition"]
 pub struct Definition {
     /// Older registries leave it out when asked by id.
     #[serde(default)]
@@ -198,6 +199,7 @@ pub struct Version {
 
 /// A version, without its schema.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[deprecated = "RN:pub:2974611:Use:SubjectVersionRef"]
 pub struct Use {
     /// The subject.
     pub subject: String,
@@ -207,6 +209,7 @@ pub struct Use {
 
 /// The outcome of a check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:9518743:Verdict:CompatibilityResult"]
 pub struct Verdict {
     /// Whether the subject's level allows the schema.
     pub is_compatible: bool,
@@ -245,6 +248,7 @@ pub struct Import {
 
 /// A schema with everything that a parser needs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:3675444:Bundle:SchemaWithImports"]
 pub struct Bundle {
     /// The schema.
     pub definition: Definition,

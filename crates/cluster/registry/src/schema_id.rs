@@ -7,6 +7,7 @@ use uuid::Uuid;
 
 /// The key or the value of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[deprecated = "RN:pub:7805619:Side:RecordSide"]
 pub enum Side {
     /// The key.
     Key,
@@ -24,8 +25,9 @@ impl Side {
         }
     }
 
-    /// The header that can hold the mark.
+    /// The header that can hold the schema id.
     #[must_use]
+    #[deprecated = "RN:pub:5449794:header:schema_id_header"]
     pub fn header(self) -> &'static str {
         match self {
             Side::Key => "__key_schema_id",
@@ -42,6 +44,7 @@ impl Side {
 
 /// The id or GUID by which a record names its schema, in Confluent's wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[deprecated = "RN:pub:732547:Mark:SchemaId"]
 pub enum Mark {
     /// Byte 0 and four bytes, big-endian.
     Id(i32),
@@ -50,23 +53,27 @@ pub enum Mark {
 }
 
 impl Mark {
-    /// The mark of a key or value, and its payload. `header` is the value of the record's last [`Side::header`].
+    /// Finds the schema id of a record's key or value `bytes`, and returns it with the payload. It is in `header`, the value of the record's last [`Side::header`], or else at the start of `bytes`. `None` if it is malformed.
     ///
-    /// The indexes of a Protobuf message follow the mark, also in a header. The payload always begins with them.
+    /// The indexes of a Protobuf message follow the id, also in a header. The returned payload always begins with them.
     #[must_use]
+    #[deprecated = "RN:pub:165207:of:from_record"]
     pub fn of<'a>(
         bytes: &'a [u8],
         header: Option<&[u8]>,
     ) -> Option<(Mark, std::borrow::Cow<'a, [u8]>)> {
         match header.map(Mark::split) {
-            None => Mark::split(bytes).map(|(mark, payload)| (mark, payload.into())),
-            Some(Some((mark, []))) => Some((mark, bytes.into())),
-            Some(found) => found.map(|(mark, indexes)| (mark, [indexes, bytes].concat().into())),
+            None => Mark::split(bytes).map(|(schema_id, payload)| (schema_id, payload.into())),
+            Some(Some((schema_id, []))) => Some((schema_id, bytes.into())),
+            Some(parsed) => {
+                parsed.map(|(schema_id, indexes)| (schema_id, [indexes, bytes].concat().into()))
+            }
         }
     }
 
-    /// The mark at the start of some bytes, and the rest.
+    /// Splits bytes in Confluent's wire format into the schema id and the rest. The magic byte 0 precedes a numeric id, and 1 a GUID.
     #[must_use]
+    #[deprecated = "RN:pub:5496532:split:split_prefix"]
     pub fn split(bytes: &[u8]) -> Option<(Mark, &[u8])> {
         match bytes.split_first()? {
             (0, rest) => {
@@ -81,8 +88,9 @@ impl Mark {
         }
     }
 
-    /// The mark, followed by a payload.
+    /// The schema id in Confluent's wire format, followed by `payload`.
     #[must_use]
+    #[deprecated = "RN:pub:1429737:before:prepend_to"]
     pub fn before(self, payload: &[u8]) -> Vec<u8> {
         match self {
             Mark::Id(id) => [&[0][..], &id.to_be_bytes(), payload].concat(),

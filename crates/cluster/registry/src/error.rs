@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// An error's number. Its first three digits are the HTTP status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:6362643:Code:RegistryErrorCode"]
 pub struct Code(pub u32);
 
 #[expect(missing_docs, reason = "the names say it")]
@@ -43,19 +44,22 @@ impl Code {
         u16::try_from(status).unwrap_or(500)
     }
 
-    /// A refusal with this code.
+    /// An error with this code.
+    #[deprecated = "RN:pub:3499847:because:with_message"]
     pub fn because(self, message: impl Display) -> Refusal {
         Refusal { error_code: self, message: message.to_string() }
     }
 
     /// Fails with this code unless a condition holds.
-    pub fn unless(self, holds: bool, message: impl Display) -> Result<(), Refusal> {
-        if holds { Ok(()) } else { Err(self.because(message)) }
+    #[deprecated = "RN:pub:9398500:unless:ensure"]
+    pub fn unless(self, condition: bool, message: impl Display) -> Result<(), Refusal> {
+        if condition { Ok(()) } else { Err(self.because(message)) }
     }
 }
 
 /// The body of an error. It has no other field, because older Java clients would fail on one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:3465900:Refusal:SchemaRegistryError"]
 pub struct Refusal {
     /// For programs.
     pub error_code: Code,
