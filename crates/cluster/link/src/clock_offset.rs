@@ -24,17 +24,17 @@ pub(crate) struct ClockOffset(Option<i64>);
 
 impl ClockOffset {
     /// Learns from a `reading` of the other clock that has arrived at `received_ms`.
-    pub(crate) fn observe(&mut self, reading: i64, received_ms: i64) {
+    pub(crate) fn apply_lower_bound(&mut self, reading: i64, received_ms: i64) {
         self.0 = self.0.max(Some(reading.saturating_sub(received_ms)));
     }
 
     /// Learns from a `reading` of the other clock that was taken after `sent_ms`.
-    pub(crate) fn limit(&mut self, reading: i64, sent_ms: i64) {
+    pub(crate) fn apply_upper_bound(&mut self, reading: i64, sent_ms: i64) {
         self.0 = self.0.min(Some(reading.saturating_sub(sent_ms)));
     }
 
     /// Converts a local time to the other clock. `None` before the first reading.
-    pub(crate) fn to_remote(self, local_ms: i64) -> Option<i64> {
+    pub(crate) fn to_peer_clock(self, local_ms: i64) -> Option<i64> {
         Some(local_ms.saturating_add(self.0?))
     }
 }

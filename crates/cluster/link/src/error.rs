@@ -8,7 +8,7 @@ pub enum CallError {
     /// The request has not left this node.
     #[error(transparent)]
     NotSent(Cause),
-    /// The request was refused before its handler began.
+    /// The request was rejected before its handler began.
     #[error(transparent)]
     Rejected(Rejection),
     /// The handler may have run, wholly or in part.
@@ -18,6 +18,7 @@ pub enum CallError {
 
 /// Why a request was not sent, or has no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[deprecated = "RN:pub:4335413:Cause:FailureCause"]
 pub enum Cause {
     /// No process listens at the node's address.
     #[error("{0}")]
@@ -42,7 +43,7 @@ pub enum Cause {
     Malformed,
 }
 
-/// Why a node refuses a request. Frames carry this by position, so new variants go to the end.
+/// Why a node rejects a request. Frames carry this by position, so new variants go to the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejection {
     /// The receiver does not know the request, or a part of it.
@@ -68,7 +69,7 @@ impl CallError {
 }
 
 impl CallError {
-    /// This failure of a repeated request, whose first attempt may have taken effect.
+    /// Converts the error of a retry to `OutcomeUnknown`, because the first attempt may have taken effect.
     pub(crate) fn after_unknown_outcome(self) -> CallError {
         match self {
             CallError::NotSent(cause) | CallError::OutcomeUnknown(cause) => {

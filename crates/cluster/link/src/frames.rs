@@ -8,7 +8,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::error::Rejection;
-use crate::request::{Kind, TrafficClass};
+use crate::request::{MessageKind, TrafficClass};
 use crate::validity::{NodeEpoch, NodeId};
 
 /// Begins the Envelope request with a [`Hello`]. It has the version of the frames.
@@ -46,18 +46,18 @@ pub(crate) type RequestId = u64;
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum DialerFrame {
     /// The payload is the request.
-    Request(Header),
+    Request(RequestHeader),
     /// The caller has left.
     Cancel(RequestId),
     /// The payload is a signal.
-    Signal(Kind),
+    Signal(MessageKind),
 }
 
 /// What each request carries.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Header {
+pub(crate) struct RequestHeader {
     pub(crate) id: RequestId,
-    pub(crate) kind: Kind,
+    pub(crate) kind: MessageKind,
     pub(crate) epoch: Option<NodeEpoch>,
     /// On the acceptor's clock. A time limit would not count the time that the frame is held back.
     pub(crate) deadline_ms: i64,
@@ -68,16 +68,16 @@ pub(crate) struct Header {
 pub(crate) struct AcceptorFrame {
     /// The acceptor's clock.
     pub(crate) clock_ms: i64,
-    pub(crate) event: Event,
+    pub(crate) event: AcceptorEvent,
 }
 
 /// What the acceptor reports.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Event {
+pub(crate) enum AcceptorEvent {
     /// The acceptor takes requests, and has received bytes. It is also the first frame.
     Alive,
-    /// The only frame on a connection that the acceptor refuses, with the reason.
-    Refused(String),
+    /// The only frame on a connection that the acceptor rejects, with the reason.
+    ConnectionRejected(String),
     /// The payload is the response.
     Response(RequestId),
     /// The handler has not begun.

@@ -18,47 +18,45 @@ use tokio::task::AbortHandle;
 
 use crate::clock_offset::now_ms;
 use crate::error::Rejection;
-use crate::frames::{AcceptorFrame, DialerFrame, Event, Header, Hello, RequestId};
-use crate::handlers::{Handling, SignalReader};
+use crate::frames::{AcceptorEvent, AcceptorFrame, DialerFrame, Hello, RequestHeader, RequestId};
+use crate::handlers::{HandlerFuture, SignalReader};
 use crate::link::Link;
-use crate::request::{AnyResponse, Kind};
-use crate::socket::{Progress, Socket};
+use crate::request::{AnyResponse, MessageKind};
+use crate::socket::{Socket, SocketProgress};
 use crate::validity::{NodeId, Validity};
 
 /// The acceptor sends a frame so soon after it has received bytes, even if no response is ready.
-const ALIVE_WITHIN: Duration = Duration::from_millis(250);
+const KEEPALIVE_DELAY_MAX: Duration = Duration::from_millis(250);
 
-/// What becomes of a request. The response is encoded only when the socket has room, so the memory
-/// that its handler has reserved stays reserved until then.
-struct Finished {
+/// What becomes of a request. The response is encoded only when the socket has capacity, so the memory that its handler has reserved stays reserved until then.
+struct FinishedRequest {
     id: RequestId,
     outcome: Result<Box<dyn AnyResponse>, Rejection>,
 }
 
 /// The state of an accepted connection.
-struct Incoming<'a> {
+struct IncomingConnection<'a> {
     link: &'a Arc<Link>,
     socket: Socket<'a>,
     sender: NodeId,
-    running: BTreeMap<RequestId, AbortHandle>,
-    finishing: mpsc::UnboundedSender<Finished>,
+    running_handlers: BTreeMap<RequestId, AbortHandle>,
+    finished_sender: mpsc::UnboundedSender<FinishedRequest>,
 }
 
 impl Link {
-    /// Serves a connection that a node has opened with `hello`, until either side ends it. The
-    /// caller has checked that the peer is a node, and has answered the Envelope request.
+    /// Serves a connection that another node has opened with `hello`, until either side ends it, or that node opens a newer one of the same traffic class. The caller has checked that the peer is a node, and has responded to the Envelope request that carried `hello`.
     #[env::boxed]
     pub async fn accept(self: &Arc<Link>, stream: &mut Stream, hello: &Hello) -> io::Result<()> {
-        let (finishing, finished) = mpsc::unbounded_channel();
-        let mut incoming = Incoming {
+        let (finished_sender, finished) = mpsc::unbounded_channel();
+        let mut incoming = IncomingConnection {
             link: self,
             socket: Socket::new(stream),
             sender: hello.from.unwrap_or_default(),
-            running: BTreeMap::new(),
-            finishing,
+            running_handlers: BTreeMap::new(),
+            finished_sender,
         };
-        if let Some(reason) = self.refusal(hello) {
-            incoming.push(Event::Refused(reason), None)?;
+        if let Some(reason) = self.rejection_reason(hello) {
+            incoming.queue_frame(AcceptorEvent::ConnectionRejected(reason), None)?;
             return poll_fn(|context| incoming.socket.poll_flush(context)).await;
         }
 
@@ -80,25 +78,26 @@ impl Link {
         }
     }
 
-    /// Why this node refuses a connection. The quorum judges each of its messages by itself.
-    fn refusal(&self, hello: &Hello) -> Option<String> {
-        let is_meant = hello.from.is_some()
+    /// Why this node rejects a connection: its `hello` is meant for another node or cluster. `None` accepts it. The Raft quorum's connections are always accepted, because it checks each of its messages by itself.
+    fn rejection_reason(&self, hello: &Hello) -> Option<String> {
+        let is_for_this_node = hello.from.is_some()
             && hello.to == self.node
-            && hello.cluster_id == self.members.cluster_id();
-        let is_refused = !is_meant && !hello.class.is_of_quorum();
-        is_refused.then(|| "another node, or one of another cluster, listens there".to_owned())
+            && hello.cluster_id == self.membership.cluster_id();
+        let is_rejected = !is_for_this_node && !hello.class.is_of_quorum();
+        is_rejected.then(|| "another node, or one of another cluster, listens there".to_owned())
     }
 }
 
-impl Incoming<'_> {
+impl IncomingConnection<'_> {
+    /// Reads requests from another node, and writes the responses of the handlers that have `finished`, until the connection fails. If no response is ready soon after bytes have arrived, it sends a keepalive frame, so that the peer does not take this node for dead.
     async fn serve(
         &mut self,
-        mut finished: mpsc::UnboundedReceiver<Finished>,
+        mut finished: mpsc::UnboundedReceiver<FinishedRequest>,
     ) -> io::Result<Infallible> {
-        self.push(Event::Alive, None)?;
+        self.queue_frame(AcceptorEvent::Alive, None)?;
         // Whether bytes have arrived since the last frame was queued.
         let mut owes_frame = false;
-        let mut timer = Timer::at(Deadline::after(ALIVE_WITHIN));
+        let mut timer = Timer::at(Deadline::after(KEEPALIVE_DELAY_MAX));
 
         loop {
             let is_flushed = self.socket.is_flushed();
@@ -108,43 +107,47 @@ impl Incoming<'_> {
                 Some(first) = finished.recv(), if is_flushed => {
                     self.respond(first)?;
                     // Handlers that are ready to run may finish first, and share the write.
-                    if !self.running.is_empty() {
+                    if !self.running_handlers.is_empty() {
                         tokio::task::yield_now().await;
                     }
-                    while self.socket.has_room() && let Ok(next) = finished.try_recv() {
+                    while self.socket.has_capacity() && let Ok(next) = finished.try_recv() {
                         self.respond(next)?;
                     }
                     owes_frame = false;
                 }
                 () = poll_fn(|context| timer.poll(context)), if owes_frame && is_flushed => {
-                    self.push(Event::Alive, None)?;
-                    timer.set(Deadline::after(ALIVE_WITHIN));
+                    self.queue_frame(AcceptorEvent::Alive, None)?;
+                    timer.set(Deadline::after(KEEPALIVE_DELAY_MAX));
                     owes_frame = false;
                 }
                 progress = poll_fn(|context| self.socket.poll(context)) => {
-                    if progress? == Progress::Received {
+                    if progress? == SocketProgress::Received {
                         owes_frame = true;
                         if timer.deadline().has_passed() {
-                            timer.set(Deadline::after(ALIVE_WITHIN));
+                            timer.set(Deadline::after(KEEPALIVE_DELAY_MAX));
                         }
-                        self.receive()?;
+                        self.process_frames()?;
                     }
                 }
             }
         }
     }
 
-    /// Acts on the frames that have arrived.
-    fn receive(&mut self) -> io::Result<()> {
-        let mut readers = BTreeMap::<Kind, Option<SignalReader>>::new();
+    /// Acts on the frames that have arrived from the other node: starts requests, cancels them, and passes signals (messages without a response) to their readers.
+    fn process_frames(&mut self) -> io::Result<()> {
+        let mut readers = BTreeMap::<MessageKind, Option<SignalReader>>::new();
         while let Some(frame) = self.socket.input.take()? {
             let (head, payload) = postcard::take_from_bytes(&frame).map_err(io::Error::other)?;
             match head {
-                DialerFrame::Request(header) => match self.begin(&header, payload) {
-                    Ok((handling, validity)) => self.spawn(header.id, handling, validity),
-                    Err(rejection) => self.push(Event::Rejected(header.id, rejection), None)?,
+                DialerFrame::Request(header) => match self.start_request(&header, payload) {
+                    Ok((future, validity)) => self.spawn_handler(header.id, future, validity),
+                    Err(rejection) => {
+                        self.queue_frame(AcceptorEvent::Rejected(header.id, rejection), None)?;
+                    }
                 },
-                DialerFrame::Cancel(id) => _ = self.running.remove(&id).inspect(AbortHandle::abort),
+                DialerFrame::Cancel(id) => {
+                    _ = self.running_handlers.remove(&id).inspect(AbortHandle::abort);
+                }
                 DialerFrame::Signal(kind) => {
                     let new_reader = || self.link.handlers.signal_reader(kind, self.sender);
                     if let Some(read) = readers.entry(kind).or_insert_with(new_reader) {
@@ -156,48 +159,60 @@ impl Incoming<'_> {
         Ok(())
     }
 
-    /// Decodes a request, checks its validity, and begins to handle it.
-    fn begin(&self, header: &Header, payload: &[u8]) -> Result<(Handling, Validity), Rejection> {
+    /// Decodes a request from another node, and calls its handler. Rejects it if its deadline has passed, or if it is a write whose sender has been fenced. Returns the handler's future, and those conditions for later checks.
+    fn start_request(
+        &self,
+        header: &RequestHeader,
+        payload: &[u8],
+    ) -> Result<(HandlerFuture, Validity), Rejection> {
         let request = self.link.handlers.decode(header.kind, payload)?;
         if request.effect().needs_epoch() && header.epoch.is_none() {
             return Err(Rejection::StaleEpoch);
         }
 
+        // The sender has converted its deadline to this node's clock.
         let since_start = Duration::from_millis(header.deadline_ms.try_into().unwrap_or(0));
-        let deadline = self.link.started.later_by(since_start);
+        let deadline = self.link.clock_origin.later_by(since_start);
         let validity = Validity { sender: self.sender, epoch: header.epoch, deadline };
         self.link.check(&validity)?;
-        Ok((self.link.handlers.begin(request, validity)?, validity))
+        Ok((self.link.handlers.start_handler(request, validity)?, validity))
     }
 
-    fn spawn(&mut self, id: RequestId, handling: Handling, validity: Validity) {
+    /// Runs a request's handler in a task of its own, until it finishes, its deadline passes, or its sender is fenced. The outcome goes to the connection's loop.
+    fn spawn_handler(&mut self, id: RequestId, future: HandlerFuture, validity: Validity) {
         let link = self.link.clone();
-        let finishing = self.finishing.clone();
+        let finished_sender = self.finished_sender.clone();
         let task = env::spawn(async move {
             let outcome =
-                timeout_at(validity.deadline, link.while_valid(handling, &validity)).await;
+                timeout_at(validity.deadline, link.run_while_valid(future, &validity)).await;
             let outcome = outcome.unwrap_or(Err(Rejection::Expired));
-            let _ = finishing.send(Finished { id, outcome });
+            // This fails only if the connection has ended.
+            let _ = finished_sender.send(FinishedRequest { id, outcome });
         });
-        self.running.insert(id, task.abort_handle());
+        self.running_handlers.insert(id, task.abort_handle());
     }
 
-    fn respond(&mut self, Finished { id, outcome }: Finished) -> io::Result<()> {
-        self.running.remove(&id);
+    fn respond(&mut self, FinishedRequest { id, outcome }: FinishedRequest) -> io::Result<()> {
+        self.running_handlers.remove(&id);
         match outcome {
-            Ok(response) => self.push(Event::Response(id), Some(&*response)),
-            Err(rejection) => self.push(Event::Aborted(id, rejection), None),
+            Ok(response) => self.queue_frame(AcceptorEvent::Response(id), Some(&*response)),
+            Err(rejection) => self.queue_frame(AcceptorEvent::Aborted(id, rejection), None),
         }
     }
 
-    fn push(&mut self, event: Event, response: Option<&dyn AnyResponse>) -> io::Result<()> {
-        let head = AcceptorFrame { clock_ms: now_ms(self.link.started), event };
-        self.socket.push(&head, |bytes| response.map_or(Ok(()), |response| response.encode(bytes)))
+    fn queue_frame(
+        &mut self,
+        event: AcceptorEvent,
+        response: Option<&dyn AnyResponse>,
+    ) -> io::Result<()> {
+        let head = AcceptorFrame { clock_ms: now_ms(self.link.clock_origin), event };
+        self.socket
+            .push_frame(&head, |bytes| response.map_or(Ok(()), |response| response.encode(bytes)))
     }
 }
 
-impl Drop for Incoming<'_> {
+impl Drop for IncomingConnection<'_> {
     fn drop(&mut self) {
-        self.running.values().for_each(AbortHandle::abort);
+        self.running_handlers.values().for_each(AbortHandle::abort);
     }
 }

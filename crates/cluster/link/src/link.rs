@@ -16,12 +16,13 @@ use tokio::sync::Notify;
 
 use crate::error::{CallError, Cause, Rejection};
 use crate::frames::Hello;
-use crate::handlers::{Handlers, Handling, SignalReader};
-use crate::outgoing::Outgoing;
-use crate::request::{AnyRequest, AnyResponse, Kind, Request, Signal, TrafficClass};
+use crate::handlers::{HandlerFuture, Handlers, SignalReader};
+use crate::outgoing::OutgoingConnection;
+use crate::request::{AnyRequest, AnyResponse, MessageKind, Request, Signal, TrafficClass};
 use crate::validity::{NodeEpoch, NodeId, Validity};
 
 /// What the link has to know about the cluster. The metadata provides it.
+#[deprecated = "RN:pub:3942337:Members:ClusterMembership"]
 pub trait Members: Send + Sync + 'static {
     /// The id of this node's cluster. Empty while it knows none.
     fn cluster_id(&self) -> String;
@@ -39,53 +40,53 @@ pub struct Link {
     env: Env,
     /// `None` while this node looks for its cluster.
     pub(crate) node: Option<NodeId>,
-    pub(crate) members: Arc<dyn Members>,
+    pub(crate) membership: Arc<dyn Members>,
     pub(crate) handlers: Handlers,
     /// The zero of the clock that other nodes see.
-    pub(crate) started: Deadline,
+    pub(crate) clock_origin: Deadline,
     /// `None` once the link is closed.
-    outgoing: Mutex<Option<BTreeMap<Route, Arc<Outgoing>>>>,
+    outgoing: Mutex<Option<BTreeMap<Route, Arc<OutgoingConnection>>>>,
     /// Ends the newest accepted connection of each route.
     pub(crate) incoming: Mutex<BTreeMap<Route, Arc<Notify>>>,
     pub(crate) is_closed: tokio::sync::watch::Sender<bool>,
 }
 
 /// A response before it has its type again.
-enum Untyped {
+enum UntypedResponse {
     Local(Box<dyn AnyResponse>),
     Encoded(bytes::Bytes),
 }
 
-impl Untyped {
-    fn typed<R: Request>(self) -> Result<R::Response, CallError> {
+impl UntypedResponse {
+    /// Converts the response to the type that request `R` expects: a local one by a downcast, one from another node by decoding. If that fails, the handler has still run, so the outcome is unknown.
+    fn into_typed<R: Request>(self) -> Result<R::Response, CallError> {
         let response = match self {
-            Untyped::Local(response) => {
+            UntypedResponse::Local(response) => {
                 (response as Box<dyn Any>).downcast().ok().map(|boxed| *boxed)
             }
-            Untyped::Encoded(bytes) => postcard::from_bytes(&bytes).ok(),
+            UntypedResponse::Encoded(bytes) => postcard::from_bytes(&bytes).ok(),
         };
         response.ok_or(CallError::OutcomeUnknown(Cause::Malformed))
     }
 }
 
 impl Link {
-    /// A link that serves nothing yet. It connects to a node on the first call.
+    /// Creates this node's end of the RPC between nodes. It serves nothing yet, and connects to a node on the first call.
     #[must_use]
-    pub fn new(env: Env, node: Option<NodeId>, members: Arc<dyn Members>) -> Arc<Link> {
+    pub fn new(env: Env, node: Option<NodeId>, membership: Arc<dyn Members>) -> Arc<Link> {
         Arc::new(Link {
             env,
             node,
-            members,
+            membership,
             handlers: Handlers::default(),
-            started: Deadline::after(Duration::ZERO),
+            clock_origin: Deadline::after(Duration::ZERO),
             outgoing: Mutex::new(Some(BTreeMap::new())),
             incoming: Mutex::default(),
             is_closed: tokio::sync::watch::Sender::new(false),
         })
     }
 
-    /// Serves a type of request for as long as `server` exists. The link may drop the handler's
-    /// future at any `await`.
+    /// Registers `handler` for a type of request from the cluster's nodes, for as long as `server` exists. The handler also gets the request's deadline and sender epoch. The link may drop its future at any `await`.
     pub fn serve<S, R, F>(
         &self,
         server: &Arc<S>,
@@ -95,28 +96,28 @@ impl Link {
         R: Request,
         F: Future<Output = R::Response> + Send + 'static,
     {
-        self.handlers.add(server, handler);
+        self.handlers.add_handler(server, handler);
     }
 
-    /// Receives the signals with this [`Signal::NAME`]. `begin` makes a reader for those that
-    /// arrive together from a node.
+    /// Receives the signals (messages without a response) with this [`Signal::NAME`]. `new_reader` makes a reader for those that arrive together from a node.
+    #[deprecated = "RN:pub:74476:receive:receive_signals"]
     pub fn receive(
         &self,
         name: &str,
-        begin: impl Fn(NodeId) -> Option<SignalReader> + Send + Sync + 'static,
+        new_reader: impl Fn(NodeId) -> Option<SignalReader> + Send + Sync + 'static,
     ) {
-        self.handlers.add_receiver(Kind::of(name), &(Arc::new(begin) as _));
+        self.handlers.add_receiver(MessageKind::from_name(name), &(Arc::new(new_reader) as _));
     }
 
     /// Declares that all handlers are there. Until then, an unknown request is worth a retry.
     pub fn complete_handlers(&self) {
-        self.handlers.complete();
+        self.handlers.mark_complete();
     }
 
     /// This node's epoch, as far as it knows.
     #[must_use]
     pub fn epoch(&self) -> NodeEpoch {
-        self.node.map(|node| self.members.epoch(node)).unwrap_or_default()
+        self.node.map(|node| self.membership.epoch(node)).unwrap_or_default()
     }
 
     /// The validity of a request that arrives at this node now, and may take so long.
@@ -134,7 +135,7 @@ impl Link {
 
     /// Fails once a request with this validity may no longer take effect.
     pub fn check(&self, validity: &Validity) -> Result<(), Rejection> {
-        validity.check(|node| self.members.epoch(node))
+        validity.check(|node| self.membership.epoch(node))
     }
 
     /// Sends a request to a node, once, and waits for the response.
@@ -147,7 +148,7 @@ impl Link {
         self.call_with(to, request, self.validity(timeout)).await
     }
 
-    /// Like [`Link::call`], for a request that has its validity already.
+    /// Sends a request to a node, once, and waits for the response until the deadline in `validity`. After a timeout, the request may have taken effect.
     pub async fn call_with<R: Request>(
         &self,
         to: NodeId,
@@ -158,8 +159,7 @@ impl Link {
         outcome.unwrap_or(Err(CallError::OutcomeUnknown(Cause::TimedOut)))
     }
 
-    /// Like [`Link::call_with`], for a caller that has a timer of its own. This future may wait
-    /// beyond the deadline. Dropping it cancels the request.
+    /// Sends a request to a node and waits for the response, for a caller that has a timer of its own. This future may wait beyond the deadline in `validity`. Dropping it cancels the request.
     pub async fn send<R: Request>(
         &self,
         to: NodeId,
@@ -167,48 +167,50 @@ impl Link {
         validity: Validity,
     ) -> Result<R::Response, CallError> {
         if Request::effect(request).may_repeat() && env::scheduler::repeats_request() {
-            // The first response counts as lost.
+            // A simulation duplicates the request here. The first response counts as lost.
             drop(Box::pin(self.send_untyped(to, request, validity)).await);
             let repeated = Box::pin(self.send_untyped(to, request, validity)).await;
-            return repeated.map_err(CallError::after_unknown_outcome)?.typed::<R>();
+            return repeated.map_err(CallError::after_unknown_outcome)?.into_typed::<R>();
         }
-        self.send_untyped(to, request, validity).await?.typed::<R>()
+        self.send_untyped(to, request, validity).await?.into_typed::<R>()
     }
 
+    /// Sends a request over the connection to node `to`, or runs its handler directly if that is this node. Fails first if its deadline has passed, or if it is a write and this node has been fenced.
     async fn send_untyped(
         &self,
         to: NodeId,
         request: &dyn AnyRequest,
         validity: Validity,
-    ) -> Result<Untyped, CallError> {
+    ) -> Result<UntypedResponse, CallError> {
         let validity = validity.for_effect(request.effect());
         self.check(&validity).map_err(CallError::Rejected)?;
         if Some(to) != self.node {
-            let connection = self.connection((to, request.class())).map_err(CallError::NotSent)?;
-            return connection.call(request, validity).await.map(Untyped::Encoded);
+            let connection =
+                self.get_or_connect((to, request.class())).map_err(CallError::NotSent)?;
+            return connection.call(request, validity).await.map(UntypedResponse::Encoded);
         }
 
-        let handling = self.handlers.begin(request.duplicate(), validity);
-        match self.while_valid(handling.map_err(CallError::Rejected)?, &validity).await {
-            Ok(response) => Ok(Untyped::Local(response)),
+        let future = self.handlers.start_handler(request.duplicate(), validity);
+        match self.run_while_valid(future.map_err(CallError::Rejected)?, &validity).await {
+            Ok(response) => Ok(UntypedResponse::Local(response)),
             Err(rejection) => Err(CallError::OutcomeUnknown(Cause::Aborted(rejection))),
         }
     }
 
-    /// Runs a handler, and checks `validity` before each of its steps. The process may have been
-    /// frozen between any two of them.
-    pub(crate) fn while_valid(
+    /// Runs a handler's `future`, and checks the request's deadline and sender epoch before each poll. The process may have been frozen between any two of them.
+    pub(crate) fn run_while_valid(
         &self,
-        mut handling: Handling,
+        mut future: HandlerFuture,
         validity: &Validity,
     ) -> impl Future<Output = Result<Box<dyn AnyResponse>, Rejection>> {
         poll_fn(move |context| match self.check(validity) {
-            Ok(()) => handling.as_mut().poll(context).map(Ok),
+            Ok(()) => future.as_mut().poll(context).map(Ok),
             Err(rejection) => Poll::Ready(Err(rejection)),
         })
     }
 
     /// Sends a request to whichever node listens at `address`, on a connection of its own.
+    #[deprecated = "RN:pub:3301368:call_at:call_address"]
     pub async fn call_at<R: Request>(
         &self,
         address: &str,
@@ -216,7 +218,7 @@ impl Link {
         timeout: Duration,
     ) -> Result<R::Response, CallError> {
         let validity = self.validity(timeout).for_effect(Request::effect(request));
-        let connection = Outgoing::new(address.to_owned(), self.started);
+        let connection = OutgoingConnection::new(address.to_owned(), self.clock_origin);
         let hello = self.hello(None, Request::class(request));
 
         let calling = async {
@@ -225,26 +227,28 @@ impl Link {
                 outcome = connection.call(request, validity) => outcome,
                 never = async {
                     connection.run(&self.env, &hello).await;
+                    // If the connection ends, it fails the call, which supplies the outcome.
                     std::future::pending().await
                 } => never,
             }
         };
         let outcome = timeout_at(validity.deadline, Box::pin(calling)).await;
         let bytes = outcome.unwrap_or(Err(CallError::OutcomeUnknown(Cause::TimedOut)))?;
-        Untyped::Encoded(bytes).typed::<R>()
+        UntypedResponse::Encoded(bytes).into_typed::<R>()
     }
 
     /// Queues a signal, unless more than `backlog_max` bytes of signals would then wait for that
     /// node. Returns how many bytes wait, or `None` if the signal is dropped.
+    #[deprecated = "RN:pub:822499:signal:send_signal"]
     pub fn signal<S: Signal>(&self, to: NodeId, signal: &S, backlog_max: usize) -> Option<usize> {
         let payload = postcard::to_stdvec(signal).ok()?;
-        let connection = self.connection((to, TrafficClass::Data)).ok()?;
-        connection.signal(const { Kind::of(S::NAME) }, payload, backlog_max)
+        let connection = self.get_or_connect((to, TrafficClass::Data)).ok()?;
+        connection.queue_signal(const { MessageKind::from_name(S::NAME) }, payload, backlog_max)
     }
 
     /// Returns when the connection to a node is lost. Opens one if there is none.
     pub async fn disconnected(&self, node: NodeId, class: TrafficClass) {
-        if let Ok(connection) = self.connection((node, class)) {
+        if let Ok(connection) = self.get_or_connect((node, class)) {
             connection.closed().await;
         }
     }
@@ -252,22 +256,29 @@ impl Link {
     /// Ends a connection on which a request may have been lost. Its calls fail, and the next call
     /// opens another one.
     pub fn disconnect(&self, node: NodeId, class: TrafficClass) {
-        let connection = self.outgoing.lock().as_mut().and_then(|all| all.remove(&(node, class)));
+        let connection = self
+            .outgoing
+            .lock()
+            .as_mut()
+            .and_then(|connections| connections.remove(&(node, class)));
         if let Some(connection) = connection {
             connection
                 .close(&Cause::Unreachable(format!("the connection to node {node} was given up")));
         }
     }
 
-    /// Ends the connections to a node that lead to an address that it no longer has.
+    /// Closes the connections to `node` that lead to an address that it no longer has.
+    #[deprecated = "RN:pub:8735659:follow_address:close_stale_connections"]
     pub fn follow_address(&self, node: NodeId) {
+        // This range covers all traffic classes.
         let routes = (node, TrafficClass::Heartbeat)..=(node, TrafficClass::Background);
-        let open: Vec<(TrafficClass, Arc<Outgoing>)> = (self.outgoing.lock().iter())
-            .flat_map(|all| all.range(routes.clone()))
-            .map(|((_, class), connection)| (*class, connection.clone()))
-            .collect();
-        for (class, connection) in open {
-            if self.members.address(node, class).as_ref() != Some(&connection.address) {
+        let node_connections: Vec<(TrafficClass, Arc<OutgoingConnection>)> =
+            (self.outgoing.lock().iter())
+                .flat_map(|connections| connections.range(routes.clone()))
+                .map(|((_, class), connection)| (*class, connection.clone()))
+                .collect();
+        for (class, connection) in node_connections {
+            if self.membership.address(node, class).as_ref() != Some(&connection.address) {
                 self.disconnect(node, class);
             }
         }
@@ -277,33 +288,34 @@ impl Link {
     /// work.
     pub fn close(&self) {
         self.is_closed.send_replace(true);
-        let all = self.outgoing.lock().take().unwrap_or_default();
-        for connection in all.values() {
-            connection.close(&stopping());
+        let connections = self.outgoing.lock().take().unwrap_or_default();
+        for connection in connections.values() {
+            connection.close(&node_stopping());
         }
     }
 
-    /// The open connection of a route, or a new one.
-    fn connection(&self, route: Route) -> Result<Arc<Outgoing>, Cause> {
-        let usable = |all: &BTreeMap<Route, Arc<Outgoing>>| {
-            all.get(&route).filter(|connection| !connection.is_closed()).cloned()
+    /// The open connection to a node for a traffic class, or a new one that connects in the background. Fails if the node has no known address, or if this node is stopping.
+    fn get_or_connect(&self, route: Route) -> Result<Arc<OutgoingConnection>, Cause> {
+        let find_open = |connections: &BTreeMap<Route, Arc<OutgoingConnection>>| {
+            connections.get(&route).filter(|connection| !connection.is_closed()).cloned()
         };
-        if let Some(connection) = self.outgoing.lock().as_ref().and_then(usable) {
+        if let Some(connection) = self.outgoing.lock().as_ref().and_then(find_open) {
             return Ok(connection);
         }
 
         let (node, class) = route;
-        let unknown = || Cause::Unreachable(format!("node {node} has no known address"));
-        let address = self.members.address(node, class).ok_or_else(unknown)?;
+        let no_address = || Cause::Unreachable(format!("node {node} has no known address"));
+        let address = self.membership.address(node, class).ok_or_else(no_address)?;
         let hello = self.hello(Some(node), class);
 
-        let mut all = self.outgoing.lock();
-        let all = all.as_mut().ok_or_else(stopping)?;
-        if let Some(connection) = usable(all) {
+        let mut connections = self.outgoing.lock();
+        let connections = connections.as_mut().ok_or_else(node_stopping)?;
+        // Another caller may have connected while the lock was released.
+        if let Some(connection) = find_open(connections) {
             return Ok(connection);
         }
-        let connection = Arc::new(Outgoing::new(address, self.started));
-        all.insert(route, connection.clone());
+        let connection = Arc::new(OutgoingConnection::new(address, self.clock_origin));
+        connections.insert(route, connection.clone());
 
         let env = self.env.clone();
         let running = connection.clone();
@@ -312,11 +324,11 @@ impl Link {
     }
 
     fn hello(&self, to: Option<NodeId>, class: TrafficClass) -> Hello {
-        Hello { from: self.node, to, cluster_id: self.members.cluster_id(), class }
+        Hello { from: self.node, to, cluster_id: self.membership.cluster_id(), class }
     }
 }
 
-fn stopping() -> Cause {
+fn node_stopping() -> Cause {
     Cause::Unreachable("this node stops".to_owned())
 }
 

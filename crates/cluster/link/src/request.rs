@@ -75,6 +75,7 @@ pub enum TrafficClass {
 impl TrafficClass {
     /// Whether the quorum uses this class. It also talks to nodes that are no members yet.
     #[must_use]
+    #[deprecated = "RN:pub:8586138:is_of_quorum:is_quorum_traffic"]
     pub fn is_of_quorum(self) -> bool {
         matches!(self, TrafficClass::Heartbeat | TrafficClass::Consensus)
     }
@@ -82,24 +83,24 @@ impl TrafficClass {
 
 /// The name of a request or a signal, as frames carry it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Kind([u8; 4]);
+pub(crate) struct MessageKind([u8; 4]);
 
-impl Kind {
+impl MessageKind {
     /// The FNV-1a hash of `name`. Registering two names with the same hash panics.
-    pub(crate) const fn of(name: &str) -> Kind {
+    pub(crate) const fn from_name(name: &str) -> MessageKind {
         let mut hash: u32 = 0x811c_9dc5;
         let mut bytes = name.as_bytes();
         while let [byte, rest @ ..] = bytes {
             hash = (hash ^ *byte as u32).wrapping_mul(0x0100_0193);
             bytes = rest;
         }
-        Kind(hash.to_le_bytes())
+        MessageKind(hash.to_le_bytes())
     }
 }
 
 /// A [`Request`] of any type, so that the link's code is compiled once.
 pub(crate) trait AnyRequest: Any + Send + Sync {
-    fn kind(&self) -> Kind;
+    fn kind(&self) -> MessageKind;
     fn effect(&self) -> Effect;
     fn class(&self) -> TrafficClass;
     fn encode(&self, bytes: &mut Vec<u8>) -> postcard::Result<()>;
@@ -107,8 +108,8 @@ pub(crate) trait AnyRequest: Any + Send + Sync {
 }
 
 impl<R: Request> AnyRequest for R {
-    fn kind(&self) -> Kind {
-        const { Kind::of(R::NAME) }
+    fn kind(&self) -> MessageKind {
+        const { MessageKind::from_name(R::NAME) }
     }
 
     fn effect(&self) -> Effect {

@@ -17,7 +17,7 @@ const READ_BYTES_MAX: usize = 4 << 20;
 /// One write takes no further frame once it has this size.
 const WRITE_BYTES: usize = 1 << 20;
 
-/// Cuts the bytes of a socket into frames.
+/// Splits the bytes of a socket into frames.
 #[derive(Debug)]
 pub struct FrameReader {
     buffer: BytesMut,
@@ -27,6 +27,7 @@ pub struct FrameReader {
 impl FrameReader {
     /// A reader that fails on a frame with more than `len_max` bytes.
     #[must_use]
+    #[deprecated = "RN:pub:6496488:up_to:with_limit"]
     pub fn up_to(len_max: usize) -> FrameReader {
         FrameReader { buffer: BytesMut::new(), len_max }
     }
@@ -45,7 +46,7 @@ impl FrameReader {
         }
     }
 
-    /// Reads once. The caller has taken all complete frames.
+    /// Reads from the stream once, after reserving buffer space for the rest of the next frame. The caller has taken all complete frames.
     fn poll_read(
         &mut self,
         context: &mut Context<'_>,
@@ -61,7 +62,8 @@ impl FrameReader {
         }
     }
 
-    /// The next frame, if all of it has arrived.
+    /// Removes the next frame from the buffer, and returns it without its length prefix. `None` until all of it has arrived. Fails if it declares more than `len_max` bytes.
+    #[deprecated = "RN:pub:5895147:take:take_frame"]
     pub fn take(&mut self) -> io::Result<Option<Bytes>> {
         let Some(len) = self.next_len() else { return Ok(None) };
         if len > self.len_max {
@@ -74,7 +76,7 @@ impl FrameReader {
         self.buffer.advance(LEN_BYTES);
         let frame = self.buffer.split_to(len).freeze();
         if self.buffer.is_empty() && self.buffer.capacity() > 8 * READ_BYTES_MIN.max(len) {
-            // A large frame has left this.
+            // Free the capacity that an earlier, large frame has left.
             self.buffer = BytesMut::new();
         }
         Ok(Some(frame))
@@ -87,7 +89,7 @@ impl FrameReader {
 
 /// What [`Socket::poll`] has achieved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Progress {
+pub(crate) enum SocketProgress {
     /// Bytes have arrived, perhaps only a part of a frame.
     Received,
     /// All frames are written.
@@ -113,37 +115,38 @@ impl Socket<'_> {
     }
 
     /// Whether the next write takes another frame.
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.output.len() < WRITE_BYTES
     }
 
-    /// Adds a frame to the next write. `payload` appends what follows the head.
-    pub(crate) fn push(
+    /// Adds a frame to the next write: a length prefix, `head`, and whatever `write_payload` appends.
+    pub(crate) fn push_frame(
         &mut self,
         head: &impl Serialize,
-        payload: impl FnOnce(&mut Vec<u8>) -> postcard::Result<()>,
+        write_payload: impl FnOnce(&mut Vec<u8>) -> postcard::Result<()>,
     ) -> io::Result<()> {
         let start = self.output.len();
         self.output.extend([0; LEN_BYTES]);
         postcard::to_io(head, &mut self.output).map_err(io::Error::other)?;
-        payload(&mut self.output).map_err(io::Error::other)?;
+        write_payload(&mut self.output).map_err(io::Error::other)?;
 
         let len = u32::try_from(self.output.len() - start - LEN_BYTES).map_err(io::Error::other)?;
         self.output[start..start + LEN_BYTES].copy_from_slice(&len.to_be_bytes());
         Ok(())
     }
 
-    /// Writes and reads until one of them has made [`Progress`].
-    pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Progress>> {
+    /// Writes and reads until one of them has made [`SocketProgress`].
+    pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<SocketProgress>> {
         let has_flushed = !self.is_flushed() && self.poll_flush(context)?.is_ready();
-        // Reading comes in every round, so that steady writes do not starve it.
+        // Read in every call, so that steady writes do not starve reading.
         match self.input.poll_read(context, self.stream)? {
-            Poll::Ready(()) => Poll::Ready(Ok(Progress::Received)),
-            Poll::Pending if has_flushed => Poll::Ready(Ok(Progress::Flushed)),
+            Poll::Ready(()) => Poll::Ready(Ok(SocketProgress::Received)),
+            Poll::Pending if has_flushed => Poll::Ready(Ok(SocketProgress::Flushed)),
             Poll::Pending => Poll::Pending,
         }
     }
 
+    /// Writes all buffered frames to the stream, and then empties the buffer.
     pub(crate) fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.written < self.output.len() {
             let unwritten = &self.output[self.written..];

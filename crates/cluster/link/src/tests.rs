@@ -358,9 +358,9 @@ async fn random_frames_end_only_their_connection() {
 fn the_clock_offset_follows_a_drift_and_ignores_a_delayed_response() {
     let mut offset = ClockOffset::default();
     let mut exchange = |sent_ms, reading, received_ms| {
-        offset.observe(reading, received_ms);
-        offset.limit(reading, sent_ms);
-        offset.to_remote(0).unwrap()
+        offset.apply_lower_bound(reading, received_ms);
+        offset.apply_upper_bound(reading, sent_ms);
+        offset.to_peer_clock(0).unwrap()
     };
     assert_eq!(exchange(0, 501, 2), 499);
     assert_eq!(exchange(100, 601, 9_000), 499, "this node was frozen");

@@ -21,15 +21,15 @@ impl fmt::Display for NodeId {
 }
 
 impl From<i32> for NodeId {
-    fn from(number: i32) -> NodeId {
-        NodeId(number)
+    fn from(id: i32) -> NodeId {
+        NodeId(id)
     }
 }
 
 /// openraft's test suite makes its node ids so.
 impl From<u64> for NodeId {
-    fn from(number: u64) -> NodeId {
-        NodeId(i32::try_from(number).unwrap_or(i32::MAX))
+    fn from(id: u64) -> NodeId {
+        NodeId(i32::try_from(id).unwrap_or(i32::MAX))
     }
 }
 
@@ -63,11 +63,10 @@ impl NodeEpoch {
         self.has_ended
     }
 
-    /// Whether a write of this epoch may take effect. `known` is the sender's epoch in the
-    /// receiver's metadata, which may be behind.
+    /// Whether a write of this epoch may take effect. `latest_known` is the sender's epoch in the receiver's metadata, which may be behind.
     #[must_use]
-    pub fn is_current(self, known: NodeEpoch) -> bool {
-        !self.has_ended && self >= known
+    pub fn is_current(self, latest_known: NodeEpoch) -> bool {
+        !self.has_ended && self >= latest_known
     }
 }
 
@@ -92,8 +91,9 @@ impl Validity {
         Validity { epoch: self.epoch.filter(|_| effect.needs_epoch()), ..self }
     }
 
-    /// Fails once the request may no longer take effect. `epoch_of` reads the metadata.
+    /// Fails once the request may no longer take effect, because its sender has been fenced or its deadline has passed. `epoch_of` returns a node's epoch in the metadata.
     pub fn check(&self, epoch_of: impl FnOnce(NodeId) -> NodeEpoch) -> Result<(), Rejection> {
+        // A simulation can switch these checks off.
         if env::scheduler::accepts_late_requests() {
             return Ok(());
         }
