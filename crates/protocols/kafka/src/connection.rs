@@ -10,9 +10,9 @@
 //!
 //! [`crate::dispatch`] decodes and handles requests.
 
-pub(crate) mod ended;
+pub(crate) mod close_cause;
 mod pipeline;
-mod watch;
+mod timeouts;
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -26,86 +26,95 @@ use env::clock::{Deadline, Timer};
 use env::net::Stream;
 use wire::ApiKey;
 
-use self::ended::CloseCause;
+use self::close_cause::CloseCause;
 use self::pipeline::Pipeline;
-use self::watch::{CheckInput, WaitsFor, Watch};
-use crate::answer::{Answer, Closing, NodeProtocol, Reply, Upgrade};
+use self::timeouts::{ConnectionStatus, TimeoutMonitor, WaitingFor};
 use crate::dispatch::dispatch;
 use crate::follower_stream;
-use crate::input::{BadLength, Input};
-use crate::output::Output;
+use crate::input::{BadLength, ReceiveBuffer};
+use crate::output::SendQueue;
+use crate::reply::{CloseAfter, EncodedResponse, NodeProtocol, Reply, Upgrade};
+use crate::server_state::ServerState;
 use crate::session::Session;
-use crate::shared::Shared;
 
 /// An open connection.
 pub(crate) struct Connection {
-    shared: Arc<Shared>,
+    server: Arc<ServerState>,
     session: Session,
     stream: Stream,
-    input: Input,
+    receive_buffer: ReceiveBuffer,
     pipeline: Pipeline,
-    output: Output,
+    send_queue: SendQueue,
     /// Counts the memory of this connection's replies.
-    tally: Tally,
-    watch: Watch,
-    /// Fires when the next check of `watch` is due. `None` until the first check.
+    response_memory: Tally,
+    timeouts: TimeoutMonitor,
+    /// Fires when the next check of `timeouts` is due. `None` until the first check.
     timer: Option<Timer>,
-    closing: Option<CloseCause>,
+    close_cause: Option<CloseCause>,
     /// The requests are those of another node, and take memory from the budget for nodes.
     is_from_node: bool,
     /// The node's epoch when a request began to hold up those behind it. They have arrived in that
     /// epoch, so they must not run in a later one.
-    blocked_in: Option<NodeEpoch>,
+    blocked_in_epoch: Option<NodeEpoch>,
+}
+
+/// Whether a connection that goes to sleep still reads from its socket.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ReadState {
+    Reading,
+    Paused,
 }
 
 impl Connection {
-    pub(crate) fn new(shared: Arc<Shared>, stream: Stream, session: Session) -> Connection {
-        let budget = shared.broker.budget();
-        let payer = session.caller().map(|it| budget.payer(&it, "kafka")).unwrap_or_default();
+    /// Sets up an authenticated connection. The memory of its requests and responses is charged to its user's part of the broker's memory budget.
+    pub(crate) fn new(server: Arc<ServerState>, stream: Stream, session: Session) -> Connection {
+        let budget = server.broker.budget();
+        let quota_owner =
+            session.caller().map(|caller| budget.payer(&caller, "kafka")).unwrap_or_default();
 
         Connection {
-            input: Input::new(
-                budget.grant_for(payer.clone()),
-                shared.broker.config().socket_request_max_bytes,
+            receive_buffer: ReceiveBuffer::new(
+                budget.grant_for(quota_owner.clone()),
+                server.broker.config().socket_request_max_bytes,
             ),
             pipeline: Pipeline::default(),
-            output: Output::default(),
-            tally: budget.tally_for(payer),
-            watch: Watch::new(shared.broker.env().clock.monotonic()),
+            send_queue: SendQueue::default(),
+            response_memory: budget.tally_for(quota_owner),
+            timeouts: TimeoutMonitor::new(server.broker.env().clock.monotonic()),
             timer: None,
             session,
-            closing: None,
+            close_cause: None,
             is_from_node: false,
-            blocked_in: None,
-            shared,
+            blocked_in_epoch: None,
+            server,
             stream,
         }
     }
 
-    /// Serves the connection until it ends.
+    /// Serves Kafka requests until the connection closes, and returns why it did. If another node upgrades the connection, it goes on with the inter-node protocol.
     pub(crate) async fn serve(mut self) -> CloseCause {
         let protocol = match std::future::poll_fn(|context| self.poll(context)).await {
             CloseCause::Upgraded(protocol) => protocol,
-            ended => return ended,
+            cause => return cause,
         };
 
-        self.input.shrink();
+        self.receive_buffer.shrink();
         // Boxed, so that other connections do not pay for its size.
-        let served = Box::pin(self.serve_node(&protocol)).await;
-        served.map_or_else(CloseCause::Io, |()| CloseCause::LoggedOut)
+        let result = Box::pin(self.serve_upgraded(&protocol)).await;
+        result.map_or_else(CloseCause::Io, |()| CloseCause::LoggedOut)
     }
 
-    /// Serves a connection that another node has upgraded, until it fails or that node's login ends.
-    async fn serve_node(&mut self, protocol: &NodeProtocol) -> std::io::Result<()> {
-        let Connection { shared, session, stream, .. } = self;
+    /// Serves a connection that another node has upgraded to a replication stream or to a link, which carries RPCs between nodes. `Ok` means that the peer's authentication has ended.
+    async fn serve_upgraded(&mut self, protocol: &NodeProtocol) -> std::io::Result<()> {
+        let Connection { server, session, stream, .. } = self;
         let hello = match protocol {
             NodeProtocol::Link(hello) => hello,
             NodeProtocol::Replication(follower) => {
-                return follower_stream::serve(&shared.broker, follower, stream, session).await;
+                return follower_stream::serve(&server.broker, follower, stream, session).await;
             }
         };
 
-        let mut serving = std::pin::pin!(shared.broker.member().link().accept(stream, hello));
+        let mut serving = std::pin::pin!(server.broker.member().link().accept(stream, hello));
         std::future::poll_fn(|context| {
             if session.is_logged_out(context) {
                 Poll::Ready(Ok(()))
@@ -120,201 +129,220 @@ impl Connection {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<CloseCause> {
         while self.timer.as_mut().is_none_or(|timer| timer.poll(context).is_ready()) {
             match self.check_timeouts() {
-                Ok(next) => self.set_timer(Deadline::after(next)),
-                Err(ended) => return Poll::Ready(ended),
+                Ok(next_check) => self.set_timer(Deadline::after(next_check)),
+                Err(cause) => return Poll::Ready(cause),
             }
         }
 
         loop {
-            self.collect_answers(context);
+            self.queue_ready_responses(context);
             let is_throttled = self.dispatch_frames(context);
 
-            let mut sent = 0;
-            let cold_reads = self.shared.broker.cold_reads();
-            let flushed = self.output.poll_flush(context, &mut self.stream, cold_reads, &mut sent);
-            self.watch.sent(sent);
-            self.tally.count(self.answers_cost());
+            let mut bytes_sent = 0;
+            let cold_reads = self.server.broker.cold_reads();
+            let flushed =
+                self.send_queue.poll_flush(context, &mut self.stream, cold_reads, &mut bytes_sent);
+            self.timeouts.record_sent(bytes_sent);
+            self.response_memory.count(self.unsent_response_bytes());
 
             match flushed {
                 Poll::Ready(Err(error)) => return Poll::Ready(CloseCause::Io(error)),
                 Poll::Ready(Ok(())) if self.pipeline.is_empty() => {
-                    if let Some(ended) = self.closing.take() {
-                        return Poll::Ready(ended);
+                    if let Some(cause) = self.close_cause.take() {
+                        return Poll::Ready(cause);
                     }
                 }
                 Poll::Ready(Ok(())) | Poll::Pending => {}
             }
 
-            if is_throttled && sent > 0 && self.answers_cost() == 0 {
+            if is_throttled && bytes_sent > 0 && self.unsent_response_bytes() == 0 {
                 // All replies of this connection are sent, so the limit on the memory of replies no longer stops it.
                 continue;
             }
 
-            if is_throttled || !self.may_dispatch() {
+            if is_throttled || !self.can_dispatch() {
                 // Woken when other replies free memory, when a parked request is answered, or when the
                 // peer reads.
-                self.input.shrink();
-                let is_reading = false;
-                return self.sleep(context, is_reading);
+                self.receive_buffer.shrink();
+                return self.prepare_to_sleep(context, ReadState::Paused);
             }
 
-            if self.input.has_frame() {
+            if self.receive_buffer.has_frame() {
                 continue;
             }
 
-            self.recognize_node();
-            match self.input.poll_receive(context, &mut self.stream) {
+            self.switch_to_node_budget();
+            match self.receive_buffer.poll_receive(context, &mut self.stream) {
                 // The peer sends no more. It may still read its replies.
-                Poll::Ready(Ok(0)) => self.closing = Some(CloseCause::ByPeer),
-                Poll::Ready(Ok(received)) => self.watch.received(received),
+                Poll::Ready(Ok(0)) => self.close_cause = Some(CloseCause::ByPeer),
+                Poll::Ready(Ok(received)) => self.timeouts.record_received(received),
                 Poll::Ready(Err(error)) => return Poll::Ready(CloseCause::Io(error)),
                 Poll::Pending => {
-                    if self.pipeline.is_empty() && !self.input.waits_for_budget() {
-                        self.blocked_in = None;
+                    // No request is held up any more, so the next one may run in any node epoch.
+                    if self.pipeline.is_empty() && !self.receive_buffer.waits_for_budget() {
+                        self.blocked_in_epoch = None;
                     }
-                    return self.sleep(context, !self.input.waits_for_budget());
+                    let read_state = if self.receive_buffer.waits_for_budget() {
+                        ReadState::Paused
+                    } else {
+                        ReadState::Reading
+                    };
+                    return self.prepare_to_sleep(context, read_state);
                 }
             }
         }
     }
 
-    /// Changes to the budget for nodes once another node begins a request. See
-    /// [`broker::budget::Budget::for_nodes`].
-    fn recognize_node(&mut self) {
-        let is_envelope = self.input.next_api_key() == Some(ApiKey::Envelope.number());
-        if self.is_from_node || !is_envelope || !self.input.is_uncounted() {
+    /// Moves the receive buffer to the memory budget that is reserved for other nodes, if the next request is an Envelope from a principal with ClusterAction on the inter-node listener. See [`broker::budget::Budget::for_nodes`].
+    fn switch_to_node_budget(&mut self) {
+        let is_envelope = self.receive_buffer.next_api_key() == Some(ApiKey::Envelope.number());
+        // The grant can only be replaced while the budget counts nothing for the buffer.
+        if self.is_from_node || !is_envelope || !self.receive_buffer.is_within_free_allowance() {
             return;
         }
 
-        let broker = &self.shared.broker;
+        let broker = &self.server.broker;
         let is_permitted = match self.session.caller() {
             Some(caller) => {
                 broker.guard().permits(&caller, Action::ClusterAction, Resource::CLUSTER)
             }
             None => broker.guard().is_open(),
         };
-        if is_permitted && *self.shared.listener == *broker.config().node_listener {
+        if is_permitted && *self.server.listener_name == *broker.config().node_listener {
             self.is_from_node = true;
-            self.input.replace_grant(broker.budget().for_nodes().grant());
+            self.receive_buffer.replace_grant(broker.budget().for_nodes().grant());
         }
     }
 
-    /// Dispatches the frames in the buffer, as far as the order of replies allows. Returns whether it
-    /// stopped for a quota, or because replies of other connections take too much memory.
+    /// Dispatches the buffered requests, as far as the order of responses allows. Returns whether it stopped for a quota, or because responses of other connections take too much memory.
     fn dispatch_frames(&mut self, context: &mut Context<'_>) -> bool {
-        while self.may_dispatch() && self.input.has_frame() {
-            if self.session.poll_turn(context).is_pending()
-                || self.tally.poll_pass(context, self.answers_cost()).is_pending()
+        while self.can_dispatch() && self.receive_buffer.has_frame() {
+            if self.session.poll_throttle(context).is_pending()
+                || self
+                    .response_memory
+                    .poll_pass(context, self.unsent_response_bytes())
+                    .is_pending()
             {
                 return true;
             }
 
-            let link = self.shared.broker.member().link();
-            if self.blocked_in.is_some_and(|epoch| epoch != link.epoch()) {
-                self.closing = Some(CloseCause::Fenced);
+            let link = self.server.broker.member().link();
+            // The node was fenced while this request waited behind a parked one, so the client may have moved on.
+            if self.blocked_in_epoch.is_some_and(|epoch| epoch != link.epoch()) {
+                self.close_cause = Some(CloseCause::Fenced);
                 break;
             }
 
-            // Leader epochs and sequence numbers order records.
-            let api = self.input.next_api_key();
-            let is_of_records =
-                [ApiKey::Produce, ApiKey::Fetch].map(|key| Some(key.number())).contains(&api);
-            let frame = match self.input.next_frame() {
+            // Produce and Fetch need no check of the node epoch: leader epochs and sequence numbers order records.
+            let api_key = self.receive_buffer.next_api_key();
+            let is_produce_or_fetch =
+                [ApiKey::Produce, ApiKey::Fetch].map(|key| Some(key.number())).contains(&api_key);
+            let frame = match self.receive_buffer.next_frame() {
                 Ok(Some(frame)) => frame,
                 Ok(None) => break,
                 Err(BadLength(len)) => {
-                    self.closing = Some(CloseCause::BadLength(len));
+                    self.close_cause = Some(CloseCause::BadLength(len));
                     break;
                 }
             };
 
-            self.watch.handled_request();
-            self.watch.frame_ended();
-            match dispatch(&self.shared, &mut self.session, frame) {
-                Ok(Reply::Now(answer)) if self.pipeline.is_empty() => self.queue(answer),
-                Ok(Reply::Now(answer)) => self.pipeline.push(answer),
+            self.timeouts.record_activity();
+            self.timeouts.record_frame_end();
+            match dispatch(&self.server, &mut self.session, frame) {
+                Ok(Reply::Now(response)) if self.pipeline.is_empty() => {
+                    self.queue_response(response);
+                }
+                Ok(Reply::Now(response)) => self.pipeline.push_ready(response),
                 Ok(Reply::Nothing) => {}
                 Ok(Reply::Upgrade(upgrade)) => {
-                    let Upgrade { answer, protocol } = *upgrade;
-                    self.queue(answer);
-                    self.closing = Some(CloseCause::Upgraded(Box::new(protocol)));
+                    let Upgrade { response, protocol } = *upgrade;
+                    self.queue_response(response);
+                    self.close_cause = Some(CloseCause::Upgraded(Box::new(protocol)));
                 }
                 Ok(Reply::Later(parked)) => {
-                    if !is_of_records {
-                        self.blocked_in.get_or_insert_with(|| link.epoch());
+                    if !is_produce_or_fetch {
+                        self.blocked_in_epoch.get_or_insert_with(|| link.epoch());
                     }
                     let is_first = self.pipeline.is_empty();
                     self.pipeline.park(parked);
                     // Behind another parked request it is polled once that one is answered.
                     if is_first {
-                        self.collect_answers(context);
+                        self.queue_ready_responses(context);
                     }
                 }
-                Err(ended) => self.closing = Some(ended),
+                Err(cause) => self.close_cause = Some(cause),
             }
         }
         false
     }
 
     /// Moves ready replies to the send queue, in order.
-    fn collect_answers(&mut self, context: &mut Context<'_>) {
-        while let Poll::Ready(Some(answer)) = self.pipeline.poll_next(context) {
-            self.watch.handled_request();
-            self.queue(answer);
+    fn queue_ready_responses(&mut self, context: &mut Context<'_>) {
+        while let Poll::Ready(Some(response)) = self.pipeline.poll_next(context) {
+            self.timeouts.record_activity();
+            self.queue_response(response);
         }
     }
 
-    /// Puts a reply into the send queue, and notes if the connection has to end after it.
-    fn queue(&mut self, answer: Answer) {
-        if let Some(closing) = answer.closing {
-            self.closing = Some(match closing {
-                Closing::Broken => CloseCause::Malformed("the answer could not be encoded".into()),
-                Closing::Denied => CloseCause::LoggedOut,
-                Closing::Isolated => CloseCause::Isolated,
+    /// Puts a response into the send queue, and records if the connection has to close after it.
+    fn queue_response(&mut self, response: EncodedResponse) {
+        if let Some(close_after) = response.close_after {
+            self.close_cause = Some(match close_after {
+                CloseAfter::EncodingFailed => {
+                    CloseCause::Malformed("the answer could not be encoded".into())
+                }
+                CloseAfter::PermissionRevoked => CloseCause::LoggedOut,
+                CloseAfter::Isolated => CloseCause::Isolated,
             });
         }
-        for piece in answer.pieces {
-            self.output.push(piece);
+        for chunk in response.chunks {
+            self.send_queue.push(chunk);
         }
     }
 
-    fn may_dispatch(&self) -> bool {
-        self.closing.is_none()
-            && self.answers_cost() < OUTPUT_BYTES_MAX
-            && self.pipeline.admits(self.input.next_api_key())
+    fn can_dispatch(&self) -> bool {
+        self.close_cause.is_none()
+            && self.unsent_response_bytes() < OUTPUT_BYTES_MAX
+            && self.pipeline.can_dispatch(self.receive_buffer.next_api_key())
     }
 
     /// The memory of all unsent replies, in bytes.
-    fn answers_cost(&self) -> usize {
-        self.pipeline.cost() + self.output.cost()
+    fn unsent_response_bytes(&self) -> usize {
+        self.pipeline.memory_bytes() + self.send_queue.memory_bytes()
     }
 
-    /// Prepares the task to sleep: ends the connection if its login has ended, and brings the timer forward if needed.
+    /// Prepares the connection's task to sleep. Returns a close cause if the authentication has ended or the peer stalls in the middle of a request. Otherwise it moves the timer forward if a timeout has to be checked sooner, and returns `Pending`.
     /// The caller has registered with everything else that can wake the task.
-    fn sleep(&mut self, context: &mut Context<'_>, is_reading: bool) -> Poll<CloseCause> {
+    fn prepare_to_sleep(
+        &mut self,
+        context: &mut Context<'_>,
+        read_state: ReadState,
+    ) -> Poll<CloseCause> {
         // A client that changes its own credentials still gets the reply.
-        let awaits_own_change = self.session.is_changing_users && !self.pipeline.is_empty();
-        if !awaits_own_change && self.session.is_logged_out(context) {
+        let awaits_credential_change = self.session.is_changing_users && !self.pipeline.is_empty();
+        if !awaits_credential_change && self.session.is_logged_out(context) {
             return Poll::Ready(CloseCause::LoggedOut);
         }
 
-        let clock = &self.shared.broker.env().clock;
-        let waits = WaitsFor {
-            frame: is_reading && self.input.is_partial(),
-            reader: !self.output.is_empty() && !self.output.waits_for_disk(),
-            holds_memory: self.answers_cost() > FREE_OUTPUT_BYTES,
+        let clock = &self.server.broker.env().clock;
+        let waiting_for = WaitingFor {
+            rest_of_request: read_state == ReadState::Reading
+                && self.receive_buffer.has_partial_frame(),
+            peer_to_read: !self.send_queue.is_empty() && !self.send_queue.waits_for_disk(),
+            holds_memory: self.unsent_response_bytes() > FREE_OUTPUT_BYTES,
         };
 
-        let awaited = if waits.frame { Awaited::Input } else { Awaited::Nothing };
-        if self.input.poll_peer(context, &self.stream, awaited).is_err() {
+        let awaited = if waiting_for.rest_of_request { Awaited::Input } else { Awaited::Nothing };
+        if self.receive_buffer.poll_peer(context, &self.stream, awaited).is_err() {
             return Poll::Ready(CloseCause::Stalled);
         }
 
-        if let Some(soon) = self.watch.sleep(|| clock.monotonic(), waits).map(Deadline::after)
+        if let Some(next_check) =
+            self.timeouts.on_sleep(|| clock.monotonic(), waiting_for).map(Deadline::after)
             && let Some(timer) = &mut self.timer
-            && timer.deadline() > soon
+            && timer.deadline() > next_check
         {
-            timer.set(soon);
+            timer.set(next_check);
             if timer.poll(context).is_ready() {
                 // Already due, so the timer does not wake the task.
                 context.waker().wake_by_ref();
@@ -332,14 +360,14 @@ impl Connection {
 
     /// Checks whether the connection is idle or stalled. Returns the time until the next check, or why the connection ends.
     fn check_timeouts(&mut self) -> Result<Duration, CloseCause> {
-        let budget = self.shared.broker.budget();
-        let config = self.shared.broker.config();
-        self.watch.check(&CheckInput {
-            now: self.shared.broker.env().clock.monotonic(),
+        let budget = self.server.broker.budget();
+        let config = self.server.broker.config();
+        self.timeouts.check(&ConnectionStatus {
+            now: self.server.broker.env().clock.monotonic(),
             idle_max: config.connections_max_idle_ms.map_or(Duration::MAX, Duration::from_millis),
-            has_parked: !self.pipeline.is_empty(),
-            reply_bytes: self.answers_cost(),
-            crowded: budget.is_crowded(),
+            has_parked_request: !self.pipeline.is_empty(),
+            unsent_bytes: self.unsent_response_bytes(),
+            is_memory_tight: budget.is_crowded(),
         })
     }
 }

@@ -13,14 +13,14 @@ use bytes::Bytes;
 use wire::messages::api_versions::ApiVersionsRequest;
 use wire::{ApiKey, Message, Request};
 
-use crate::answer::{Answer, Reply};
-use crate::call::Call;
-use crate::connection::ended::CloseCause;
+use crate::authorizer::RequestAuthorizer;
+use crate::connection::close_cause::CloseCause;
 use crate::handlers;
-use crate::rights::Rights;
+use crate::reply::{EncodedResponse, Reply};
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 use crate::session::Session;
-use crate::shared::Shared;
-use crate::table::Row;
+use crate::table::Authorize;
 
 /// An API that is served.
 #[derive(Clone, Debug)]
@@ -42,14 +42,14 @@ macro_rules! apis {
         }
 
         fn route(
-            shared: &Arc<Shared>,
+            server: &Arc<ServerState>,
             key: ApiKey,
-            call: Call,
+            context: RequestContext,
             body: Bytes,
         ) -> Result<Reply, String> {
             match key {
-                $(ApiKey::$key => run::<$request>(shared, call, body, handlers::$handler::handle),)+
-                other => handlers::unserved::refuse(other, &call, body),
+                $(ApiKey::$key => authorize_and_handle::<$request>(server, context, body, handlers::$handler::handle),)+
+                other => handlers::unserved::reject_unsupported(other, &context, body),
             }
         }
     };
@@ -133,109 +133,124 @@ apis! {
     DescribeTopicPartitions => describe_topic_partitions(DescribeTopicPartitionsRequest),
 }
 
-/// Passes a frame to its handler. `Err` says why the connection has to end.
+/// Parses a request's header, checks its authentication and version, and passes it to the handler of its API. `Err` says why the connection has to close.
 pub(crate) fn dispatch(
-    shared: &Arc<Shared>,
+    server: &Arc<ServerState>,
     session: &mut Session,
     mut frame: Bytes,
 ) -> Result<Reply, CloseCause> {
     let header = wire::frame::decode_request_header(&mut frame)
         .map_err(|error| CloseCause::Malformed(error.to_string()))?;
-    let mut call = Call {
+    let mut context = RequestContext {
         version: header.api_version,
-        client_id: session.client_id(header.client_id),
-        peer: session.address,
-        rights: None,
+        client_id: session.intern_client_id(header.client_id),
+        peer_address: session.address,
+        authorizer: None,
         correlation_id: header.correlation_id,
-        api: header.api_key,
+        api_key: header.api_key,
         _stopwatch: monitor::requests::begin(header.api_key).map(Arc::new),
     };
+    // A client may send ApiVersions before it authenticates, and in versions that the broker does not know.
     if header.api_key == ApiKey::ApiVersions {
-        return Ok(Reply::Now(api_versions(shared, call, frame)));
+        return Ok(Reply::Now(handle_api_versions(server, context, frame)));
     }
 
-    let guard = shared.broker.guard();
+    let guard = server.broker.guard();
     if !guard.is_open() || guard.has_quotas() {
-        call.rights =
-            Rights::of(&shared.broker, session, call.api, call.version, call.client_id.as_ref())
-                .map_err(CloseCause::Malformed)?;
+        context.authorizer = RequestAuthorizer::for_request(
+            &server.broker,
+            session,
+            context.api_key,
+            context.version,
+            context.client_id.as_ref(),
+        )
+        .map_err(CloseCause::Malformed)?;
     }
 
     // Checked after the login, so that an unauthenticated client cannot add findings to the health report.
-    if (0..*call.api.versions().start()).contains(&call.version) {
-        return Err(refuse_outdated(&call));
+    if (0..*context.api_key.versions().start()).contains(&context.version) {
+        return Err(reject_outdated_version(&context));
     }
-    if handlers::unserved::is_switched_off(&shared.broker, header.api_key) {
-        return handlers::unserved::refuse(header.api_key, &call, frame)
+    if handlers::unserved::is_feature_disabled(&server.broker, header.api_key) {
+        return handlers::unserved::reject_unsupported(header.api_key, &context, frame)
             .map_err(CloseCause::Malformed);
     }
-    route(shared, header.api_key, call, frame).map_err(CloseCause::Malformed)
+    route(server, header.api_key, context, frame).map_err(CloseCause::Malformed)
 }
 
-/// Reports a client whose version of an API is too old, in the log and in health.
+/// Reports a client whose version of an API is too old, in the log and in the cluster's health report. Returns the cause to close its connection with.
 #[cold]
-fn refuse_outdated(call: &Call) -> CloseCause {
-    let what = format!(
+fn reject_outdated_version(context: &RequestContext) -> CloseCause {
+    let reason = format!(
         "it sent {:?} version {}, and the oldest served is {}",
-        call.api,
-        call.version,
-        call.api.versions().start()
+        context.api_key,
+        context.version,
+        context.api_key.versions().start()
     );
-    let client_id = call.client_id.as_deref().unwrap_or_default();
-    broker::refusals::note_outdated(call.peer, client_id, &what);
-    CloseCause::Outdated
+    let client_id = context.client_id.as_deref().unwrap_or_default();
+    broker::refusals::note_outdated(context.peer_address, client_id, &reason);
+    CloseCause::OutdatedVersion
 }
 
-/// Decodes a request, applies its row of the authorization table, and calls its handler.
-fn run<R: Row>(
-    shared: &Arc<Shared>,
-    call: Call,
+/// Decodes a request, authorizes it, and calls its handler with the parts that are allowed. `Err` says why the request cannot be decoded.
+fn authorize_and_handle<R: Authorize>(
+    server: &Arc<ServerState>,
+    context: RequestContext,
     body: Bytes,
-    handle: fn(&Arc<Shared>, Call, R) -> Reply,
+    handle: fn(&Arc<ServerState>, RequestContext, R) -> Reply,
 ) -> Result<Reply, String> {
-    let mut request = decode::<R>(&call, body)?;
-    let Some(rights) = call.rights.clone() else { return Ok(handle(shared, call, request)) };
+    let mut request = decode_request::<R>(&context, body)?;
+    let Some(authorizer) = context.authorizer.clone() else {
+        return Ok(handle(server, context, request));
+    };
 
-    match request.screen(&rights) {
+    match request.authorize(&authorizer) {
         Ok(None) => {}
         Ok(Some(amend)) => {
-            rights.amendment.get_or_init(|| {
-                Box::new(move |rights, response| {
+            // The authorizer applies this when the response is encoded, for example to add errors for denied topics.
+            authorizer.response_amendment.get_or_init(|| {
+                Box::new(move |authorizer, response| {
                     if let Some(response) = response.downcast_mut() {
-                        amend(rights, response);
+                        amend(authorizer, response);
                     }
                 })
             });
         }
-        Err(refusal) => return Ok(Reply::Now(call.answer(&refusal))),
+        Err(denied_response) => return Ok(Reply::Now(context.encode_response(&denied_response))),
     }
 
-    let reply = handle(shared, call, request);
-    rights.stop_clock();
+    let reply = handle(server, context, request);
+    authorizer.charge_request_time();
     Ok(reply)
 }
 
 /// Decodes the body of a request. `Err` says why the version is not served or the body is malformed.
-pub(crate) fn decode<R: Request>(call: &Call, mut body: Bytes) -> Result<R, String> {
-    if !R::VERSIONS.contains(&call.version) {
-        return Err(format!("{} version {} is not served", R::NAME, call.version));
+pub(crate) fn decode_request<R: Request>(
+    context: &RequestContext,
+    mut body: Bytes,
+) -> Result<R, String> {
+    if !R::VERSIONS.contains(&context.version) {
+        return Err(format!("{} version {} is not served", R::NAME, context.version));
     }
-    R::decode_within(&mut body, call.version, REQUEST_ARRAY_BYTES_MAX)
+    R::decode_within(&mut body, context.version, REQUEST_ARRAY_BYTES_MAX)
         .map_err(|error| error.to_string())
 }
 
-/// Answers ApiVersions in every version. For an unknown one, the reply has version 0, with an error and
-/// the versions of ApiVersions that are served.
-fn api_versions(shared: &Shared, mut call: Call, body: Bytes) -> Answer {
-    let response = match decode::<ApiVersionsRequest>(&call, body) {
-        Ok(request) => handlers::api_versions::respond(shared, call.version, &request),
-        Err(_) if ApiVersionsRequest::VERSIONS.contains(&call.version) => {
-            handlers::api_versions::malformed()
+/// Handles ApiVersions in every version. For an unknown one, the response has version 0, with an error and the supported versions of ApiVersions.
+fn handle_api_versions(
+    server: &ServerState,
+    mut context: RequestContext,
+    body: Bytes,
+) -> EncodedResponse {
+    let response = match decode_request::<ApiVersionsRequest>(&context, body) {
+        Ok(request) => handlers::api_versions::build_response(server, context.version, &request),
+        Err(_) if ApiVersionsRequest::VERSIONS.contains(&context.version) => {
+            handlers::api_versions::invalid_request_response()
         }
         Err(_) => {
-            call.version = 0;
-            handlers::api_versions::unsupported()
+            context.version = 0;
+            handlers::api_versions::unsupported_version_response()
         }
     };
-    call.answer(&response)
+    context.encode_response(&response)
 }

@@ -17,11 +17,11 @@ use wire::{ErrorCode, Str};
 /// An error with an error code.
 pub(crate) trait HasErrorCode {
     /// Kafka's code for it.
-    fn code(&self) -> ErrorCode;
+    fn error_code(&self) -> ErrorCode;
 }
 
 impl HasErrorCode for PartitionError {
-    fn code(&self) -> ErrorCode {
+    fn error_code(&self) -> ErrorCode {
         match self {
             PartitionError::UnknownTopic | PartitionError::UnknownPartition => {
                 ErrorCode::UnknownTopicOrPartition
@@ -38,7 +38,7 @@ impl HasErrorCode for PartitionError {
 }
 
 impl HasErrorCode for LogError {
-    fn code(&self) -> ErrorCode {
+    fn error_code(&self) -> ErrorCode {
         match self {
             LogError::OutOfRange { .. } => ErrorCode::OffsetOutOfRange,
             LogError::Io { .. }
@@ -54,7 +54,7 @@ impl HasErrorCode for LogError {
 }
 
 impl HasErrorCode for AppendError {
-    fn code(&self) -> ErrorCode {
+    fn error_code(&self) -> ErrorCode {
         match self {
             AppendError::Corrupt(_) => ErrorCode::CorruptMessage,
             AppendError::UnsupportedMagic { .. } => ErrorCode::UnsupportedForMessageFormat,
@@ -77,15 +77,15 @@ impl HasErrorCode for AppendError {
             AppendError::StaleLeaderEpoch { .. } => ErrorCode::NotLeaderOrFollower,
             // Kafka's producers name no offset.
             AppendError::OutOfOrder { .. } => ErrorCode::UnknownServerError,
-            AppendError::Storage(error) => error.code(),
+            AppendError::Storage(error) => error.error_code(),
         }
     }
 }
 
 impl HasErrorCode for AppendRefusal {
-    fn code(&self) -> ErrorCode {
+    fn error_code(&self) -> ErrorCode {
         match self {
-            AppendRefusal::Log(error) => error.code(),
+            AppendRefusal::Log(error) => error.error_code(),
             AppendRefusal::NotEnoughReplicas { .. } => ErrorCode::NotEnoughReplicas,
             AppendRefusal::NotLeader => ErrorCode::NotLeaderOrFollower,
             AppendRefusal::Mirrored => ErrorCode::InvalidRequest,
@@ -94,7 +94,7 @@ impl HasErrorCode for AppendRefusal {
 }
 
 impl HasErrorCode for Unacknowledged {
-    fn code(&self) -> ErrorCode {
+    fn error_code(&self) -> ErrorCode {
         match self {
             Unacknowledged::Fenced => ErrorCode::KafkaStorageError,
             Unacknowledged::NotLeader => ErrorCode::NotLeaderOrFollower,
@@ -105,7 +105,7 @@ impl HasErrorCode for Unacknowledged {
 }
 
 impl HasErrorCode for AckTimeoutCause {
-    fn code(&self) -> ErrorCode {
+    fn error_code(&self) -> ErrorCode {
         match self {
             AckTimeoutCause::NotEnoughReplicas => ErrorCode::NotEnoughReplicasAfterAppend,
             AckTimeoutCause::TimedOut => ErrorCode::RequestTimedOut,
@@ -114,9 +114,9 @@ impl HasErrorCode for AckTimeoutCause {
 }
 
 impl HasErrorCode for ReadRefusal {
-    fn code(&self) -> ErrorCode {
+    fn error_code(&self) -> ErrorCode {
         match self {
-            ReadRefusal::Partition(error) => error.code(),
+            ReadRefusal::Partition(error) => error.error_code(),
             ReadRefusal::Denied => ErrorCode::TopicAuthorizationFailed,
             ReadRefusal::OutOfRange { .. } => ErrorCode::OffsetOutOfRange,
             // Not KafkaStorageError: consumers would retry that for ever without reporting it.
@@ -131,7 +131,7 @@ impl HasErrorCode for ReadRefusal {
 }
 
 impl HasErrorCode for GroupError {
-    fn code(&self) -> ErrorCode {
+    fn error_code(&self) -> ErrorCode {
         match self {
             GroupError::CoordinatorNotAvailable => ErrorCode::CoordinatorNotAvailable,
             GroupError::CoordinatorLoadInProgress => ErrorCode::CoordinatorLoadInProgress,
@@ -164,7 +164,7 @@ impl HasErrorCode for GroupError {
 }
 
 impl HasErrorCode for TransactionError {
-    fn code(&self) -> ErrorCode {
+    fn error_code(&self) -> ErrorCode {
         match self {
             TransactionError::CoordinatorNotAvailable => ErrorCode::CoordinatorNotAvailable,
             TransactionError::CoordinatorLoadInProgress => ErrorCode::CoordinatorLoadInProgress,
@@ -183,21 +183,21 @@ impl HasErrorCode for TransactionError {
 }
 
 impl HasErrorCode for MarkerFault {
-    fn code(&self) -> ErrorCode {
+    fn error_code(&self) -> ErrorCode {
         match self {
-            MarkerFault::Partition(error) => error.code(),
-            MarkerFault::Append(error) => error.code(),
-            MarkerFault::Unacknowledged(error) => error.code(),
+            MarkerFault::Partition(error) => error.error_code(),
+            MarkerFault::Append(error) => error.error_code(),
+            MarkerFault::Unacknowledged(error) => error.error_code(),
             MarkerFault::Loading => ErrorCode::CoordinatorLoadInProgress,
         }
     }
 }
 
 impl HasErrorCode for OffsetRefusal {
-    fn code(&self) -> ErrorCode {
+    fn error_code(&self) -> ErrorCode {
         match self {
-            OffsetRefusal::Partition(error) => error.code(),
-            OffsetRefusal::Log(error) => error.code(),
+            OffsetRefusal::Partition(error) => error.error_code(),
+            OffsetRefusal::Log(error) => error.error_code(),
             OffsetRefusal::Unavailable(_) => ErrorCode::KafkaStorageError,
             OffsetRefusal::OutOfRange { .. } => ErrorCode::OffsetOutOfRange,
             OffsetRefusal::NotDeletable
@@ -208,7 +208,7 @@ impl HasErrorCode for OffsetRefusal {
 }
 
 impl HasErrorCode for Refusal {
-    fn code(&self) -> ErrorCode {
+    fn error_code(&self) -> ErrorCode {
         match self {
             Refusal::TopicExists { .. } => ErrorCode::TopicAlreadyExists,
             Refusal::InvalidTopicName { .. } => ErrorCode::InvalidTopicException,
@@ -241,7 +241,7 @@ impl HasErrorCode for Refusal {
 }
 
 impl HasErrorCode for ConfigError {
-    fn code(&self) -> ErrorCode {
+    fn error_code(&self) -> ErrorCode {
         match self {
             ConfigError::Unknown { .. }
             | ConfigError::NotServed { .. }
@@ -255,13 +255,13 @@ impl HasErrorCode for ConfigError {
 
 /// Maps to a timeout, which tells admin clients that the request may have taken effect.
 impl HasErrorCode for QuorumUnavailable {
-    fn code(&self) -> ErrorCode {
+    fn error_code(&self) -> ErrorCode {
         ErrorCode::RequestTimedOut
     }
 }
 
 impl HasErrorCode for Invalid {
-    fn code(&self) -> ErrorCode {
+    fn error_code(&self) -> ErrorCode {
         match self {
             Invalid::Value(_) => ErrorCode::InvalidRequest,
             Invalid::NotFound => ErrorCode::ResourceNotFound,
@@ -271,7 +271,7 @@ impl HasErrorCode for Invalid {
 }
 
 impl HasErrorCode for TokenRefusal {
-    fn code(&self) -> ErrorCode {
+    fn error_code(&self) -> ErrorCode {
         match self {
             TokenRefusal::NotAllowed => ErrorCode::DelegationTokenRequestNotAllowed,
             TokenRefusal::Disabled => ErrorCode::DelegationTokenAuthDisabled,
@@ -279,73 +279,73 @@ impl HasErrorCode for TokenRefusal {
             TokenRefusal::NotOwner => ErrorCode::DelegationTokenOwnerMismatch,
             TokenRefusal::Expired => ErrorCode::DelegationTokenExpired,
             TokenRefusal::Invalid(Invalid::NotFound) => ErrorCode::DelegationTokenNotFound,
-            TokenRefusal::Invalid(invalid) => invalid.code(),
-            TokenRefusal::Quorum(error) => error.code(),
+            TokenRefusal::Invalid(invalid) => invalid.error_code(),
+            TokenRefusal::Quorum(error) => error.error_code(),
         }
     }
 }
 
 impl HasErrorCode for TopicRefusal {
-    fn code(&self) -> ErrorCode {
+    fn error_code(&self) -> ErrorCode {
         match self {
-            TopicRefusal::Declined(refusal) => refusal.code(),
-            TopicRefusal::Config(error) => error.code(),
+            TopicRefusal::Declined(error) => error.error_code(),
+            TopicRefusal::Config(error) => error.error_code(),
             TopicRefusal::DeletionDisabled => ErrorCode::TopicDeletionDisabled,
-            TopicRefusal::Unavailable(error) => error.code(),
+            TopicRefusal::Unavailable(error) => error.error_code(),
         }
     }
 }
 
 impl<R: HasErrorCode> HasErrorCode for AdminError<R> {
-    fn code(&self) -> ErrorCode {
+    fn error_code(&self) -> ErrorCode {
         match self {
-            AdminError::Denied { kind, .. } => crate::rights::denial_code(*kind),
+            AdminError::Denied { kind, .. } => crate::authorizer::authorization_error_code(*kind),
             AdminError::Throttled => ErrorCode::ThrottlingQuotaExceeded,
-            AdminError::Refused(refusal) => refusal.code(),
+            AdminError::Refused(error) => error.error_code(),
         }
     }
 }
 
 impl HasErrorCode for broker::admin::ClusterRefusal {
-    fn code(&self) -> ErrorCode {
+    fn error_code(&self) -> ErrorCode {
         match self {
-            Self::Declined(refusal) => refusal.code(),
-            Self::Unavailable(error) => error.code(),
+            Self::Declined(error) => error.error_code(),
+            Self::Unavailable(error) => error.error_code(),
         }
     }
 }
 
 impl HasErrorCode for AlterRefusal {
-    fn code(&self) -> ErrorCode {
+    fn error_code(&self) -> ErrorCode {
         match self {
-            AlterRefusal::Config(error) => error.code(),
+            AlterRefusal::Config(error) => error.error_code(),
             AlterRefusal::NotAList { .. } | AlterRefusal::DeadLetterTopic(_) => {
                 ErrorCode::InvalidConfig
             }
             AlterRefusal::UnknownResource | AlterRefusal::AtOtherNode(_) => {
                 ErrorCode::InvalidRequest
             }
-            AlterRefusal::Declined(refusal) => refusal.code(),
-            AlterRefusal::Unavailable(error) => error.code(),
+            AlterRefusal::Declined(error) => error.error_code(),
+            AlterRefusal::Unavailable(error) => error.error_code(),
         }
     }
 }
 
 impl<E: HasErrorCode> HasErrorCode for Option<E> {
-    fn code(&self) -> ErrorCode {
-        self.as_ref().map_or(ErrorCode::None, HasErrorCode::code)
+    fn error_code(&self) -> ErrorCode {
+        self.as_ref().map_or(ErrorCode::None, HasErrorCode::error_code)
     }
 }
 
 impl<T, E: HasErrorCode> HasErrorCode for Result<T, E> {
-    fn code(&self) -> ErrorCode {
-        self.as_ref().err().map_or(ErrorCode::None, HasErrorCode::code)
+    fn error_code(&self) -> ErrorCode {
+        self.as_ref().err().map_or(ErrorCode::None, HasErrorCode::error_code)
     }
 }
 
-/// The invalid records of a refused append.
-pub(crate) fn blamed(refusal: &AppendRefusal) -> &[RecordFault] {
-    match refusal {
+/// The records that made an append fail validation. Empty for errors that concern no particular record.
+pub(crate) fn invalid_records(error: &AppendRefusal) -> &[RecordFault] {
+    match error {
         AppendRefusal::Log(
             AppendError::InvalidRecord { records, .. }
             | AppendError::InvalidTimestamp { records, .. },
@@ -359,36 +359,36 @@ pub(crate) fn blamed(refusal: &AppendRefusal) -> &[RecordFault] {
 
 /// An error code with a message.
 #[derive(Clone, Debug)]
-pub(crate) struct Fault {
+pub(crate) struct ApiError {
     pub(crate) code: ErrorCode,
     pub(crate) message: String,
 }
 
-impl Fault {
-    pub(crate) fn new(code: ErrorCode, message: impl Into<String>) -> Fault {
-        Fault { code, message: message.into() }
+impl ApiError {
+    pub(crate) fn new(code: ErrorCode, message: impl Into<String>) -> ApiError {
+        ApiError { code, message: message.into() }
     }
 
     /// Code and message of an error.
-    pub(crate) fn of(refusal: &(impl HasErrorCode + std::fmt::Display)) -> Fault {
-        Fault::new(refusal.code(), refusal.to_string())
+    pub(crate) fn from_error(error: &(impl HasErrorCode + std::fmt::Display)) -> ApiError {
+        ApiError::new(error.error_code(), error.to_string())
     }
 
     /// The request is invalid.
-    pub(crate) fn invalid_request(message: impl Into<String>) -> Fault {
-        Fault::new(ErrorCode::InvalidRequest, message)
+    pub(crate) fn invalid_request(message: impl Into<String>) -> ApiError {
+        ApiError::new(ErrorCode::InvalidRequest, message)
     }
 
-    /// The error fields of a response.
-    pub(crate) fn fields(outcome: Result<(), Fault>) -> (i16, Option<Str>) {
+    /// The `to_produce_error` and `error_message` fields of a response with this outcome.
+    pub(crate) fn response_fields(outcome: Result<(), ApiError>) -> (i16, Option<Str>) {
         match outcome {
             Ok(()) => (ErrorCode::None.number(), None),
-            Err(fault) => (fault.code.number(), Some(Str::from(fault.message))),
+            Err(api_error) => (api_error.code.number(), Some(Str::from(api_error.message))),
         }
     }
 }
 
 /// The message field of a response.
-pub(crate) fn text(error: &impl std::fmt::Display) -> Option<Str> {
+pub(crate) fn to_error_message(error: &impl std::fmt::Display) -> Option<Str> {
     Some(Str::from(error.to_string()))
 }

@@ -7,7 +7,7 @@
 //! session replaces one that was idle for two minutes. If there is none, the client gets no session and sends full requests.
 //!
 //! Invariant: the epoch of a session increases by one with each request. A request with another epoch is
-//! refused. This detects lost replies; the client then starts a new session.
+//! rejected. This detects lost replies; the client then starts a new session.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -24,7 +24,7 @@ use wire::{ErrorCode, Str};
 const EVICTABLE_AFTER: Duration = Duration::from_secs(120);
 
 /// The first version that names topics by id.
-pub(crate) const IDS_SINCE: i16 = 13;
+pub(crate) const TOPIC_IDS_SINCE: i16 = 13;
 
 /// The first version with sessions.
 const SESSIONS_SINCE: i16 = 7;
@@ -36,28 +36,28 @@ const EPOCH_INITIAL: i32 = 0;
 /// All sessions of a front end.
 pub(crate) struct FetchSessions {
     slots: usize,
-    cache: Mutex<Cache>,
+    cache: Mutex<SessionCache>,
 }
 
 #[derive(Default)]
-struct Cache {
-    sessions: HashMap<i32, Arc<Mutex<Session>>>,
+struct SessionCache {
+    sessions: HashMap<i32, Arc<Mutex<FetchSession>>>,
     /// Ids count up.
-    id_last: i32,
+    last_id: i32,
 }
 
 /// The session of one client.
-struct Session {
+struct FetchSession {
     /// The principal that opened it. Ids are easy to guess.
     owner: Box<str>,
-    epoch_next: i32,
-    used_at: Duration,
-    by_id: bool,
+    next_epoch: i32,
+    last_used_at: Duration,
+    uses_topic_ids: bool,
     partitions: Vec<RequestedPartition>,
     /// The index in `partitions`, by topic and partition number.
     indexes: HashMap<(TopicKey, i32), usize>,
-    /// The index of the partition to read first. It rotates, as a reply may not have room for all partitions.
-    first: usize,
+    /// The index of the partition to read first. It rotates, as a response may be full before all partitions are read.
+    first_to_read: usize,
 }
 
 /// A fetch names a topic by name or by id, depending on its version.
@@ -76,10 +76,10 @@ pub(crate) struct RequestedPartition {
     pub(crate) current_leader_epoch: i32,
     pub(crate) bytes_max: i32,
     /// Why the client may not read it. This is decided anew for each request.
-    pub(crate) denied: Option<ErrorCode>,
+    pub(crate) authorization_error: Option<ErrorCode>,
     /// Set if the client may read only some of its dead letters. Also decided for each request.
-    pub(crate) filter: Option<Arc<broker::security::SourceFilter>>,
-    reported: Option<ReportedState>,
+    pub(crate) dead_letter_filter: Option<Arc<broker::security::SourceFilter>>,
+    last_reported: Option<ReportedState>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,15 +90,15 @@ struct ReportedState {
 }
 
 /// The partitions of a request, completed from its session.
-pub(crate) struct Plan {
-    pub(crate) requested: Vec<RequestedPartition>,
+pub(crate) struct FetchPlan {
+    pub(crate) partitions: Vec<RequestedPartition>,
     /// The consumer's rack, if it may read from followers.
     pub(crate) rack: Option<Box<str>>,
     /// The session id for the reply; 0 without a session.
     pub(crate) session_id: i32,
-    session: Option<Arc<Mutex<Session>>>,
+    session: Option<Arc<Mutex<FetchSession>>>,
     /// Whether the reply leaves out partitions without news.
-    incremental: bool,
+    is_incremental: bool,
 }
 
 impl FetchSessions {
@@ -106,43 +106,43 @@ impl FetchSessions {
         FetchSessions { slots, cache: Mutex::default() }
     }
 
-    /// Creates, continues or closes the session of `request`, and returns the partitions to read.
-    pub(crate) fn begin(
+    /// Creates, continues or closes the fetch session of `request` (KIP-227), and returns the partitions to read. `owner` is the principal; it cannot touch the sessions of others. If the cache is full, the fetch goes on without a session.
+    pub(crate) fn plan_fetch(
         &self,
         owner: &str,
         version: i16,
         request: FetchRequest,
         now: Duration,
-    ) -> Result<Plan, ErrorCode> {
+    ) -> Result<FetchPlan, ErrorCode> {
         if version < SESSIONS_SINCE {
-            return Ok(Plan::without_session(requested_partitions(request)));
+            return Ok(FetchPlan::without_session(requested_partitions(request)));
         }
         match request.session_epoch {
             EPOCH_FINAL => {
                 self.cache.lock().close(owner, request.session_id);
-                Ok(Plan::without_session(requested_partitions(request)))
+                Ok(FetchPlan::without_session(requested_partitions(request)))
             }
             EPOCH_INITIAL => {
                 let mut cache = self.cache.lock();
                 cache.close(owner, request.session_id);
-                let requested = requested_partitions(request);
-                if requested.is_empty() || !cache.make_room(owner, self.slots, now) {
-                    return Ok(Plan::without_session(requested));
+                let partitions = requested_partitions(request);
+                if partitions.is_empty() || !cache.find_free_slot(owner, self.slots, now) {
+                    return Ok(FetchPlan::without_session(partitions));
                 }
-                Ok(cache.open(owner, version >= IDS_SINCE, requested, now))
+                Ok(cache.open(owner, version >= TOPIC_IDS_SINCE, partitions, now))
             }
-            _ => self.resume(owner, version, request, now),
+            _ => self.continue_session(owner, version, request, now),
         }
     }
 
-    /// Applies an incremental request to its session, and returns all partitions of the session.
-    fn resume(
+    /// Applies an incremental fetch request to its session, and returns all partitions of the session.
+    fn continue_session(
         &self,
         owner: &str,
         version: i16,
         request: FetchRequest,
         now: Duration,
-    ) -> Result<Plan, ErrorCode> {
+    ) -> Result<FetchPlan, ErrorCode> {
         let session_id = request.session_id;
         let session = self
             .cache
@@ -154,44 +154,53 @@ impl FetchSessions {
 
         let requested = {
             let mut session = session.lock();
+            // Session ids are easy to guess, so another principal's session counts as missing.
             if *session.owner != *owner {
                 return Err(ErrorCode::FetchSessionIdNotFound);
             }
-            if session.by_id != (version >= IDS_SINCE) {
+            if session.uses_topic_ids != (version >= TOPIC_IDS_SINCE) {
                 return Err(ErrorCode::FetchSessionTopicIdError);
             }
-            if session.epoch_next != request.session_epoch {
+            if session.next_epoch != request.session_epoch {
                 return Err(ErrorCode::InvalidFetchSessionEpoch);
             }
 
-            session.epoch_next = following(session.epoch_next);
-            session.used_at = now;
-            session.forget(&request.forgotten_topics_data);
-            for changed in requested_partitions(request) {
-                session.put(changed);
+            session.next_epoch = next_positive(session.next_epoch);
+            session.last_used_at = now;
+            session.remove_partitions(&request.forgotten_topics_data);
+            for partition in requested_partitions(request) {
+                session.upsert_partition(partition);
             }
 
             let mut requested = session.partitions.clone();
-            let first = session.first.checked_rem(requested.len()).unwrap_or(0);
+            // Start after the partition that last returned records, so that none starves.
+            let first = session.first_to_read.checked_rem(requested.len()).unwrap_or(0);
             requested.rotate_left(first);
             requested
         };
-        Ok(Plan { requested, rack: None, session_id, session: Some(session), incremental: true })
+        Ok(FetchPlan {
+            partitions: requested,
+            rack: None,
+            session_id,
+            session: Some(session),
+            is_incremental: true,
+        })
     }
 }
 
-impl Cache {
+impl SessionCache {
     fn close(&mut self, owner: &str, id: i32) {
         if self.sessions.get(&id).is_some_and(|session| *session.lock().owner == *owner) {
             self.sessions.remove(&id);
         }
     }
 
-    /// Whether `owner` may open a session. Evicts the longest idle session if that is needed and allowed.
-    fn make_room(&mut self, owner: &str, slots: usize, now: Duration) -> bool {
+    /// Whether `owner` may open a fetch session, within the cache's `slots` and the per-user limit. If not, it tries to free a slot by evicting the least recently used session, which has to be idle for `EVICTABLE_AFTER`.
+    fn find_free_slot(&mut self, owner: &str, slots: usize, now: Duration) -> bool {
         let owned_count = || match owner {
+            // Unauthenticated clients have no per-user limit.
             "" | ANONYMOUS => 0,
-            _ => self.sessions.values().filter(|it| *it.lock().owner == *owner).count(),
+            _ => self.sessions.values().filter(|session| *session.lock().owner == *owner).count(),
         };
         if share::admits((self.sessions.len(), slots), 1, owned_count) {
             return true;
@@ -200,65 +209,67 @@ impl Cache {
         let evictable = self
             .sessions
             .iter()
-            .map(|(id, session)| (session.lock().used_at, *id))
+            .map(|(id, session)| (session.lock().last_used_at, *id))
             .min()
             .filter(|(used_at, _)| now.saturating_sub(*used_at) >= EVICTABLE_AFTER);
 
-        let has_room = evictable.is_some_and(|(_, id)| self.sessions.remove(&id).is_some());
-        if !has_room && self.sessions.len() < slots {
+        let has_evicted = evictable.is_some_and(|(_, id)| self.sessions.remove(&id).is_some());
+        // The cache is not full, so it is the per-user limit that the client has hit.
+        if !has_evicted && self.sessions.len() < slots {
             let limit = "max.incremental.fetch.session.cache.slots";
             broker::refusals::note("kafka", &format_args!("{owner} has its share of {limit}"));
         }
-        has_room
+        has_evicted
     }
 
-    /// Opens a session under an unused id. Its first reply names all partitions.
+    /// Opens a fetch session under an unused id, and returns the plan for its first fetch, which is a full one.
     fn open(
         &mut self,
         owner: &str,
-        by_id: bool,
+        uses_topic_ids: bool,
         requested: Vec<RequestedPartition>,
         now: Duration,
-    ) -> Plan {
-        self.id_last = following(self.id_last);
-        while self.sessions.contains_key(&self.id_last) {
-            self.id_last = following(self.id_last);
+    ) -> FetchPlan {
+        self.last_id = next_positive(self.last_id);
+        while self.sessions.contains_key(&self.last_id) {
+            self.last_id = next_positive(self.last_id);
         }
 
-        let mut session = Session {
+        let mut session = FetchSession {
             owner: owner.into(),
-            epoch_next: 1,
-            used_at: now,
-            by_id,
+            next_epoch: 1,
+            last_used_at: now,
+            uses_topic_ids,
             partitions: Vec::with_capacity(requested.len()),
             indexes: HashMap::with_capacity(requested.len()),
-            first: 0,
+            first_to_read: 0,
         };
 
         for partition in requested {
-            session.put(partition);
+            session.upsert_partition(partition);
         }
 
         let requested = session.partitions.clone();
         let session = Arc::new(Mutex::new(session));
-        self.sessions.insert(self.id_last, session.clone());
-        Plan {
-            requested,
+        self.sessions.insert(self.last_id, session.clone());
+        FetchPlan {
+            partitions: requested,
             rack: None,
-            session_id: self.id_last,
+            session_id: self.last_id,
             session: Some(session),
-            incremental: false,
+            is_incremental: false,
         }
     }
 }
 
-impl Session {
-    /// Adds a partition, or updates its fetch position and keeps what the last reply said of it.
-    fn put(&mut self, requested: RequestedPartition) {
+impl FetchSession {
+    /// Adds a partition, or updates its fetch position and keeps the offsets that the last response reported for it.
+    fn upsert_partition(&mut self, requested: RequestedPartition) {
         match self.indexes.entry((requested.topic.clone(), requested.partition)) {
             Entry::Occupied(entry) => {
                 if let Some(existing) = self.partitions.get_mut(*entry.get()) {
-                    *existing = RequestedPartition { reported: existing.reported, ..requested };
+                    *existing =
+                        RequestedPartition { last_reported: existing.last_reported, ..requested };
                 }
             }
             Entry::Vacant(entry) => {
@@ -269,7 +280,7 @@ impl Session {
     }
 
     /// Removes the partitions that the client no longer reads, and rebuilds the indexes of the others.
-    fn forget(&mut self, forgotten: &[ForgottenTopic]) {
+    fn remove_partitions(&mut self, forgotten: &[ForgottenTopic]) {
         if forgotten.is_empty() {
             return;
         }
@@ -285,18 +296,17 @@ impl Session {
         self.partitions.retain(|remaining| {
             indexes.contains_key(&(remaining.topic.clone(), remaining.partition))
         });
-        for (at, remaining) in self.partitions.iter().enumerate() {
-            self.indexes.insert((remaining.topic.clone(), remaining.partition), at);
+        for (index, remaining) in self.partitions.iter().enumerate() {
+            self.indexes.insert((remaining.topic.clone(), remaining.partition), index);
         }
     }
 
-    /// Remembers what the reply says about a partition. Returns whether the client needs it: records, an error, a preferred
-    /// replica or changed offsets.
-    fn record(&mut self, topic: &TopicKey, response: &PartitionData) -> bool {
+    /// Remembers the offsets that a response reports for a partition. Returns whether an incremental response has to include the partition: if it has records, an error, a preferred replica or changed offsets, or is unknown to the session.
+    fn record_response(&mut self, topic: &TopicKey, response: &PartitionData) -> bool {
         let Some(&index) = self.indexes.get(&(topic.clone(), response.partition_index)) else {
             return true;
         };
-        let Some(stored) = self.partitions.get_mut(index) else { return true };
+        let Some(partition) = self.partitions.get_mut(index) else { return true };
         let reported = ReportedState {
             high_watermark: response.high_watermark,
             log_start: response.log_start_offset,
@@ -304,50 +314,59 @@ impl Session {
         };
         let has_records = response.records.as_ref().is_some_and(|records| !records.is_empty());
         if has_records {
-            self.first = index + 1;
+            // The next fetch starts after this partition, so that none starves.
+            self.first_to_read = index + 1;
         }
 
-        let news = has_records
+        let must_include = has_records
             || response.error_code != 0
             || response.preferred_read_replica >= 0
-            || stored.reported != Some(reported);
+            || partition.last_reported != Some(reported);
 
         // As in Kafka, errors are repeated in every reply.
-        stored.reported = (response.error_code == 0).then_some(reported);
-        news
+        partition.last_reported = (response.error_code == 0).then_some(reported);
+        must_include
     }
 }
 
-impl Plan {
-    fn without_session(requested: Vec<RequestedPartition>) -> Plan {
-        Plan { requested, rack: None, session_id: 0, session: None, incremental: false }
+impl FetchPlan {
+    fn without_session(requested: Vec<RequestedPartition>) -> FetchPlan {
+        FetchPlan {
+            partitions: requested,
+            rack: None,
+            session_id: 0,
+            session: None,
+            is_incremental: false,
+        }
     }
 
     /// Records a partition's response in the session. Returns whether the reply has to contain it.
-    pub(crate) fn record(&self, topic: &TopicKey, response: &PartitionData) -> bool {
+    pub(crate) fn record_response(&self, topic: &TopicKey, response: &PartitionData) -> bool {
         match &self.session {
-            Some(session) => session.lock().record(topic, response) || !self.incremental,
+            Some(session) => {
+                session.lock().record_response(topic, response) || !self.is_incremental
+            }
             None => true,
         }
     }
 }
 
 /// The next epoch or id. Both are positive and wrap to 1.
-fn following(number: i32) -> i32 {
-    number.checked_add(1).unwrap_or(1)
+fn next_positive(value: i32) -> i32 {
+    value.checked_add(1).unwrap_or(1)
 }
 
 /// The partitions that a request names. Copies topic names, as they outlive the receive buffer.
 fn requested_partitions(request: FetchRequest) -> Vec<RequestedPartition> {
-    let partitions = request.topics.iter().map(|topic| topic.partitions.len()).sum();
-    let mut all = Vec::with_capacity(partitions);
+    let partition_count = request.topics.iter().map(|topic| topic.partitions.len()).sum();
+    let mut requested = Vec::with_capacity(partition_count);
     for topic in request.topics {
         let key = TopicKey { name: topic.topic.detach(), id: topic.topic_id };
-        all.extend(
+        requested.extend(
             topic.partitions.iter().map(|partition| RequestedPartition::new(&key, partition)),
         );
     }
-    all
+    requested
 }
 
 impl RequestedPartition {
@@ -358,9 +377,9 @@ impl RequestedPartition {
             fetch_offset: partition.fetch_offset,
             current_leader_epoch: partition.current_leader_epoch,
             bytes_max: partition.partition_max_bytes,
-            denied: None,
-            filter: None,
-            reported: None,
+            authorization_error: None,
+            dead_letter_filter: None,
+            last_reported: None,
         }
     }
 }

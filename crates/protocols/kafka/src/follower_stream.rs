@@ -1,6 +1,6 @@
-//! A connection that a follower has turned into a stream. One task reads its reports and sends its answers.
+//! A connection that a follower has turned into a replication stream. One task reads its progress reports and sends it records.
 //!
-//! The next answer is built only when the socket has taken the last one. So a slow follower holds the memory of at most one.
+//! The next response is built only when the socket has taken the last one. So a slow follower holds the memory of at most one.
 
 use std::future::poll_fn;
 use std::io;
@@ -10,34 +10,38 @@ use std::task::{Poll, ready};
 use broker::{Broker, FollowerStream, answer_head};
 use env::net::Stream;
 
-use crate::handlers::fetch::regions::{copy_max, pieces_of};
-use crate::output::{Output, Piece};
+use crate::handlers::fetch::regions::{copy_bytes_max, replication_chunks};
+use crate::output::{Chunk, SendQueue};
 use crate::session::Session;
 
-/// Serves the stream until it fails, or until the follower's login ends.
+/// Pushes records to a follower, and reads its reports of how far it has replicated. Runs until the socket fails, or returns `Ok` when the follower's authentication ends.
 pub(crate) async fn serve(
     broker: &Broker,
     follower: &FollowerStream,
     socket: &mut Stream,
     session: &mut Session,
 ) -> io::Result<()> {
-    let find = |topic, number| broker.replicas().served(topic, number);
+    let find_replica = |topic, partition_index| broker.replicas().served(topic, partition_index);
     let mut reports = follower.reports();
-    let mut answer = pin!(follower.next_answer(&find));
-    let mut output = Output::default();
+    let mut next_response = pin!(follower.next_answer(&find_replica));
+    let mut send_queue = SendQueue::default();
 
     poll_fn(|context| {
-        let mut sent = 0;
+        let mut bytes_sent = 0;
         while !session.is_logged_out(context) {
-            let Poll::Pending = reports.poll(context, socket, &find)?;
-            ready!(output.poll_flush(context, socket, broker.cold_reads(), &mut sent))?;
+            // Reading reports only ever ends with an error.
+            let Poll::Pending = reports.poll(context, socket, &find_replica)?;
+            // Flush first, so that a slow follower holds the memory of at most one response.
+            ready!(send_queue.poll_flush(context, socket, broker.cold_reads(), &mut bytes_sent))?;
 
-            let parts = ready!(answer.as_mut().poll(context))?;
-            answer.set(follower.next_answer(&find));
-            output.push(Piece::Bytes(answer_head(&parts)?.into()));
-            let copy_max = copy_max(broker);
-            for piece in parts.iter().flat_map(|part| pieces_of(part, copy_max)) {
-                output.push(piece);
+            let partitions = ready!(next_response.as_mut().poll(context))?;
+            next_response.set(follower.next_answer(&find_replica));
+            send_queue.push(Chunk::Bytes(answer_head(&partitions)?.into()));
+            let copy_max = copy_bytes_max(broker);
+            for chunk in
+                partitions.iter().flat_map(|partition| replication_chunks(partition, copy_max))
+            {
+                send_queue.push(chunk);
             }
         }
         Poll::Ready(Ok(()))

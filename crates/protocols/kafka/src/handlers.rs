@@ -2,7 +2,7 @@
 //! response.
 //!
 //! Handlers do not use logs, sockets or the quorum. They may only wait inside the future of a
-//! [`Reply::Later`](crate::answer::Reply).
+//! [`Reply::Later`](crate::reply::Reply).
 
 #![expect(
     clippy::needless_pass_by_value,

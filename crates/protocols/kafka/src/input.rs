@@ -18,17 +18,17 @@ use env::net::Stream;
 use tokio::io::AsyncReadExt;
 
 /// Size of a connection's first buffer.
-const FIRST_BYTES: usize = 16 * 1024;
+const INITIAL_BUFFER_BYTES: usize = 16 * 1024;
 
 /// With less free space than this, the buffer grows before a read, unless the frame ends in it.
-const ROOM_BYTES_MIN: usize = FIRST_BYTES / 4;
+const FREE_BYTES_MIN: usize = INITIAL_BUFFER_BYTES / 4;
 
 /// The largest read of a busy connection: a batch of Kafka's default maximum size. Larger reads are not
 /// faster.
-const READ_BYTES_MAX: usize = 1024 * 1024 + FIRST_BYTES;
+const READ_BYTES_MAX: usize = 1024 * 1024 + INITIAL_BUFFER_BYTES;
 
 /// A partial frame up to this size keeps no space for the rest, which may never come.
-const SMALL_BYTES: usize = 1024;
+const SMALL_PARTIAL_FRAME_BYTES: usize = 1024;
 
 /// A frame begins with its length.
 const LENGTH_BYTES: usize = 4;
@@ -42,22 +42,28 @@ pub(crate) struct BadLength(pub(crate) i32);
 
 /// The receive buffer.
 #[derive(Debug)]
-pub(crate) struct Input {
+pub(crate) struct ReceiveBuffer {
     buffer: BytesMut,
     /// Size of the buffer's allocation.
     allocated: usize,
     /// How much to read at once, from the size of recent reads; 0 for the least.
-    read_bytes: usize,
+    target_read_bytes: usize,
     frame_bytes_max: usize,
-    grant: Grant,
+    memory_grant: Grant,
 }
 
-impl Input {
-    pub(crate) fn new(grant: Grant, frame_bytes_max: usize) -> Input {
-        Input { buffer: BytesMut::new(), allocated: 0, read_bytes: 0, frame_bytes_max, grant }
+impl ReceiveBuffer {
+    pub(crate) fn new(grant: Grant, frame_bytes_max: usize) -> ReceiveBuffer {
+        ReceiveBuffer {
+            buffer: BytesMut::new(),
+            allocated: 0,
+            target_read_bytes: 0,
+            frame_bytes_max,
+            memory_grant: grant,
+        }
     }
 
-    /// The next whole frame, without its length.
+    /// Takes the next complete request frame out of the buffer, without its length prefix. `None` until all of it has arrived.
     pub(crate) fn next_frame(&mut self) -> Result<Option<Bytes>, BadLength> {
         let Some(len) = self.declared_len()? else { return Ok(None) };
         if self.buffer.len() < LENGTH_BYTES + len {
@@ -66,14 +72,14 @@ impl Input {
 
         self.buffer.advance(LENGTH_BYTES);
         let frame = self.buffer.split_to(len).freeze();
-        if self.grant.borrows() {
-            // Other connections wait for the memory that this frame borrowed.
+        if self.memory_grant.borrows() {
+            // The frame took more than its part of the memory budget, and other connections wait for that memory.
             self.shrink();
         }
         Ok(Some(frame))
     }
 
-    /// Whether [`Input::next_frame`] returns a frame or an error.
+    /// Whether [`ReceiveBuffer::next_frame`] returns a frame or an error.
     pub(crate) fn has_frame(&self) -> bool {
         match self.declared_len() {
             Ok(Some(len)) => self.buffer.len() >= LENGTH_BYTES + len,
@@ -89,44 +95,43 @@ impl Input {
     }
 
     /// Whether part of a frame was received.
-    pub(crate) fn is_partial(&self) -> bool {
+    pub(crate) fn has_partial_frame(&self) -> bool {
         !self.buffer.is_empty()
     }
 
     /// Whether reading waits for the byte budget.
     pub(crate) fn waits_for_budget(&self) -> bool {
-        self.grant.is_waiting()
+        self.memory_grant.is_waiting()
     }
 
     /// Whether the buffer is so small that the budget does not count it.
-    pub(crate) fn is_uncounted(&self) -> bool {
-        counted(self.allocated) == 0
+    pub(crate) fn is_within_free_allowance(&self) -> bool {
+        budgeted_bytes(self.allocated) == 0
     }
 
     /// Takes memory from another grant from now on. Only for a buffer that is not counted.
     pub(crate) fn replace_grant(&mut self, grant: Grant) {
-        self.grant = grant;
+        self.memory_grant = grant;
     }
 
-    /// See [`Grant::poll_peer`].
+    /// Tells the memory budget what this connection awaits from its peer. Fails if the peer has stalled. See [`Grant::poll_peer`].
     pub(crate) fn poll_peer(
         &mut self,
         context: &mut Context<'_>,
         stream: &Stream,
         awaited: Awaited,
     ) -> Result<(), Stalled> {
-        self.grant.poll_peer(context, "kafka", awaited, || stream.socket())
+        self.memory_grant.poll_peer(context, "kafka", awaited, || stream.socket())
     }
 
-    /// Reads from the socket. Returns the number of bytes, 0 at the end of the stream. Allocates only
-    /// once the socket is readable.
+    /// Reads from the socket, and frees the buffer if there is nothing to read and it is nearly empty. Returns the number of bytes, 0 at the end of the stream.
     pub(crate) fn poll_receive(
         &mut self,
         context: &mut Context<'_>,
         stream: &mut Stream,
     ) -> Poll<io::Result<usize>> {
         let received = self.poll_read(context, stream);
-        if received.is_pending() && self.buffer.len() <= SMALL_BYTES {
+        if received.is_pending() && self.buffer.len() <= SMALL_PARTIAL_FRAME_BYTES {
             self.shrink();
         }
         received
@@ -137,8 +142,8 @@ impl Input {
         if self.allocated > 2 * self.buffer.len() {
             self.reallocate(0);
         }
-        self.grant.leave_line();
-        self.grant.shrink(counted(self.allocated));
+        self.memory_grant.leave_line();
+        self.memory_grant.shrink(budgeted_bytes(self.allocated));
     }
 
     /// Reads from the socket into the buffer, once the memory budget allows it. Returns the number of bytes, or 0 at the end.
@@ -148,66 +153,74 @@ impl Input {
         stream: &mut Stream,
     ) -> Poll<io::Result<usize>> {
         ready!(stream.poll_readable(context))?;
-        ready!(self.poll_room(context));
+        ready!(self.poll_reserve(context));
 
-        let room = self.buffer.capacity() - self.buffer.len();
+        let free_bytes = self.buffer.capacity() - self.buffer.len();
         let received = ready!(pin!(stream.read_buf(&mut self.buffer)).poll(context))?;
-        self.grant.note_received(received);
+        self.memory_grant.note_received(received);
 
         // Adapts the size of the next read to the traffic.
-        if received == room {
-            self.read_bytes = (self.read_bytes.max(FIRST_BYTES) * 2).min(READ_BYTES_MAX);
-        } else if received < self.read_bytes / 4 {
-            self.read_bytes /= 2;
+        if received == free_bytes {
+            self.target_read_bytes =
+                (self.target_read_bytes.max(INITIAL_BUFFER_BYTES) * 2).min(READ_BYTES_MAX);
+        } else if received < self.target_read_bytes / 4 {
+            self.target_read_bytes /= 2;
         }
         Poll::Ready(Ok(received))
     }
 
-    /// Makes room for the next read, once the budget allows it.
-    fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let held = self.buffer.len();
-        let frame_rest = match self.declared_len() {
-            Ok(Some(len)) => (LENGTH_BYTES + len).saturating_sub(held),
+    /// Makes sure that the buffer has free space for the next read, by reusing its allocation or by growing. Pending while the broker's memory budget cannot grant the growth.
+    fn poll_reserve(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let buffered = self.buffer.len();
+        let missing_bytes = match self.declared_len() {
+            Ok(Some(len)) => (LENGTH_BYTES + len).saturating_sub(buffered),
             Ok(None) | Err(BadLength(_)) => 0,
         };
-        let needed = growth(held, frame_rest);
-        let preferred = needed.max(self.read_bytes.saturating_sub(held));
-        let room = self.buffer.capacity() - held;
-        if room >= preferred {
+        let needed = growth_bytes(buffered, missing_bytes);
+        let preferred = needed.max(self.target_read_bytes.saturating_sub(buffered));
+        let free_bytes = self.buffer.capacity() - buffered;
+        if free_bytes >= preferred {
             return Poll::Ready(());
         }
 
         // Reuse the space of earlier frames: cheaper than a new buffer.
-        let is_fitting = self.allocated <= self.read_bytes.max(FREE_INPUT_BYTES);
-        let reclaimable = self.allocated.saturating_sub(held);
-        if is_fitting
-            && reclaimable >= ROOM_BYTES_MIN
+        let is_not_oversized = self.allocated <= self.target_read_bytes.max(FREE_INPUT_BYTES);
+        let reclaimable = self.allocated.saturating_sub(buffered);
+        if is_not_oversized
+            && reclaimable >= FREE_BYTES_MIN
             && self.buffer.try_reclaim(preferred.min(reclaimable))
         {
             return Poll::Ready(());
         }
-        if room >= ROOM_BYTES_MIN || (frame_rest > 0 && room >= frame_rest) {
+        if free_bytes >= FREE_BYTES_MIN || (missing_bytes > 0 && free_bytes >= missing_bytes) {
             return Poll::Ready(());
         }
 
-        let bytes = if preferred > needed && self.grant.try_hold(counted(held + preferred)) {
-            held + preferred
+        // Take the preferred size only if the budget has it right away. Wait only for the size that is needed.
+        let new_size = if preferred > needed
+            && self.memory_grant.try_hold(budgeted_bytes(buffered + preferred))
+        {
+            buffered + preferred
         } else {
-            let bytes = held + needed;
-            ready!(self.grant.poll_hold(context, counted(bytes), counted(held + frame_rest)));
-            bytes
+            let new_size = buffered + needed;
+            ready!(self.memory_grant.poll_hold(
+                context,
+                budgeted_bytes(new_size),
+                budgeted_bytes(buffered + missing_bytes)
+            ));
+            new_size
         };
 
-        self.reallocate(bytes - held);
-        if !self.grant.borrows() {
-            self.grant.shrink(counted(self.allocated));
+        self.reallocate(new_size - buffered);
+        if !self.memory_grant.borrows() {
+            self.memory_grant.shrink(budgeted_bytes(self.allocated));
         }
         Poll::Ready(())
     }
 
-    /// Moves the received bytes to a new buffer, with `room` bytes of free space.
-    fn reallocate(&mut self, room: usize) {
-        let mut buffer = BytesMut::with_capacity(self.buffer.len() + room);
+    /// Moves the received bytes to a new buffer, with `free_bytes` of free space.
+    fn reallocate(&mut self, free_bytes: usize) {
+        let mut buffer = BytesMut::with_capacity(self.buffer.len() + free_bytes);
         buffer.extend_from_slice(&self.buffer);
         self.allocated = buffer.capacity();
         self.buffer = buffer;
@@ -224,14 +237,13 @@ impl Input {
     }
 }
 
-/// How much free space to add to a buffer that has `held` bytes of a frame and lacks `rest` bytes of it. The growth is at most
-/// proportional to what was received, and takes few large steps, because each step copies.
-fn growth(held: usize, rest: usize) -> usize {
-    rest.min(held.saturating_mul(4)).max(FIRST_BYTES.saturating_sub(held))
+/// How much free space to add to a buffer that has `buffered` bytes of a frame and lacks `missing` bytes of it. The growth is at most proportional to what was received, and takes few large steps, because each step copies.
+fn growth_bytes(buffered: usize, missing: usize) -> usize {
+    missing.min(buffered.saturating_mul(4)).max(INITIAL_BUFFER_BYTES.saturating_sub(buffered))
 }
 
 /// The part of an allocation that the budget counts.
-fn counted(allocated: usize) -> usize {
+fn budgeted_bytes(allocated: usize) -> usize {
     allocated.saturating_sub(FREE_INPUT_BYTES)
 }
 

@@ -8,17 +8,17 @@ use env::net::{Listener, Stream};
 use listeners::{ConnectionPermit, Counts, Limits, Tasks};
 use monitor::requests::CONNECTIONS;
 
-use crate::admission::admit;
+use crate::admission::authenticate_connection;
 use crate::connection::Connection;
-use crate::connection::ended::CloseCause;
+use crate::connection::close_cause::CloseCause;
 use crate::fetch_sessions::FetchSessions;
-use crate::shared::Shared;
+use crate::server_state::ServerState;
 
 /// The Kafka front end of a broker.
 pub struct Server {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) state: Arc<ServerState>,
     pub(crate) tasks: Tasks,
-    counts: Arc<Counts>,
+    connection_counts: Arc<Counts>,
 }
 
 impl Server {
@@ -28,38 +28,44 @@ impl Server {
         let slots = broker.config().max_incremental_fetch_session_cache_slots;
         let node = broker.member().clone();
         Server {
-            shared: Arc::new(Shared {
+            state: Arc::new(ServerState {
                 broker,
                 fetch_sessions: Arc::new(FetchSessions::new(slots)),
                 share_sessions: Arc::default(),
                 new_producers: Arc::default(),
-                listener: Arc::from("PLAINTEXT"),
+                listener_name: Arc::from("PLAINTEXT"),
             }),
             tasks: Tasks::default(),
-            counts: Counts::new("kafka", move |_| Limits::of(&node.config()), Some(&CONNECTIONS)),
+            connection_counts: Counts::new(
+                "kafka",
+                move |_| Limits::of(&node.config()),
+                Some(&CONNECTIONS),
+            ),
         }
     }
 
     /// Serves the connections of `listener` until the server stops.
     pub fn listen(&self, listener: Listener) {
-        self.accept(self.shared.clone(), listener);
+        self.spawn_accept_loop(self.state.clone(), listener);
     }
 
     /// Like [`Server::listen`], for the listener that the configuration calls `name`. Its clients are
     /// told to connect to the endpoints with that name.
     pub fn listen_as(&self, name: &str, listener: Listener) {
-        let shared = Shared { listener: Arc::from(name), ..(*self.shared).clone() };
-        self.accept(Arc::new(shared), listener);
+        let server = ServerState { listener_name: Arc::from(name), ..(*self.state).clone() };
+        self.spawn_accept_loop(Arc::new(server), listener);
     }
 
-    fn accept(&self, shared: Arc<Shared>, mut listener: Listener) {
+    /// Spawns the accept loop of a listener, which starts a task for each connection within the connection limits.
+    fn spawn_accept_loop(&self, server: Arc<ServerState>, mut listener: Listener) {
         let tasks = self.tasks.clone();
-        let counts = self.counts.clone();
-        let serve =
-            move |stream, peer, place| serve(tasks.hold(), shared.clone(), stream, peer, place);
-        let table = self.shared.broker.connections().clone();
-        self.tasks.spawn_supervised(&self.shared.broker.env().supervisor, async move {
-            listeners::accept(&mut listener, &counts, Some(&table), serve).await
+        let counts = self.connection_counts.clone();
+        let serve = move |stream, peer, permit| {
+            serve_connection(tasks.hold(), server.clone(), stream, peer, permit)
+        };
+        let connection_table = self.state.broker.connections().clone();
+        self.tasks.spawn_supervised(&self.state.broker.env().supervisor, async move {
+            listeners::accept(&mut listener, &counts, Some(&connection_table), serve).await
         });
     }
 
@@ -71,30 +77,34 @@ impl Server {
     /// The number of open connections.
     #[must_use]
     pub fn connections(&self) -> usize {
-        self.counts.total()
+        self.connection_counts.total()
     }
 }
 
-/// Serves a connection until it ends. [`Server::stop`] waits until every `_alive` has been dropped.
-/// Parameters are dropped in reverse order, so this one is last.
-async fn serve(
+/// Authenticates and serves a connection until it closes, and logs why it did.
+///
+/// [`Server::stop`] waits until every `_alive` has been dropped. Parameters are dropped in reverse order, so this one is last.
+async fn serve_connection(
     _alive: impl Send,
-    shared: Arc<Shared>,
+    server: Arc<ServerState>,
     stream: Stream,
     peer: SocketAddr,
-    mut place: ConnectionPermit,
+    mut permit: ConnectionPermit,
 ) {
     // Boxed, so that an idle connection does not keep the memory of a handshake.
-    let serving = match Box::pin(admit(&shared, stream, peer)).await {
-        Some((_, session)) if session.caller().is_some_and(|it| !place.assign(&it)) => return,
-        Some((stream, session)) => Connection::new(shared.clone(), stream, session),
+    let connection = match Box::pin(authenticate_connection(&server, stream, peer)).await {
+        // The user has reached its limit on connections.
+        Some((_, session)) if session.caller().is_some_and(|caller| !permit.assign(&caller)) => {
+            return;
+        }
+        Some((stream, session)) => Connection::new(server.clone(), stream, session),
         None => return tracing::debug!(%peer, "connection closed: not admitted"),
     };
-    let ended = serving.serve().await;
-    shared.share_sessions.disconnected(peer);
+    let cause = connection.serve().await;
+    server.share_sessions.close_sessions_of(peer);
 
-    match ended {
-        CloseCause::ByPeer | CloseCause::Outdated | CloseCause::Upgraded(_) => {}
+    match cause {
+        CloseCause::ByPeer | CloseCause::OutdatedVersion | CloseCause::Upgraded(_) => {}
         CloseCause::Fenced => tracing::debug!(%peer, "connection closed: the node was fenced"),
         CloseCause::Io(error) => tracing::debug!(%peer, %error, "connection lost"),
         CloseCause::BadLength(len) => {

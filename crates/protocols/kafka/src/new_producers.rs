@@ -17,23 +17,23 @@ use broker::{AppendError, AppendRefusal, Broker, Partition};
 use parking_lot::Mutex;
 use records::BatchHeader;
 
-use crate::call::Call;
+use crate::request_context::RequestContext;
 
 /// The expiration time is divided into this many periods. The producers of one period expire together.
 const PERIODS: u32 = 24;
 
 /// The new producers of all partitions that this node leads.
 #[derive(Default)]
-pub(crate) struct NewProducers {
+pub(crate) struct NewProducerLimiter {
     /// Whether the total is so near the limit that some user may have reached its per-user limit.
-    is_near: AtomicBool,
-    counts: Mutex<Counts>,
+    is_near_limit: AtomicBool,
+    counts: Mutex<ProducerCounts>,
 }
 
 #[derive(Default)]
-struct Counts {
-    all: Holdings,
-    /// The counts of `all`, split by the period in which the producers began. The oldest period is first.
+struct ProducerCounts {
+    by_user: Holdings,
+    /// The counts of `alterations_by_user`, split by the period in which the producers began. The oldest period is first.
     periods: VecDeque<Period>,
 }
 
@@ -42,34 +42,41 @@ struct Period {
     producers_by_user: HashMap<Arc<str>, usize>,
 }
 
-impl NewProducers {
-    /// The refusal for a batch from a new producer whose user has reached its limit. `None` if the batch may be appended.
+impl NewProducerLimiter {
+    /// The error for a batch from a producer id that is new to the partition, if its user has reached the per-user limit on new producers. `None` if the batch may be appended.
     #[inline]
-    pub(crate) fn refusal(
+    pub(crate) fn limit_error(
         &self,
         broker: &Broker,
-        call: &Call,
+        context: &RequestContext,
         partition: &Arc<Partition>,
         batch: &[u8],
     ) -> Option<AppendRefusal> {
-        if self.is_near.load(Relaxed) { self.check(broker, call, partition, batch) } else { None }
+        if self.is_near_limit.load(Relaxed) {
+            self.limit_error_slow(broker, context, partition, batch)
+        } else {
+            None
+        }
     }
 
-    /// The slow path of [`NewProducers::refusal`], for when the total is near the limit.
+    /// The slow path of [`NewProducerLimiter::limit_error`], for when the total is near the limit. `None` if the batch may be appended: it has no user or producer id, the partition knows the producer, or the user is within its limit.
     #[cold]
-    fn check(
+    fn limit_error_slow(
         &self,
         broker: &Broker,
-        call: &Call,
+        context: &RequestContext,
         partition: &Arc<Partition>,
         batch: &[u8],
     ) -> Option<AppendRefusal> {
-        let user = call.user()?;
+        let user = context.user()?;
         let id = BatchHeader::parse(batch).ok()?.producer_id?;
-        let log = partition.log().ok().filter(|it| !it.knows_producer(id))?;
+        let log = partition.log().ok().filter(|log| !log.knows_producer(id))?;
         let expiration = Duration::from_millis(log.config().producer_id_expiration_ms);
 
-        if self.change(broker, expiration, |counts, _, max| counts.all.admit(Some(user), 1, max)) {
+        let is_within_limit = self.update_counts(broker, expiration, |counts, _, max| {
+            counts.by_user.admit(Some(user), 1, max)
+        });
+        if is_within_limit {
             return None;
         }
         let message = format!("{user} has its share of max.new.producers");
@@ -79,32 +86,37 @@ impl NewProducers {
 
     /// Counts a producer that is new to the partition against the caller's per-user limit.
     #[cold]
-    pub(crate) fn add(&self, broker: &Broker, call: &Call, partition: &Arc<Partition>) {
-        let Some(user) = call.user() else { return };
+    pub(crate) fn add(
+        &self,
+        broker: &Broker,
+        context: &RequestContext,
+        partition: &Arc<Partition>,
+    ) {
+        let Some(user) = context.user() else { return };
         let Ok(log) = partition.log() else { return };
         let expiration = Duration::from_millis(log.config().producer_id_expiration_ms);
-        self.change(broker, expiration, |counts, now, _| counts.add(user, now, expiration));
+        self.update_counts(broker, expiration, |counts, now, _| counts.add(user, now, expiration));
     }
 
-    /// Expires old counts, calls `change` with the current time and the limit, and updates `is_near`.
-    fn change<T>(
+    /// Drops expired producer counts, calls `update` with the counts, the current time and the limit, and refreshes the flag `is_near_limit` for the fast path.
+    fn update_counts<T>(
         &self,
         broker: &Broker,
         expiration: Duration,
-        change: impl FnOnce(&mut Counts, Duration, usize) -> T,
+        update: impl FnOnce(&mut ProducerCounts, Duration, usize) -> T,
     ) -> T {
         let now = broker.env().clock.monotonic();
         let max = broker.config().max_new_producers;
         let mut counts = self.counts.lock();
         counts.expire(now, expiration);
-        let outcome = change(&mut counts, now, max);
-        let used = counts.all.total();
-        self.is_near.store(!share::admits((used, max), 1, || used), Relaxed);
+        let outcome = update(&mut counts, now, max);
+        let used = counts.by_user.total();
+        self.is_near_limit.store(!share::admits((used, max), 1, || used), Relaxed);
         outcome
     }
 }
 
-impl Counts {
+impl ProducerCounts {
     /// Counts one new producer for `user` in the current period. Starts a new period if the last one is over.
     fn add(&mut self, user: &Arc<str>, now: Duration, expiration: Duration) {
         let is_over = |period: &Period| now.saturating_sub(period.start) > expiration / PERIODS;
@@ -114,7 +126,7 @@ impl Counts {
 
         if let Some(period) = self.periods.back_mut() {
             *period.producers_by_user.entry(user.clone()).or_default() += 1;
-            self.all.add(Some(user), 1);
+            self.by_user.add(Some(user), 1);
         }
     }
 
@@ -122,7 +134,7 @@ impl Counts {
         let has_expired = |period: &mut Period| now.saturating_sub(period.start) >= expiration;
         while let Some(period) = self.periods.pop_front_if(has_expired) {
             for (user, count) in period.producers_by_user {
-                self.all.remove(Some(&user), count);
+                self.by_user.remove(Some(&user), count);
             }
         }
     }
@@ -134,14 +146,14 @@ mod tests {
 
     #[test]
     fn a_producer_counts_for_the_expiration_time() {
-        let mut counts = Counts::default();
-        let hours = |it: u64| Duration::from_secs(it * 3_600);
+        let mut counts = ProducerCounts::default();
+        let hours = |count: u64| Duration::from_secs(count * 3_600);
         for at in [0, 0, 5] {
             counts.add(&"a".into(), hours(at), hours(24));
         }
         let left = [23, 24, 29].map(|at| {
             counts.expire(hours(at), hours(24));
-            counts.all.of("a")
+            counts.by_user.of("a")
         });
         assert_eq!(left, [3, 1, 0]);
     }

@@ -19,61 +19,60 @@ use tokio::io::AsyncWrite;
 
 /// One thing to send.
 #[derive(Debug)]
-pub(crate) enum Piece {
+pub(crate) enum Chunk {
     /// Bytes in memory.
     Bytes(Bytes),
     /// A region of a segment file.
-    File(FilePiece),
+    File(FileChunk),
 }
 
 /// A region of a segment file.
 #[derive(Clone, Debug)]
-pub(crate) struct FilePiece {
+pub(crate) struct FileChunk {
     pub(crate) region: Region,
-    /// How many of its first bytes were fresh and in the page cache at the last check.
-    in_memory: usize,
+    /// How many of its first bytes could be sent from the page cache at the last check.
+    cached_bytes: usize,
     /// Its first bytes, if they had to be loaded.
-    read: Bytes,
+    loaded: Bytes,
 }
 
 /// Buffers in one vectored write: enough for a burst of small replies, and the array fits on the stack.
 const SLICES_MAX: usize = 64;
 
 /// How much a connection sends before its worker serves other connections: a quarter of a millisecond.
-const TURN_BYTES_MAX: usize = 1 << 20;
+const BYTES_PER_POLL_MAX: usize = 1 << 20;
 
 /// How much a connection sends before it yields the core to another thread. The kernel would let this
 /// thread run for milliseconds, and does not interrupt a call that sends.
 const YIELD_BYTES: usize = 256 << 10;
 
-/// Memory of a piece besides its bytes. Without this, a million empty replies would cost nothing.
-const PIECE_BYTES: usize = 128;
+/// Memory of a chunk besides its bytes. Without this, a million empty responses would cost nothing.
+const CHUNK_OVERHEAD_BYTES: usize = 128;
 
-impl Piece {
-    /// The memory that the piece takes, in bytes.
-    pub(crate) fn cost(&self) -> usize {
+impl Chunk {
+    pub(crate) fn memory_bytes(&self) -> usize {
         match self {
-            Piece::Bytes(bytes) => bytes.len() + PIECE_BYTES,
-            Piece::File(file) => file.read.len() + PIECE_BYTES,
+            Chunk::Bytes(bytes) => bytes.len() + CHUNK_OVERHEAD_BYTES,
+            Chunk::File(file) => file.loaded.len() + CHUNK_OVERHEAD_BYTES,
         }
     }
 
     fn is_empty(&self) -> bool {
         match self {
-            Piece::Bytes(bytes) => bytes.is_empty(),
-            Piece::File(piece) => piece.region.len == 0,
+            Chunk::Bytes(bytes) => bytes.is_empty(),
+            Chunk::File(file) => file.region.len == 0,
         }
     }
 
     /// Removes up to `sent` bytes from the front. Returns how many it removed.
     fn advance(&mut self, sent: usize) -> usize {
         match self {
-            Piece::Bytes(bytes) => {
+            Chunk::Bytes(bytes) => {
                 let taken = sent.min(bytes.len());
                 bytes.advance(taken);
                 taken
             }
-            Piece::File(FilePiece { region, in_memory, read }) => {
+            Chunk::File(FileChunk { region, cached_bytes: in_memory, loaded: read }) => {
                 let taken = sent.min(region.len);
                 *in_memory = in_memory.saturating_sub(taken);
                 read.advance(taken.min(read.len()));
@@ -85,26 +84,26 @@ impl Piece {
     }
 }
 
-impl FilePiece {
-    pub(crate) fn new(region: Region) -> FilePiece {
-        FilePiece { region, in_memory: 0, read: Bytes::new() }
+impl FileChunk {
+    pub(crate) fn new(region: Region) -> FileChunk {
+        FileChunk { region, cached_bytes: 0, loaded: Bytes::new() }
     }
 
-    /// Makes sure that the next bytes are in memory.
+    /// Makes sure that the next bytes of the file region can be sent without blocking: they are still in the page cache, or a thread of the `cold_reads` pool loads them. `cold_read` holds that load while it runs.
     fn poll_load(
         &mut self,
         context: &mut Context<'_>,
         cold_read: &mut Option<ColdRead>,
         cold_reads: &ColdReads,
     ) -> Poll<io::Result<()>> {
-        if self.in_memory > 0 || !self.read.is_empty() {
+        if self.cached_bytes > 0 || !self.loaded.is_empty() {
             return Poll::Ready(Ok(()));
         }
 
-        let current = match cold_read {
+        let pending_read = match cold_read {
             Some(cold_read) => cold_read,
             None if self.region.is_sendable(COLD_READ_BYTES) => {
-                self.in_memory = COLD_READ_BYTES;
+                self.cached_bytes = COLD_READ_BYTES;
                 return Poll::Ready(Ok(()));
             }
             None => {
@@ -113,25 +112,25 @@ impl FilePiece {
             }
         };
 
-        let read = ready!(current.as_mut().poll(context));
+        let result = ready!(pending_read.as_mut().poll(context));
         *cold_read = None;
-        self.read = read??;
+        self.loaded = result??;
         Poll::Ready(Ok(()))
     }
 
-    /// Sends bytes that are in memory.
+    /// Sends the next bytes of the file region: from the buffer if they were loaded, and otherwise with `sendfile` from the page cache. Returns how many it sent.
     fn poll_send(
         &mut self,
         context: &mut Context<'_>,
         stream: &mut Stream,
     ) -> Poll<io::Result<usize>> {
-        if !self.read.is_empty() {
-            let count = self.read.len().min(YIELD_BYTES);
+        if !self.loaded.is_empty() {
+            let count = self.loaded.len().min(YIELD_BYTES);
             return Pin::new(stream)
-                .poll_write(context, self.read.get(..count).unwrap_or_default());
+                .poll_write(context, self.loaded.get(..count).unwrap_or_default());
         }
 
-        let count = self.in_memory.min(self.region.len).min(YIELD_BYTES);
+        let count = self.cached_bytes.min(self.region.len).min(YIELD_BYTES);
         let sent = match self.region.fresh_file() {
             Some(file) => {
                 stream.poll_send_file(context, &CachedOnly(file), self.region.position, count)
@@ -141,57 +140,57 @@ impl FilePiece {
         match sent {
             // The file is shorter than expected, so the reply cannot be completed.
             Poll::Ready(Ok(0)) => Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into())),
-            // The region has stopped being fresh since the last check. The next poll loads it.
+            // The region can no longer be sent from the page cache. The next poll loads it.
             Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => {
-                self.in_memory = 0;
+                self.cached_bytes = 0;
                 context.waker().wake_by_ref();
                 Poll::Pending
             }
             Poll::Ready(sent) => Poll::Ready(sent),
             Poll::Pending => {
                 // The bytes may have left the page cache by the time the peer reads on.
-                self.in_memory = 0;
+                self.cached_bytes = 0;
                 Poll::Pending
             }
         }
     }
 }
 
-/// The send queue of one connection. No piece is empty.
+/// The send queue of one connection. No chunk is empty.
 #[derive(Default)]
-pub(crate) struct Output {
-    pieces: VecDeque<QueuedPiece>,
-    cost: usize,
+pub(crate) struct SendQueue {
+    chunks: VecDeque<QueuedChunk>,
+    memory_bytes: usize,
     /// The read of the next part of the first region, while it runs.
     cold_read: Option<ColdRead>,
 }
 
-struct QueuedPiece {
-    piece: Piece,
-    /// What the piece has added to the cost of the queue.
-    cost: usize,
+struct QueuedChunk {
+    chunk: Chunk,
+    /// What the chunk has added to the memory of the queue.
+    memory_bytes: usize,
 }
 
 type ColdRead = Pin<Box<dyn Future<Output = io::Result<io::Result<Bytes>>> + Send>>;
 
-impl Output {
-    /// Appends a piece, unless it is empty.
-    pub(crate) fn push(&mut self, piece: Piece) {
-        if piece.is_empty() {
+impl SendQueue {
+    /// Appends a chunk, unless it is empty.
+    pub(crate) fn push(&mut self, chunk: Chunk) {
+        if chunk.is_empty() {
             return;
         }
-        let cost = piece.cost();
-        self.cost += cost;
-        self.pieces.push_back(QueuedPiece { piece, cost });
+        let memory_bytes = chunk.memory_bytes();
+        self.memory_bytes += memory_bytes;
+        self.chunks.push_back(QueuedChunk { chunk, memory_bytes });
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.pieces.is_empty()
+        self.chunks.is_empty()
     }
 
     /// The memory that the queue takes, in bytes. A buffer counts fully until all of it is sent.
-    pub(crate) fn cost(&self) -> usize {
-        self.cost
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.memory_bytes
     }
 
     /// Whether the queue waits for the disk, not for the peer.
@@ -199,8 +198,7 @@ impl Output {
         self.cold_read.is_some()
     }
 
-    /// Sends until the queue is empty, the socket is full, a read from disk is needed, or the connection has sent
-    /// [`TURN_BYTES_MAX`] and yields to others. Adds the bytes sent to `sent`.
+    /// Sends until the queue is empty, the socket is full, a read from disk is needed, or the connection has sent [`BYTES_PER_POLL_MAX`] and yields to others. Adds the bytes sent to `sent`.
     pub(crate) fn poll_flush(
         &mut self,
         context: &mut Context<'_>,
@@ -209,7 +207,7 @@ impl Output {
         sent: &mut usize,
     ) -> Poll<io::Result<()>> {
         let mut yielded_at = *sent;
-        while !self.pieces.is_empty() {
+        while !self.chunks.is_empty() {
             let written = ready!(self.poll_write_once(context, stream, cold_reads))?;
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
@@ -218,19 +216,21 @@ impl Output {
             *sent += written;
             self.advance(written);
             if *sent - yielded_at >= YIELD_BYTES {
+                // The kernel does not interrupt a send, so give other threads the core now and then.
                 env::thread::yield_now();
                 yielded_at = *sent;
             }
 
-            if *sent >= TURN_BYTES_MAX && !self.pieces.is_empty() {
+            if *sent >= BYTES_PER_POLL_MAX && !self.chunks.is_empty() {
                 // A fast peer would otherwise keep this worker to itself.
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
         }
 
-        if self.pieces.capacity() > SLICES_MAX {
-            self.pieces = VecDeque::new();
+        // Free the memory that a burst of responses has left.
+        if self.chunks.capacity() > SLICES_MAX {
+            self.chunks = VecDeque::new();
         }
 
         match stream {
@@ -240,38 +240,42 @@ impl Output {
         }
     }
 
-    /// Makes one write: of the region at the front of the queue, or of the consecutive buffers there.
+    /// Makes one write: of the file region at the front of the queue, or of the consecutive buffers there. Returns how many bytes it wrote.
     fn poll_write_once(
         &mut self,
         context: &mut Context<'_>,
         stream: &mut Stream,
         cold_reads: &ColdReads,
     ) -> Poll<io::Result<usize>> {
-        if let Some(QueuedPiece { piece: Piece::File(piece), cost }) = self.pieces.front_mut() {
-            ready!(piece.poll_load(context, &mut self.cold_read, cold_reads))?;
-            // A region costs as much as its largest part so far, until it is sent.
-            let more = (piece.read.len() + PIECE_BYTES).saturating_sub(*cost);
-            *cost += more;
-            self.cost += more;
-            return piece.poll_send(context, stream);
+        if let Some(QueuedChunk { chunk: Chunk::File(file), memory_bytes }) =
+            self.chunks.front_mut()
+        {
+            ready!(file.poll_load(context, &mut self.cold_read, cold_reads))?;
+            // Until it is sent, a region counts as much memory as the largest part that was loaded from it.
+            let extra_bytes =
+                (file.loaded.len() + CHUNK_OVERHEAD_BYTES).saturating_sub(*memory_bytes);
+            *memory_bytes += extra_bytes;
+            self.memory_bytes += extra_bytes;
+            return file.poll_send(context, stream);
         }
 
-        match self.pieces.front().map(|queued| &queued.piece) {
-            None | Some(Piece::File(_)) => Poll::Ready(Ok(0)),
-            Some(Piece::Bytes(only)) if self.pieces.len() == 1 => {
-                Pin::new(stream).poll_write(context, only)
+        match self.chunks.front().map(|queued| &queued.chunk) {
+            None | Some(Chunk::File(_)) => Poll::Ready(Ok(0)),
+            Some(Chunk::Bytes(buffer)) if self.chunks.len() == 1 => {
+                Pin::new(stream).poll_write(context, buffer)
             }
-            Some(Piece::Bytes(_)) => {
+            Some(Chunk::Bytes(_)) => {
                 let mut slices = [IoSlice::new(&[]); SLICES_MAX];
                 let mut count = 0;
-                for (slice, queued) in slices.iter_mut().zip(&self.pieces) {
-                    let Piece::Bytes(bytes) = &queued.piece else { break };
+                for (slice, queued) in slices.iter_mut().zip(&self.chunks) {
+                    let Chunk::Bytes(bytes) = &queued.chunk else { break };
                     *slice = IoSlice::new(bytes);
                     count += 1;
                 }
 
                 let slices = slices.get(..count).unwrap_or_default();
-                if count < self.pieces.len() {
+                if count < self.chunks.len() {
+                    // Tell the kernel that more follows, so that it does not send a short packet.
                     stream.poll_write_more(context, slices)
                 } else {
                     Pin::new(stream).poll_write_vectored(context, slices)
@@ -283,11 +287,11 @@ impl Output {
     /// Removes `sent` bytes from the front of the queue.
     fn advance(&mut self, mut sent: usize) {
         while sent > 0 {
-            let Some(QueuedPiece { piece, cost }) = self.pieces.front_mut() else { return };
-            sent -= piece.advance(sent);
-            if piece.is_empty() {
-                self.cost -= *cost;
-                self.pieces.pop_front();
+            let Some(QueuedChunk { chunk, memory_bytes }) = self.chunks.front_mut() else { return };
+            sent -= chunk.advance(sent);
+            if chunk.is_empty() {
+                self.memory_bytes -= *memory_bytes;
+                self.chunks.pop_front();
             }
         }
     }

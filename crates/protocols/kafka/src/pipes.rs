@@ -7,26 +7,27 @@ use env::net::Stream;
 
 use crate::connection::Connection;
 use crate::listener::Server;
-use crate::session::{LoginState, Session};
+use crate::session::{AuthState, Session};
 
 /// The capacity of a pipe in each direction: two of the chunks in which files are copied.
 const PIPE_BYTES: usize = 128 << 10;
 
 impl Server {
-    /// Returns a function that opens a connection to the listener for nodes.
+    /// Returns a function that opens an in-memory connection to the inter-node listener, already authenticated as this node.
     pub fn pipes(&self) -> impl Fn() -> Stream + Send + Sync + use<> {
-        let mut shared = (*self.shared).clone();
-        shared.listener = shared.broker.config().node_listener.as_str().into();
-        let shared = Arc::new(shared);
+        let mut server = (*self.state).clone();
+        server.listener_name = server.broker.config().node_listener.as_str().into();
+        let server = Arc::new(server);
         let tasks = self.tasks.clone();
         move || {
-            let (near, far) = tokio::io::duplex(PIPE_BYTES);
+            let (client_end, server_end) = tokio::io::duplex(PIPE_BYTES);
             let mut session = Session::new((Ipv4Addr::LOCALHOST, 0).into());
-            *session.peer(&shared.broker).login_state.lock() =
-                LoginState::Known(shared.broker.guard().own_node());
-            let connection = Connection::new(shared.clone(), Stream::Simulated(far), session);
+            *session.peer(&server.broker).auth_state.lock() =
+                AuthState::Authenticated(server.broker.guard().own_node());
+            let connection =
+                Connection::new(server.clone(), Stream::Simulated(server_end), session);
             tasks.spawn(connection.serve());
-            Stream::Simulated(near)
+            Stream::Simulated(client_end)
         }
     }
 }

@@ -13,12 +13,12 @@ use broker::security::{Pool, Portion};
 use parking_lot::Mutex;
 use wire::ErrorCode;
 
-use crate::call::Call;
-use crate::errors::Fault;
+use crate::errors::ApiError;
+use crate::request_context::RequestContext;
 
 /// The epochs that open and close a session.
-pub(crate) const OPENING: i32 = 0;
-pub(crate) const CLOSING: i32 = -1;
+pub(crate) const OPENING_EPOCH: i32 = 0;
+pub(crate) const CLOSING_EPOCH: i32 = -1;
 
 /// The group id and the member id.
 type Key = (Arc<str>, Arc<str>);
@@ -26,86 +26,89 @@ type Key = (Arc<str>, Arc<str>);
 /// All sessions.
 #[derive(Default)]
 pub(crate) struct ShareSessions {
-    table: Mutex<HashMap<Key, Session>>,
-    users: Pool,
+    sessions: Mutex<HashMap<Key, ShareSession>>,
+    session_permits: Pool,
 }
 
-struct Session {
+struct ShareSession {
     consumer: Arc<Consumer>,
     /// The epoch of the next request.
-    epoch: i32,
+    next_epoch: i32,
     peer: SocketAddr,
-    _share: Portion,
+    _permit: Portion,
 }
 
 impl ShareSessions {
-    /// Opens, continues or removes the session of a request. A member that opens its session again keeps its
-    /// records.
+    /// Opens, continues or removes the share session of a request (KIP-932), depending on its `epoch`, and returns the session's consumer. A member that opens its session again keeps its acquired records.
     pub(crate) fn advance(
         &self,
         broker: &Arc<Broker>,
         group: Option<&str>,
         member: Option<&str>,
         epoch: i32,
-        call: &Call,
-    ) -> Result<Arc<Consumer>, Fault> {
-        let key = (name("group", group)?, name("member", member)?);
+        context: &RequestContext,
+    ) -> Result<Arc<Consumer>, ApiError> {
+        let key = (validate_id("group", group)?, validate_id("member", member)?);
         if !keyed::may_name_group(&key.0) {
-            return Err(Fault::new(
+            return Err(ApiError::new(
                 ErrorCode::InvalidGroupId,
                 "The group id cannot have the byte 0x1F.",
             ));
         }
 
-        let mut sessions = self.table.lock();
-        let peer = call.peer;
-        if epoch == OPENING && !sessions.contains_key(&key) {
-            let user = call.user().cloned();
-            let Some(portion) = self.users.take_for(user, 1, broker.config().share_sessions_max)
+        let mut sessions = self.sessions.lock();
+        let peer = context.peer_address;
+        if epoch == OPENING_EPOCH && !sessions.contains_key(&key) {
+            let user = context.user().cloned();
+            let Some(permit) =
+                self.session_permits.take_for(user, 1, broker.config().share_sessions_max)
             else {
                 let message = "The broker has reached group.share.max.share.sessions, or the user has its share.";
                 broker::refusals::note("kafka", &message);
-                return Err(Fault::new(ErrorCode::ShareSessionLimitReached, message));
+                return Err(ApiError::new(ErrorCode::ShareSessionLimitReached, message));
             };
             let consumer =
                 Arc::new(Consumer::new(broker.queues().clone(), key.0.clone(), key.1.clone()));
-            sessions.insert(key.clone(), Session { consumer, epoch, peer, _share: portion });
+            sessions.insert(
+                key.clone(),
+                ShareSession { consumer, next_epoch: epoch, peer, _permit: permit },
+            );
         }
 
         let Some(session) = sessions.get_mut(&key) else {
-            return Err(Fault::new(
+            return Err(ApiError::new(
                 ErrorCode::ShareSessionNotFound,
                 "The member has no share session.",
             ));
         };
 
-        if ![OPENING, CLOSING, session.epoch].contains(&epoch) {
-            let message = format!("The share session expects the epoch {}.", session.epoch);
-            return Err(Fault::new(ErrorCode::InvalidShareSessionEpoch, message));
+        if ![OPENING_EPOCH, CLOSING_EPOCH, session.next_epoch].contains(&epoch) {
+            let message = format!("The share session expects the epoch {}.", session.next_epoch);
+            return Err(ApiError::new(ErrorCode::InvalidShareSessionEpoch, message));
         }
 
-        session.epoch = epoch.checked_add(1).unwrap_or(1);
+        session.next_epoch = epoch.checked_add(1).unwrap_or(1);
         session.peer = peer;
         let consumer = session.consumer.clone();
-        if epoch == CLOSING {
+        if epoch == CLOSING_EPOCH {
             sessions.remove(&key);
         }
         Ok(consumer)
     }
 
-    /// Ends the sessions of a connection.
-    pub(crate) fn disconnected(&self, peer: SocketAddr) {
+    /// Closes the share sessions that were last used on the connection from `peer`, which releases their records.
+    pub(crate) fn close_sessions_of(&self, peer: SocketAddr) {
         let ended: Vec<_> =
-            self.table.lock().extract_if(|_, session| session.peer == peer).collect();
+            self.sessions.lock().extract_if(|_, session| session.peer == peer).collect();
         for (_, session) in &ended {
             session.consumer.close();
         }
     }
 }
 
-fn name(what: &str, name: Option<&str>) -> Result<Arc<str>, Fault> {
+fn validate_id(kind: &str, name: Option<&str>) -> Result<Arc<str>, ApiError> {
     let valid = name.filter(|name| (1..=NAME_BYTES_MAX).contains(&name.len()));
-    let fault =
-        || Fault::invalid_request(format!("The {what} id needs 1 to {NAME_BYTES_MAX} bytes."));
-    valid.map(Arc::from).ok_or_else(fault)
+    let api_error =
+        || ApiError::invalid_request(format!("The {kind} id needs 1 to {NAME_BYTES_MAX} bytes."));
+    valid.map(Arc::from).ok_or_else(api_error)
 }

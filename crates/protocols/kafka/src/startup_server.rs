@@ -63,19 +63,19 @@ struct StartingNode {
     listener: Arc<str>,
 }
 
-/// Accepts connections and answers other nodes until `closed` fires. Then returns the listener.
+/// Accepts connections and serves other nodes until `closed` fires. Then returns the listener.
 async fn serve(
     node: StartingNode,
     mut listener: Listener,
     closed: oneshot::Receiver<()>,
 ) -> Listener {
-    // No limit here, because the guard already limits the connections that have not logged in.
+    // No limit here, because the guard already limits unauthenticated connections.
     let unlimited = (usize::MAX, "none");
     let counts =
         Counts::new("kafka", move |_| Limits { total: unlimited, of_address: unlimited }, None);
     let serve = |stream, peer: SocketAddr, _| {
-        let answering = answer_all(node.clone(), stream, peer.ip());
-        async { _ = answering.await }
+        let serving = serve_startup_connection(node.clone(), stream, peer.ip());
+        async { _ = serving.await }
     };
     tokio::select! {
         biased;
@@ -86,12 +86,16 @@ async fn serve(
 }
 
 /// The client ids of nodes that exchange metadata, and of the command line when it asks about recovery.
-const CLIENT_IDS: [&str; 2] = ["walser-node", broker::questions::CLIENT_ID];
+const INTERNAL_CLIENT_IDS: [&str; 2] = ["walser-node", broker::questions::CLIENT_ID];
 
-/// Answers requests one after the other, until one comes that is not about the metadata.
-async fn answer_all(node: StartingNode, stream: Stream, address: IpAddr) -> Option<()> {
+/// Serves one connection while the node starts. Other nodes get responses to ApiVersions and to Envelope, which carries quorum messages and recovery queries. Ordinary clients get none until the start is complete. The result only serves to end the connection with `?`.
+async fn serve_startup_connection(
+    node: StartingNode,
+    stream: Stream,
+    address: IpAddr,
+) -> Option<()> {
     let StartingNode { messages, guard, listener } = node;
-    let _counted = guard.count_stranger(address)?;
+    let _unauthenticated_permit = guard.count_stranger(address)?;
     let Admitted { mut stream, caller, .. } =
         env::clock::timeout(LOGIN_WITHIN, guard.admit(&listener, stream, address)).await??;
     if !guard.is_open() && !caller.is_node() {
@@ -104,33 +108,40 @@ async fn answer_all(node: StartingNode, stream: Stream, address: IpAddr) -> Opti
         while let Some(mut request) = frame::take_frame(&mut buffer, FRAME_BYTES_MAX).ok()? {
             let header = frame::decode_request_header(&mut request).ok()?;
             let version = header.api_version;
-            let id = header.correlation_id;
-            let is_node = header.client_id.as_deref().is_some_and(|id| CLIENT_IDS.contains(&id));
-            let answer = match header.api_key {
+            let correlation_id = header.correlation_id;
+            let is_node =
+                header.client_id.as_deref().is_some_and(|name| INTERNAL_CLIENT_IDS.contains(&name));
+            let response = match header.api_key {
                 // The connection ends when the start is complete, and the client connects again.
                 _ if !is_node => return std::future::pending().await,
                 ApiKey::ApiVersions if ApiVersionsRequest::VERSIONS.contains(&version) => {
-                    frame::encode_response(version, id, &versions()).ok()?
+                    frame::encode_response(version, correlation_id, &startup_api_versions()).ok()?
                 }
                 ApiKey::Envelope => {
                     let request = EnvelopeRequest::decode_exact(request, version).ok()?;
+                    // The peer wants to turn the connection into a link, which carries RPCs between nodes.
                     if let Some(hello) = Hello::decode(&request.request_data) {
                         let link = messages.link()?;
-                        let opened = frame::encode_response(
+                        let upgrade_response = frame::encode_response(
                             version,
-                            id,
-                            &envelope::response(Some(Vec::new())),
+                            correlation_id,
+                            &envelope::envelope_response(Some(Vec::new())),
                         )
                         .ok()?;
-                        stream.write_all(&opened.to_bytes()?).await.ok()?;
+                        stream.write_all(&upgrade_response.to_bytes()?).await.ok()?;
                         return link.accept(&mut stream, &hello).await.ok();
                     }
-                    let answer = messages.answer(&request.request_data).await;
-                    frame::encode_response(version, id, &envelope::response(answer)).ok()?
+                    let payload = messages.answer(&request.request_data).await;
+                    frame::encode_response(
+                        version,
+                        correlation_id,
+                        &envelope::envelope_response(payload),
+                    )
+                    .ok()?
                 }
                 _ => return None,
             };
-            stream.write_all(&answer.to_bytes()?).await.ok()?;
+            stream.write_all(&response.to_bytes()?).await.ok()?;
             stream.flush().await.ok()?;
         }
         if stream.read_buf(&mut buffer).await.ok()? == 0 {
@@ -140,7 +151,7 @@ async fn answer_all(node: StartingNode, stream: Stream, address: IpAddr) -> Opti
 }
 
 /// A response that advertises no API but ApiVersions itself, and says that the node is Walser.
-fn versions() -> ApiVersionsResponse {
+fn startup_api_versions() -> ApiVersionsResponse {
     let versions = ApiVersionsRequest::VERSIONS;
     let api_versions = ApiVersion {
         api_key: ApiKey::ApiVersions.number(),

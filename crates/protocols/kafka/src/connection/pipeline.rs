@@ -1,81 +1,83 @@
 //! The requests of a connection whose replies are not in the send queue yet, in order.
 //!
-//! Invariant: only the last one can block all later requests (see [`Parked::lets_produces_pass`]).
+//! Invariant: only the last one can block all later requests (see [`ParkedRequest::allows_produce_pipelining`]).
 
 use std::collections::VecDeque;
 use std::task::{Context, Poll, ready};
 
 use broker::limits::PIPELINE_REQUESTS_MAX;
 
-use crate::answer::{Answer, Parked};
+use crate::reply::{EncodedResponse, ParkedRequest};
 
 /// The requests of one connection.
 #[derive(Default)]
 pub(super) struct Pipeline {
-    waiting: VecDeque<Waiting>,
-    cost: usize,
+    in_flight: VecDeque<InFlight>,
+    memory_bytes: usize,
 }
 
-enum Waiting {
+enum InFlight {
     /// The reply is ready, but an earlier one is not.
-    Ready(Answer),
-    Parked(Parked),
+    Ready(EncodedResponse),
+    Parked(ParkedRequest),
 }
 
 /// The only API that may be dispatched behind a parked request.
 const PRODUCE: i16 = wire::ApiKey::Produce.number();
 
-/// An empty pipeline keeps room for this many requests. Most clients have fewer in flight.
-const CAPACITY_KEPT: usize = 8;
+/// An empty pipeline keeps capacity for this many requests. Most clients have fewer in flight.
+const RETAINED_CAPACITY: usize = 8;
 
 impl Pipeline {
     pub(super) fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
+        self.in_flight.is_empty()
     }
 
-    /// Whether the next request may be dispatched. `api` is its API key, if received.
-    pub(super) fn admits(&self, api: Option<i16>) -> bool {
-        match self.waiting.back() {
+    /// Whether the connection may dispatch its next request, whose key is `api_key` once that has arrived. Only Produce requests may run while earlier ones still wait for their response, and only if those allow it.
+    pub(super) fn can_dispatch(&self, api_key: Option<i16>) -> bool {
+        match self.in_flight.back() {
             None => true,
-            Some(Waiting::Parked(last)) if !last.lets_produces_pass => false,
+            Some(InFlight::Parked(last)) if !last.allows_produce_pipelining => false,
             Some(_) => {
-                self.waiting.len() < PIPELINE_REQUESTS_MAX && api.is_none_or(|api| api == PRODUCE)
+                self.in_flight.len() < PIPELINE_REQUESTS_MAX
+                    && api_key.is_none_or(|api_key| api_key == PRODUCE)
             }
         }
     }
 
     /// The memory of replies that wait for an earlier one, in bytes.
-    pub(super) fn cost(&self) -> usize {
-        self.cost
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.memory_bytes
     }
 
-    pub(super) fn park(&mut self, parked: Parked) {
-        self.waiting.push_back(Waiting::Parked(parked));
+    pub(super) fn park(&mut self, parked: ParkedRequest) {
+        self.in_flight.push_back(InFlight::Parked(parked));
     }
 
     /// Adds a ready reply.
-    pub(super) fn push(&mut self, answer: Answer) {
-        self.cost += answer.cost();
-        self.waiting.push_back(Waiting::Ready(answer));
+    pub(super) fn push_ready(&mut self, response: EncodedResponse) {
+        self.memory_bytes += response.memory_bytes();
+        self.in_flight.push_back(InFlight::Ready(response));
     }
 
-    /// The next reply in order; `None` if the pipeline is empty.
-    pub(super) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Answer>> {
-        let answer = match self.waiting.front_mut() {
+    /// Removes and returns the response to the oldest request, once it is ready. `None` if the pipeline is empty.
+    pub(super) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<EncodedResponse>> {
+        let response = match self.in_flight.front_mut() {
             None => {
-                if self.waiting.capacity() > CAPACITY_KEPT {
-                    self.waiting = VecDeque::new();
+                // Free the memory that a burst of requests has left.
+                if self.in_flight.capacity() > RETAINED_CAPACITY {
+                    self.in_flight = VecDeque::new();
                 }
                 return Poll::Ready(None);
             }
-            Some(Waiting::Ready(answer)) => {
-                let answer = std::mem::take(answer);
-                self.cost -= answer.cost();
-                answer
+            Some(InFlight::Ready(response)) => {
+                let response = std::mem::take(response);
+                self.memory_bytes -= response.memory_bytes();
+                response
             }
-            Some(Waiting::Parked(parked)) => ready!(parked.future.as_mut().poll(context)),
+            Some(InFlight::Parked(parked)) => ready!(parked.future.as_mut().poll(context)),
         };
-        self.waiting.pop_front();
-        Poll::Ready(Some(answer))
+        self.in_flight.pop_front();
+        Poll::Ready(Some(response))
     }
 }

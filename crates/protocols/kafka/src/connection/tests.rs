@@ -22,8 +22,8 @@ use wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduce
 use wire::{Request, Str, frame};
 
 use crate::Server;
-use crate::answer::Reply;
 use crate::dispatch::dispatch;
+use crate::reply::Reply;
 use crate::session::Session;
 
 /// Versions that name topics by name.
@@ -222,7 +222,7 @@ async fn a_request_that_waits_does_not_keep_its_frame_in_memory() {
     ] {
         let frame = Bytes::from(request[4..].to_vec());
         let mut session = Session::new(node.address);
-        let reply = dispatch(&node.server.shared, &mut session, frame.clone());
+        let reply = dispatch(&node.server.state, &mut session, frame.clone());
         let waits = matches!(reply, Ok(Reply::Later(_)));
         seen.push((what, waits, frame.is_unique()));
     }

@@ -10,19 +10,23 @@ use records::{ProducerEpoch, ProducerId};
 use wire::ErrorCode;
 use wire::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 
-use super::find_coordinator::ensure_topic;
-use super::transaction_fields::fenced_if_supported;
-use crate::answer::Reply;
-use crate::call::Call;
+use super::find_coordinator::ensure_internal_topic;
+use super::transaction_fields::downgrade_producer_fenced;
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// The first version that knows `ProducerFenced`.
-const FENCED_SINCE: i16 = 2;
+const PRODUCER_FENCED_SINCE: i16 = 2;
 
 /// Adds the group's partition of the offsets topic to a transaction, so that the producer can commit offsets in it.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AddOffsetsToTxnRequest) -> Reply {
-    let broker = shared.broker.clone();
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: AddOffsetsToTxnRequest,
+) -> Reply {
+    let broker = server.broker.clone();
     let transactional_id = request.transactional_id.to_string();
     let group = request.group_id.to_string();
     let producer = Producer {
@@ -30,11 +34,11 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AddOffsetsToTxnR
         epoch: ProducerEpoch(request.producer_epoch),
     };
     Reply::later(async move {
-        ensure_topic(&broker, OFFSETS_TOPIC).await;
+        ensure_internal_topic(&broker, OFFSETS_TOPIC).await;
         let error = match broker.groups().partition_of(&group) {
             None => ErrorCode::CoordinatorNotAvailable,
             Some(partition) => {
-                let add = TransactionRequest::AddPartitions(AddPartitionsRequest {
+                let add_request = TransactionRequest::AddPartitions(AddPartitionsRequest {
                     transactional_id,
                     producer,
                     partitions: vec![(OFFSETS_TOPIC.into(), partition)],
@@ -42,13 +46,18 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AddOffsetsToTxnR
                     verify_only: false,
                     losses: Vec::new(),
                 });
-                match broker.transactions().transaction(add).await {
-                    TransactionReply::AddPartitions(outcome) => outcome.code(),
+                match broker.transactions().transaction(add_request).await {
+                    TransactionReply::AddPartitions(outcome) => outcome.error_code(),
                     other => unreachable!("a request to add was answered with {other:?}"),
                 }
             }
         };
-        let error_code = fenced_if_supported(error, call.version >= FENCED_SINCE).number();
-        call.answer(&AddOffsetsToTxnResponse { error_code, ..AddOffsetsToTxnResponse::default() })
+        // Older clients do not know `ProducerFenced`.
+        let error_code =
+            downgrade_producer_fenced(error, context.version, PRODUCER_FENCED_SINCE).number();
+        context.encode_response(&AddOffsetsToTxnResponse {
+            error_code,
+            ..AddOffsetsToTxnResponse::default()
+        })
     })
 }

@@ -18,46 +18,48 @@ use wire::messages::add_partitions_to_txn::{
 };
 use wire::{ErrorCode, Str};
 
-use super::transaction_fields::fenced_if_supported;
-use crate::answer::Reply;
-use crate::call::Call;
+use super::transaction_fields::{TRANSACTION_V0, TRANSACTION_V2, downgrade_producer_fenced};
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// The first version that partition leaders send. It can have several transactions.
-const LEADERS_SINCE: i16 = 4;
+const BATCHED_SINCE: i16 = 4;
 
 /// The first version that knows `ProducerFenced`.
-const FENCED_SINCE: i16 = 2;
+const PRODUCER_FENCED_SINCE: i16 = 2;
 
 /// The first version that knows `TransactionAbortable`.
 const ABORTABLE_SINCE: i16 = 5;
 
-/// Adds partitions to a producer's transaction. From `LEADERS_SINCE`, a partition's leader asks, for several transactions at once.
+/// Adds partitions to a producer's transaction. Clients send the versions before `BATCHED_SINCE`. Partition leaders send the later ones, for several transactions at once (KIP-890).
 pub(crate) fn handle(
-    shared: &Arc<Shared>,
-    call: Call,
+    server: &Arc<ServerState>,
+    context: RequestContext,
     request: AddPartitionsToTxnRequest,
 ) -> Reply {
-    let broker = shared.broker.clone();
-    if call.version >= LEADERS_SINCE {
-        let transactions: Vec<_> = request.transactions.into_iter().map(detached).collect();
+    let broker = server.broker.clone();
+    if context.version >= BATCHED_SINCE {
+        let transactions: Vec<_> =
+            request.transactions.into_iter().map(deep_copy_transaction).collect();
         return Reply::later(async move {
             let mut results = Vec::with_capacity(transactions.len());
             for transaction in transactions {
                 results.push(AddPartitionsToTxnResult {
                     transactional_id: transaction.transactional_id.clone(),
-                    topic_results: add(&broker, &call, transaction, 2).await,
+                    topic_results: add_partitions(&broker, &context, transaction, TRANSACTION_V2)
+                        .await,
                 });
             }
-            call.answer(&AddPartitionsToTxnResponse {
+            context.encode_response(&AddPartitionsToTxnResponse {
                 results_by_transaction: results,
                 ..AddPartitionsToTxnResponse::default()
             })
         });
     }
 
-    let transaction = detached(AddPartitionsToTxnTransaction {
+    let transaction = deep_copy_transaction(AddPartitionsToTxnTransaction {
         transactional_id: request.v3_and_below_transactional_id,
         producer_id: request.v3_and_below_producer_id,
         producer_epoch: request.v3_and_below_producer_epoch,
@@ -66,11 +68,11 @@ pub(crate) fn handle(
     });
 
     Reply::later(async move {
-        let results = match missing(&broker, &transaction.topics) {
+        let results = match reject_if_partitions_missing(&broker, &transaction.topics) {
             Some(results) => results,
-            None => add(&broker, &call, transaction, 0).await,
+            None => add_partitions(&broker, &context, transaction, TRANSACTION_V0).await,
         };
-        call.answer(&AddPartitionsToTxnResponse {
+        context.encode_response(&AddPartitionsToTxnResponse {
             results_by_topic_v3_and_below: results,
             ..AddPartitionsToTxnResponse::default()
         })
@@ -78,7 +80,9 @@ pub(crate) fn handle(
 }
 
 /// A copy that does not keep the receive buffer alive.
-fn detached(transaction: AddPartitionsToTxnTransaction) -> AddPartitionsToTxnTransaction {
+fn deep_copy_transaction(
+    transaction: AddPartitionsToTxnTransaction,
+) -> AddPartitionsToTxnTransaction {
     let topics = transaction.topics.into_iter();
     AddPartitionsToTxnTransaction {
         transactional_id: transaction.transactional_id.detach(),
@@ -89,22 +93,23 @@ fn detached(transaction: AddPartitionsToTxnTransaction) -> AddPartitionsToTxnTra
     }
 }
 
-/// The results that refuse the whole request because some of its partitions do not exist. `None` if all exist.
-fn missing(
+/// If some requested partitions do not exist, returns the results that reject the whole request: the existing partitions get `OperationNotAttempted`. `None` if all exist.
+fn reject_if_partitions_missing(
     broker: &Broker,
     topics: &[AddPartitionsToTxnTopic],
 ) -> Option<Vec<AddPartitionsToTxnTopicResult>> {
     let image = broker.image();
-    let exists = |name: &Str, number: i32| {
-        image.topic(name).is_some_and(|topic| topic.partition(number).is_some())
+    let exists = |name: &Str, partition_index: i32| {
+        image.topic(name).is_some_and(|topic| topic.partition(partition_index).is_some())
     };
-    let mut requested = topics.iter().flat_map(|it| it.partitions.iter().map(|at| (&it.name, *at)));
-    if requested.all(|(name, number)| exists(name, number)) {
+    let mut requested =
+        topics.iter().flat_map(|topic| topic.partitions.iter().map(|index| (&topic.name, *index)));
+    if requested.all(|(name, partition_index)| exists(name, partition_index)) {
         return None;
     }
 
-    Some(results(topics, |name, number| {
-        if exists(name, number) {
+    Some(build_results(topics, |name, partition_index| {
+        if exists(name, partition_index) {
             ErrorCode::OperationNotAttempted
         } else {
             ErrorCode::UnknownTopicOrPartition
@@ -112,18 +117,19 @@ fn missing(
     }))
 }
 
-/// Adds the partitions of one transaction at its coordinator, or only verifies them. Returns a result for each partition.
-/// `version` is the transaction version, not that of the request.
-async fn add(
+/// Adds the partitions of one transaction at its coordinator, or only verifies that they are part of it (KIP-890). Returns a result for each partition.
+async fn add_partitions(
     broker: &Broker,
-    call: &Call,
+    context: &RequestContext,
     transaction: AddPartitionsToTxnTransaction,
-    version: i8,
+    transaction_version: i8,
 ) -> Vec<AddPartitionsToTxnTopicResult> {
     let AddPartitionsToTxnTransaction { verify_only, topics, .. } = transaction;
     let partitions: Vec<TopicPartition> = topics
         .iter()
-        .flat_map(|topic| topic.partitions.iter().map(|number| ((&*topic.name).into(), *number)))
+        .flat_map(|topic| {
+            topic.partitions.iter().map(|partition_index| ((&*topic.name).into(), *partition_index))
+        })
         .collect();
     let request = TransactionRequest::AddPartitions(AddPartitionsRequest {
         transactional_id: transaction.transactional_id.to_string(),
@@ -132,7 +138,7 @@ async fn add(
             epoch: ProducerEpoch(transaction.producer_epoch),
         },
         partitions,
-        version: if verify_only { 0 } else { version },
+        version: if verify_only { TRANSACTION_V0 } else { transaction_version },
         verify_only,
         losses: Vec::new(),
     });
@@ -141,10 +147,17 @@ async fn add(
         TransactionReply::AddPartitions(outcome) => outcome,
         other => unreachable!("a request to add was answered with {other:?}"),
     };
-    results(&topics, |name, number| match &outcome {
-        Err(error) => fenced_if_supported(error.code(), call.version >= FENCED_SINCE),
-        Ok(missing) if missing.iter().any(|(topic, at)| **topic == **name && *at == number) => {
-            if call.version >= ABORTABLE_SINCE {
+    build_results(&topics, |name, partition_index| match &outcome {
+        Err(error) => {
+            downgrade_producer_fenced(error.error_code(), context.version, PRODUCER_FENCED_SINCE)
+        }
+        // The verification has found that the partition is not part of the transaction.
+        Ok(not_added)
+            if not_added
+                .iter()
+                .any(|(topic, index)| **topic == **name && *index == partition_index) =>
+        {
+            if context.version >= ABORTABLE_SINCE {
                 ErrorCode::TransactionAbortable
             } else {
                 ErrorCode::InvalidTxnState
@@ -154,10 +167,10 @@ async fn add(
     })
 }
 
-/// Builds a result for each partition of `topics`, with the error that `code` returns for it.
-fn results(
+/// Builds a result for each partition of `topics`, with the error that `error_for` returns for it.
+fn build_results(
     topics: &[AddPartitionsToTxnTopic],
-    code: impl Fn(&Str, i32) -> ErrorCode,
+    error_for: impl Fn(&Str, i32) -> ErrorCode,
 ) -> Vec<AddPartitionsToTxnTopicResult> {
     let result = |topic: &AddPartitionsToTxnTopic| AddPartitionsToTxnTopicResult {
         name: topic.name.clone(),
@@ -166,7 +179,7 @@ fn results(
             .iter()
             .map(|&partition_index| AddPartitionsToTxnPartitionResult {
                 partition_index,
-                partition_error_code: code(&topic.name, partition_index).number(),
+                partition_error_code: error_for(&topic.name, partition_index).number(),
             })
             .collect(),
     };

@@ -8,50 +8,65 @@ use wire::messages::alter_client_quotas::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, RequestEntryData, ResponseEntryData,
 };
 
-use super::policy_fields::{Item, change, checked};
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::errors::Fault;
-use crate::shared::Shared;
+use super::policy_fields::{ChangeSet, apply_change_sets, validate_changes};
+use crate::errors::ApiError;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// Changes the quotas of each entity in the request, or only validates the changes. Each entity has its own result.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AlterClientQuotasRequest) -> Reply {
-    let broker = shared.broker.clone();
-    let mut items: Vec<Item> = request.entries.iter().map(|entry| item(&broker, entry)).collect();
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: AlterClientQuotasRequest,
+) -> Reply {
+    let broker = server.broker.clone();
+    let mut change_sets: Vec<ChangeSet> =
+        request.entries.iter().map(|entry| parse_quota_changes(&broker, entry)).collect();
     if request.validate_only {
-        items.iter_mut().flatten().for_each(Vec::clear);
+        // The entries are validated by now. Keep their errors, and drop their changes.
+        change_sets.iter_mut().flatten().for_each(Vec::clear);
     }
 
     Reply::later(async move {
-        let results = change(&broker, &call, items).await.into_iter().zip(request.entries);
-        let entries = results.map(|((error_code, error_message), asked)| ResponseEntryData {
+        let results = apply_change_sets(&broker, &context, change_sets)
+            .await
+            .into_iter()
+            .zip(request.entries);
+        let entries = results.map(|((error_code, error_message), entry)| ResponseEntryData {
             error_code,
             error_message,
-            entity: asked.entity,
+            entity: entry.entity,
         });
-        call.answer(&AlterClientQuotasResponse { entries: entries.collect(), ..Default::default() })
+        context.encode_response(&AlterClientQuotasResponse {
+            entries: entries.collect(),
+            ..Default::default()
+        })
     })
 }
 
 /// Converts one entry of the request into quota changes, or into the entry's error.
-fn item(broker: &Broker, entry: &RequestEntryData) -> Item {
-    let parts = entry.entity.iter().map(|it| (it.entity_type.as_str(), it.entity_name.as_deref()));
+fn parse_quota_changes(broker: &Broker, entry: &RequestEntryData) -> ChangeSet {
+    let parts = entry
+        .entity
+        .iter()
+        .map(|component| (component.entity_type.as_str(), component.entity_name.as_deref()));
     let entity = Entity::from_parts(parts).ok_or_else(|| {
-        Fault::invalid_request("An entity names user, client-id or ip at most once.")
+        ApiError::invalid_request("An entity names user, client-id or ip at most once.")
     })?;
     let changes = entry.ops.iter().map(|op| {
-        let unknown = || {
-            Fault::invalid_request(format!(
+        let unknown_quota_error = || {
+            ApiError::invalid_request(format!(
                 "The quotas are {}.",
                 QuotaKind::ALL.map(QuotaKind::name).join(", ")
             ))
         };
-        let kind = QuotaKind::named(&op.key).ok_or_else(unknown)?;
+        let kind = QuotaKind::named(&op.key).ok_or_else(unknown_quota_error)?;
         Ok(Change::SetQuota {
             entity: entity.clone(),
             kind,
             rate: (!op.remove).then(|| Rate::new(op.value)),
         })
     });
-    checked(broker, changes.collect::<Item>()?)
+    validate_changes(broker, changes.collect::<ChangeSet>()?)
 }

@@ -13,36 +13,43 @@ use wire::messages::alter_configs::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResourceResponse, AlterConfigsResponse,
 };
 
-use super::resources::{ConfigAlterations, check_keys, duplicate_fault, duplicates, to_alter};
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::errors::Fault;
-use crate::shared::Shared;
+use super::resources::{
+    ConfigAlterations, check_config_keys, duplicate_resource_error, duplicate_resources,
+    parse_config_resource,
+};
+use crate::errors::ApiError;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
-/// Replaces the settings of each resource, or only validates them. A resource that is named twice is refused.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AlterConfigsRequest) -> Reply {
-    let named = request.resources.iter().map(|r| (r.resource_type, &r.resource_name));
-    let duplicates = duplicates(named);
+/// Replaces all configs of each resource, or only validates them. A resource that is named twice is rejected.
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: AlterConfigsRequest,
+) -> Reply {
+    let resource_keys = request.resources.iter().map(|r| (r.resource_type, &r.resource_name));
+    let duplicates = duplicate_resources(resource_keys);
     let mut alterations = ConfigAlterations::default();
     for resource in &request.resources {
         let key = (resource.resource_type, &resource.resource_name);
-        let requested = if duplicates.contains(&key) {
-            Err(duplicate_fault())
+        let alter_request = if duplicates.contains(&key) {
+            Err(duplicate_resource_error())
         } else {
-            to_request(&shared.broker, resource)
+            to_alter_request(&server.broker, resource)
         };
-        alterations.add(resource.resource_type, &resource.resource_name, requested);
+        alterations.add(resource.resource_type, &resource.resource_name, alter_request);
     }
 
-    let broker = shared.broker.clone();
+    let broker = server.broker.clone();
     let mode = Mode::of_flag(request.validate_only);
     Reply::later(async move {
-        let outcomes = alterations.apply(&broker, &call, mode).await;
+        let outcomes = alterations.apply(&broker, &context, mode).await;
         let responses = outcomes.into_iter().map(|(resource_type, resource_name, outcome)| {
-            let (error_code, error_message) = Fault::fields(outcome);
+            let (error_code, error_message) = ApiError::response_fields(outcome);
             AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }
         });
-        call.answer(&AlterConfigsResponse {
+        context.encode_response(&AlterConfigsResponse {
             responses: responses.collect(),
             ..AlterConfigsResponse::default()
         })
@@ -50,13 +57,18 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AlterConfigsRequ
 }
 
 /// Converts one resource of the request into a change that replaces all its settings.
-fn to_request(broker: &Broker, resource: &AlterConfigsResource) -> Result<AlterRequest, Fault> {
-    check_keys(resource.configs.iter().map(|config| (&config.name, config.value.is_some())))?;
-    let target = to_alter(broker, resource.resource_type, &resource.resource_name)?;
-    let mut all = BTreeMap::new();
+fn to_alter_request(
+    broker: &Broker,
+    resource: &AlterConfigsResource,
+) -> Result<AlterRequest, ApiError> {
+    check_config_keys(
+        resource.configs.iter().map(|config| (&config.name, config.value.is_some())),
+    )?;
+    let target = parse_config_resource(broker, resource.resource_type, &resource.resource_name)?;
+    let mut configs = BTreeMap::new();
     for config in &resource.configs {
         let value = config.value.as_deref().unwrap_or_default();
-        all.insert(config.name.to_string(), value.to_owned());
+        configs.insert(config.name.to_string(), value.to_owned());
     }
-    Ok(AlterRequest { resource: target, change: RequestedChange::Replace(all) })
+    Ok(AlterRequest { resource: target, change: RequestedChange::Replace(configs) })
 }

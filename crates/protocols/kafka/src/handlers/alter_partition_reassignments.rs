@@ -10,48 +10,53 @@ use wire::messages::alter_partition_reassignments::{
     ReassignablePartitionResponse, ReassignableTopicResponse,
 };
 
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::errors::{HasErrorCode, text};
-use crate::shared::Shared;
+use crate::errors::{HasErrorCode, to_error_message};
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
-/// Starts or cancels the reassignment of each requested partition, and answers for each in the order of the request.
+/// Starts or cancels the reassignment of each requested partition, and returns their results in the order of the request.
 pub(crate) fn handle(
-    shared: &Arc<Shared>,
-    call: Call,
+    server: &Arc<ServerState>,
+    context: RequestContext,
     request: AlterPartitionReassignmentsRequest,
 ) -> Reply {
-    let broker = shared.broker.clone();
+    let broker = server.broker.clone();
     let image = broker.image();
-    let mut requested = Vec::new();
+    let mut reassignments = Vec::new();
     for topic in &request.topics {
         // An unknown name may have any length, and is not copied for each partition.
-        let name = image.topic(&topic.name).map_or("", |known| &known.name);
-        requested.extend(topic.partitions.iter().map(|asked| NewReplicas {
+        let name = image.topic(&topic.name).map_or("", |existing| &existing.name);
+        reassignments.extend(topic.partitions.iter().map(|partition| NewReplicas {
             topic: name.to_owned(),
-            partition: asked.partition_index,
-            replicas: asked.replicas.as_ref().map(|all| all.iter().copied().map(NodeId).collect()),
+            partition: partition.partition_index,
+            replicas:
+                partition.replicas.as_ref().map(|ids| ids.iter().copied().map(NodeId).collect()),
         }));
     }
 
     Reply::later(async move {
         let allow_replication_factor_change = request.allow_replication_factor_change;
-        let moves =
-            Reassign { partitions: requested, may_change_factor: allow_replication_factor_change };
-        let outcome = call.execute_one(&broker, moves, Mode::Apply).await;
-        let error_code = outcome.code().number();
-        let error_message = outcome.as_ref().err().and_then(text);
+        let reassign = Reassign {
+            partitions: reassignments,
+            may_change_factor: allow_replication_factor_change,
+        };
+        let outcome = context.execute_one_admin(&broker, reassign, Mode::Apply).await;
+        let error_code = outcome.error_code().number();
+        let error_message = outcome.as_ref().err().and_then(to_error_message);
 
         // The Java client reports a top-level error only for the partitions in the response, so repeat it for each.
-        let failed = std::iter::repeat((error_code, error_message.clone()));
-        let answers = outcome.unwrap_or_default().into_iter();
-        let mut answers = answers
-            .map(|answer| (answer.code().number(), answer.as_ref().err().and_then(text)))
-            .chain(failed);
+        let top_level_errors = std::iter::repeat((error_code, error_message.clone()));
+        let results = outcome.unwrap_or_default().into_iter();
+        let mut results = results
+            .map(|result| {
+                (result.error_code().number(), result.as_ref().err().and_then(to_error_message))
+            })
+            .chain(top_level_errors);
         let responses = request.topics.into_iter().map(|topic| {
-            let partitions = topic.partitions.iter().zip(&mut answers).map(
-                |(asked, (error_code, error_message))| ReassignablePartitionResponse {
-                    partition_index: asked.partition_index,
+            let partitions = topic.partitions.iter().zip(&mut results).map(
+                |(partition, (error_code, error_message))| ReassignablePartitionResponse {
+                    partition_index: partition.partition_index,
                     error_code,
                     error_message,
                 },
@@ -59,7 +64,7 @@ pub(crate) fn handle(
             ReassignableTopicResponse { name: topic.name, partitions: partitions.collect() }
         });
 
-        call.answer(&AlterPartitionReassignmentsResponse {
+        context.encode_response(&AlterPartitionReassignmentsResponse {
             allow_replication_factor_change,
             error_code,
             error_message,

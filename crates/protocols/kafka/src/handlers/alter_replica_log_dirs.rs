@@ -2,7 +2,7 @@
 //! (KIP-113).
 //!
 //! The answer says that the move has begun; DescribeLogDirs shows its progress. A replica that this broker does
-//! not have yet is refused and not remembered. Kafka's tool asks again until it is there.
+//! not have yet is rejected and not remembered. Kafka's tool asks again until it is there.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,21 +14,21 @@ use wire::messages::alter_replica_log_dirs::{
     AlterReplicaLogDirsResponse,
 };
 
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
-/// Starts to move replicas to other data directories of this node, and answers after saving the moves.
+/// Starts to move replicas to other log directories of this broker, and responds once the planned moves are saved.
 pub(crate) fn handle(
-    shared: &Arc<Shared>,
-    call: Call,
+    server: &Arc<ServerState>,
+    context: RequestContext,
     request: AlterReplicaLogDirsRequest,
 ) -> Reply {
     let mut results = Vec::new();
     for dir in request.dirs {
         for topic in dir.topics {
-            let begin = |partition_index| {
-                let error = match shared.broker.moves().move_replica(
+            let start_move = |partition_index| {
+                let error = match server.broker.moves().move_replica(
                     &topic.name,
                     partition_index,
                     Path::new(&*dir.path),
@@ -40,14 +40,14 @@ pub(crate) fn handle(
                 };
                 AlterReplicaLogDirPartitionResult { partition_index, error_code: error.number() }
             };
-            let partitions = topic.partitions.into_iter().map(begin).collect();
+            let partitions = topic.partitions.into_iter().map(start_move).collect();
             results.push(AlterReplicaLogDirTopicResult { topic_name: topic.name, partitions });
         }
     }
 
-    let moves = shared.broker.moves().clone();
+    let moves = server.broker.moves().clone();
     Reply::later(async move {
         moves.save().await;
-        call.answer(&AlterReplicaLogDirsResponse { results, ..Default::default() })
+        context.encode_response(&AlterReplicaLogDirsResponse { results, ..Default::default() })
     })
 }

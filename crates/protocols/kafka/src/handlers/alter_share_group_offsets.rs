@@ -13,40 +13,41 @@ use wire::messages::alter_share_group_offsets::{
     AlterShareGroupOffsetsResponseTopic as Topic,
 };
 
-use super::share_fields::queue_id;
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::errors::Fault;
-use crate::shared::Shared;
+use super::share_fields::share_partition_id;
+use crate::errors::ApiError;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// Resets a share group's start offsets in the requested partitions. An unknown partition gets its own error.
 pub(crate) fn handle(
-    shared: &Arc<Shared>,
-    call: Call,
+    server: &Arc<ServerState>,
+    context: RequestContext,
     request: AlterShareGroupOffsetsRequest,
 ) -> Reply {
-    let broker = shared.broker.clone();
+    let broker = server.broker.clone();
     let group = request.group_id.detach();
     let image = broker.image();
-    let mut starts = BTreeMap::new();
+    let mut new_states = BTreeMap::new();
     let mut topics = Vec::new();
-    for asked in &request.topics {
-        let topic = image.topic(&asked.topic_name);
+    for requested_topic in &request.topics {
+        let topic = image.topic(&requested_topic.topic_name);
         let topic_id = topic.map(|topic| topic.id.0).unwrap_or_default();
-        let partitions = asked.partitions.iter().map(|asked| {
-            let id = queue_id(topic_id, asked.partition_index);
-            let mut answer = Partition { partition_index: id.partition, ..Partition::default() };
+        let partitions = requested_topic.partitions.iter().map(|partition| {
+            let id = share_partition_id(topic_id, partition.partition_index);
+            let mut result = Partition { partition_index: id.partition, ..Partition::default() };
             if topic.is_some_and(|topic| topic.partition(id.partition).is_some()) {
-                starts.insert(id, QueueState::of(id).starting_at(asked.start_offset));
+                new_states.insert(id, QueueState::of(id).starting_at(partition.start_offset));
             } else {
-                let fault = Fault::of(&PartitionError::UnknownPartition);
-                (answer.error_code, answer.error_message) = Fault::fields(Err(fault));
+                let api_error = ApiError::from_error(&PartitionError::UnknownPartition);
+                (result.error_code, result.error_message) =
+                    ApiError::response_fields(Err(api_error));
             }
-            answer
+            result
         });
 
         topics.push(Topic {
-            topic_name: asked.topic_name.detach(),
+            topic_name: requested_topic.topic_name.detach(),
             topic_id,
             partitions: partitions.collect(),
         });
@@ -54,13 +55,14 @@ pub(crate) fn handle(
 
     Reply::later(async move {
         let mut response = AlterShareGroupOffsetsResponse::default();
-        match broker.queues().reset_queues(&group, &Vec::from_iter(starts.into_values())).await {
+        match broker.queues().reset_queues(&group, &Vec::from_iter(new_states.into_values())).await
+        {
             Ok(()) => response.responses = topics,
             Err(error) => {
                 (response.error_code, response.error_message) =
-                    Fault::fields(Err(Fault::of(&error)));
+                    ApiError::response_fields(Err(ApiError::from_error(&error)));
             }
         }
-        call.answer(&response)
+        context.encode_response(&response)
     })
 }

@@ -13,11 +13,11 @@ use wire::messages::alter_user_scram_credentials::{
 };
 use wire::{ErrorCode, Str};
 
-use super::policy_fields::{Item, change, checked};
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::errors::Fault;
-use crate::shared::Shared;
+use super::policy_fields::{ChangeSet, apply_change_sets, validate_changes};
+use crate::errors::ApiError;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// An upsertion or a deletion of one credential.
 struct Alteration<'a> {
@@ -26,25 +26,28 @@ struct Alteration<'a> {
     upsertion: Option<&'a ScramCredentialUpsertion>,
 }
 
-/// Sets and deletes SCRAM credentials, with one result for each user.
+/// Sets and deletes SCRAM credentials, with one result for each user. `ends_logins` is Walser's extension, which also closes the existing sessions of a user whose password is set.
 pub(crate) fn handle(
-    shared: &Arc<Shared>,
-    call: Call,
+    server: &Arc<ServerState>,
+    context: RequestContext,
     request: AlterUserScramCredentialsRequest,
 ) -> Reply {
-    let broker = shared.broker.clone();
+    let broker = server.broker.clone();
     let ends_logins = request.ends_logins;
-    let items = by_user(&request)
+    let change_sets = alterations_by_user(&request)
         .iter()
-        .map(|(user, alterations)| item(&broker, user, alterations, ends_logins))
+        .map(|(user, alterations)| {
+            parse_credential_changes(&broker, user, alterations, ends_logins)
+        })
         .collect();
-    let users = users(&request);
+    let users = user_names(&request);
     Reply::later(async move {
-        let results = change(&broker, &call, items).await.into_iter().zip(users);
+        let results =
+            apply_change_sets(&broker, &context, change_sets).await.into_iter().zip(users);
         let results = results.map(|((error_code, error_message), user)| {
             AlterUserScramCredentialsResult { user, error_code, error_message }
         });
-        call.answer(&AlterUserScramCredentialsResponse {
+        context.encode_response(&AlterUserScramCredentialsResponse {
             results: results.collect(),
             ends_logins,
             ..Default::default()
@@ -53,28 +56,30 @@ pub(crate) fn handle(
 }
 
 /// The users that a request names, each once.
-pub(crate) fn users(request: &AlterUserScramCredentialsRequest) -> Vec<Str> {
-    by_user(request).into_keys().map(Str::from).collect()
+pub(crate) fn user_names(request: &AlterUserScramCredentialsRequest) -> Vec<Str> {
+    alterations_by_user(request).into_keys().map(Str::from).collect()
 }
 
 /// Groups the upsertions and deletions of a request by user name.
-fn by_user(request: &AlterUserScramCredentialsRequest) -> BTreeMap<&str, Vec<Alteration<'_>>> {
-    let mut all = BTreeMap::<&str, Vec<_>>::new();
+fn alterations_by_user(
+    request: &AlterUserScramCredentialsRequest,
+) -> BTreeMap<&str, Vec<Alteration<'_>>> {
+    let mut alterations = BTreeMap::<&str, Vec<_>>::new();
     for upsertion in &request.upsertions {
         let alteration = Alteration { mechanism: upsertion.mechanism, upsertion: Some(upsertion) };
-        all.entry(&upsertion.name).or_default().push(alteration);
+        alterations.entry(&upsertion.name).or_default().push(alteration);
     }
 
     // Deletions come last, because a user without any credential is deleted.
     for deletion in &request.deletions {
         let alteration = Alteration { mechanism: deletion.mechanism, upsertion: None };
-        all.entry(&deletion.name).or_default().push(alteration);
+        alterations.entry(&deletion.name).or_default().push(alteration);
     }
-    all
+    alterations
 }
 
-/// The hash of the credential that `alteration` is about. An imported credential can only be deleted.
-fn hash_of(broker: &Broker, user: &str, alteration: &Alteration<'_>) -> Option<Hash> {
+/// The hash algorithm of the credential that `alteration` is about, or `None` if the mechanism is unknown. A credential that was imported from another system can only be deleted.
+fn mechanism_hash(broker: &Broker, user: &str, alteration: &Alteration<'_>) -> Option<Hash> {
     let deletes_import = alteration.mechanism == Hash::Imported as i8
         && alteration.upsertion.is_none()
         && has_imported_credential(broker, user);
@@ -86,16 +91,21 @@ fn has_imported_credential(broker: &Broker, user: &str) -> bool {
     policy.users().get(user).is_some_and(|credentials| credentials.contains_key(&Hash::Imported))
 }
 
-/// Turns the alterations of one user into changes of the policy, or into the user's error.
-fn item(broker: &Broker, user: &str, alterations: &[Alteration<'_>], ends_logins: bool) -> Item {
+/// Converts the SCRAM alterations of one user into validated changes of the access policy, or into the user's error. With `ends_logins`, setting a password also ends the user's existing sessions.
+fn parse_credential_changes(
+    broker: &Broker,
+    user: &str,
+    alterations: &[Alteration<'_>],
+    ends_logins: bool,
+) -> ChangeSet {
     let mut seen = BTreeSet::new();
     let mut changes = Vec::new();
     for alteration in alterations {
-        let hash = hash_of(broker, user, alteration).ok_or_else(|| {
-            Fault::new(ErrorCode::UnsupportedSaslMechanism, "The SCRAM mechanism is unknown.")
+        let hash = mechanism_hash(broker, user, alteration).ok_or_else(|| {
+            ApiError::new(ErrorCode::UnsupportedSaslMechanism, "The SCRAM mechanism is unknown.")
         })?;
         if !seen.insert(hash) {
-            return Err(Fault::new(
+            return Err(ApiError::new(
                 ErrorCode::DuplicateResource,
                 "The request changes a credential twice.",
             ));
@@ -108,12 +118,15 @@ fn item(broker: &Broker, user: &str, alterations: &[Alteration<'_>], ends_logins
         changes.push(Change::SetCredential { user: user.to_owned(), hash, credential });
     }
 
-    if ends_logins && alterations.iter().any(|it| it.upsertion.is_some()) {
+    if ends_logins && alterations.iter().any(|alteration| alteration.upsertion.is_some()) {
         changes.push(Change::EndLogins(user.to_owned(), broker.env().random.next_u64()));
     }
 
-    checked(broker, changes).map_err(|fault| match fault.code {
-        ErrorCode::InvalidRequest => Fault { code: ErrorCode::UnacceptableCredential, ..fault },
-        _ => fault,
+    // This API has its own error code for an invalid credential.
+    validate_changes(broker, changes).map_err(|api_error| match api_error.code {
+        ErrorCode::InvalidRequest => {
+            ApiError { code: ErrorCode::UnacceptableCredential, ..api_error }
+        }
+        _ => api_error,
     })
 }

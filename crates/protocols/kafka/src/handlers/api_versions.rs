@@ -1,6 +1,6 @@
 //! ApiVersions (18), versions 0 to 5: what is served, and which features are on.
 //!
-//! Produce is advertised from 0 although 0 to 2 are refused: older librdkafka stops compressing
+//! Produce is advertised from 0 although 0 to 2 are rejected: older librdkafka stops compressing
 //! otherwise (KAFKA-18659). The response header is version 0 in every version.
 //!
 //! Features are named as Kafka does, which leaves out those that can only be at level 0. The Java
@@ -13,31 +13,31 @@ use wire::messages::api_versions::{
 use wire::{ApiKey, ErrorCode, Str, WALSER};
 
 use crate::dispatch::served;
-use crate::shared::Shared;
+use crate::server_state::ServerState;
 
 /// Clients of earlier versions fail if the lowest level of a supported feature is 0.
-const ZERO_SINCE: i16 = 4;
+const MIN_LEVEL_ZERO_SINCE: i16 = 4;
 
-/// The response to a valid request.
-pub(crate) fn respond(
-    shared: &Shared,
+/// Builds the ApiVersions response with the supported APIs and features. It has an error if the client's software name is invalid, or if the client expects another cluster or node.
+pub(crate) fn build_response(
+    server: &ServerState,
     version: i16,
     request: &ApiVersionsRequest,
 ) -> ApiVersionsResponse {
     if !is_valid_software_name(&request.client_software_name)
         || !is_valid_software_name(&request.client_software_version)
     {
-        return malformed();
+        return invalid_request_response();
     }
 
-    let image = shared.broker.image();
+    let image = server.broker.image();
     // A client may name the cluster and node that it means to reach, in case another node has taken over the address (KIP-1242).
     match (request.cluster_id.as_deref(), request.node_id) {
         (None, -1) => {}
-        (None, _) | (_, -1) => return malformed(),
+        (None, _) | (_, -1) => return invalid_request_response(),
         (Some(cluster), node)
-            if cluster == image.cluster_id() && node == shared.broker.node().0 => {}
-        _ => return refused(ErrorCode::RebootstrapRequired),
+            if cluster == image.cluster_id() && node == server.broker.node().0 => {}
+        _ => return error_response(ErrorCode::RebootstrapRequired),
     }
 
     let supported = Feature::ALL.into_iter().map(|feature| SupportedFeatureKey {
@@ -50,6 +50,7 @@ pub(crate) fn respond(
         max_version_level: feature.level(&image),
         min_version_level: feature.level(&image),
     });
+    // Walser's own clients learn from this pseudo-feature that the broker is Walser, and what it supports.
     let walser_feature = (&*request.client_software_name == WALSER).then(|| FinalizedFeatureKey {
         name: Str::from_static(WALSER),
         max_version_level: broker::read::STORED_SINCE,
@@ -57,9 +58,9 @@ pub(crate) fn respond(
     });
     ApiVersionsResponse {
         error_code: ErrorCode::None.number(),
-        api_keys: api_keys(),
+        api_keys: advertised_apis(),
         supported_features: supported
-            .filter(|key| key.min_version > 0 || version >= ZERO_SINCE)
+            .filter(|key| key.min_version > 0 || version >= MIN_LEVEL_ZERO_SINCE)
             .collect(),
         finalized_features: finalized
             .filter(|key| key.max_version_level > 0)
@@ -71,9 +72,11 @@ pub(crate) fn respond(
 }
 
 /// The response to an unknown version. It has version 0, and only lists ApiVersions itself.
-pub(crate) fn unsupported() -> ApiVersionsResponse {
-    let api_keys =
-        api_keys().into_iter().filter(|api| api.api_key == ApiKey::ApiVersions.number()).collect();
+pub(crate) fn unsupported_version_response() -> ApiVersionsResponse {
+    let api_keys = advertised_apis()
+        .into_iter()
+        .filter(|api| api.api_key == ApiKey::ApiVersions.number())
+        .collect();
     ApiVersionsResponse {
         error_code: ErrorCode::UnsupportedVersion.number(),
         api_keys,
@@ -82,16 +85,17 @@ pub(crate) fn unsupported() -> ApiVersionsResponse {
 }
 
 /// The response to a request that cannot be decoded or has an invalid client name.
-pub(crate) fn malformed() -> ApiVersionsResponse {
-    refused(ErrorCode::InvalidRequest)
+pub(crate) fn invalid_request_response() -> ApiVersionsResponse {
+    error_response(ErrorCode::InvalidRequest)
 }
 
-fn refused(error: ErrorCode) -> ApiVersionsResponse {
+fn error_response(error: ErrorCode) -> ApiVersionsResponse {
     ApiVersionsResponse { error_code: error.number(), ..ApiVersionsResponse::default() }
 }
 
 /// The APIs and versions to advertise to clients, sorted by key.
-fn api_keys() -> Vec<ApiVersion> {
+fn advertised_apis() -> Vec<ApiVersion> {
+    // Envelope is internal. Produce is advertised from version 0, or older librdkafka stops compressing (KAFKA-18659).
     let for_clients = served().into_iter().filter(|api| api.key != ApiKey::Envelope);
     let mut keys: Vec<ApiVersion> = for_clients
         .map(|api| ApiVersion {
@@ -106,9 +110,9 @@ fn api_keys() -> Vec<ApiVersion> {
 
 /// Whether a client's name or version is valid (KIP-511). Both are empty before version 3.
 fn is_valid_software_name(name: &str) -> bool {
-    let inside = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.');
+    let is_allowed_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.');
     name.is_empty()
-        || (name.chars().all(inside)
+        || (name.chars().all(is_allowed_char)
             && name.starts_with(|c: char| c.is_ascii_alphanumeric())
             && name.ends_with(|c: char| c.is_ascii_alphanumeric()))
 }

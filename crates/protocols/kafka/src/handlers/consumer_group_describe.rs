@@ -11,30 +11,31 @@ use wire::messages::consumer_group_describe::{
     Member, TopicPartitions,
 };
 
-use super::group_fields::text;
-use super::managed_fields::{describe, described, named_topics, texts};
-use crate::answer::Reply;
-use crate::call::Call;
+use super::group_fields::to_wire_str;
+use super::managed_fields::{describe_groups, described_group, partitions_by_topic, to_wire_strs};
+use super::permissions::AuthorizedOperations;
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// Describes each requested consumer group, with its assignor and its members.
 pub(crate) fn handle(
-    shared: &Arc<Shared>,
-    call: Call,
+    server: &Arc<ServerState>,
+    context: RequestContext,
     request: ConsumerGroupDescribeRequest,
 ) -> Reply {
-    let outcomes = describe(&shared.broker, Kind::Consumer, &request.group_ids);
-    let image = shared.broker.image();
-    let operations = request.include_authorized_operations;
+    let outcomes = describe_groups(&server.broker, Kind::Consumer, &request.group_ids);
+    let image = server.broker.image();
+    let operations = AuthorizedOperations::from_flag(request.include_authorized_operations);
     Reply::later(async move {
         let groups = outcomes.await.into_iter().map(|(group_id, outcome)| {
-            described!(group_id, outcome, operations, |group| {
-                assignor_name: text(group.assignor),
-                members: group.members.iter().map(|member| show(&image, member)).collect(),
+            described_group!(group_id, outcome, operations, |group| {
+                assignor_name: to_wire_str(group.assignor),
+                members: group.members.iter().map(|member| to_response_member(&image, member)).collect(),
             })
         });
-        call.answer(&ConsumerGroupDescribeResponse {
+        context.encode_response(&ConsumerGroupDescribeResponse {
             throttle_time_ms: 0,
             groups: groups.collect(),
         })
@@ -42,25 +43,25 @@ pub(crate) fn handle(
 }
 
 /// Converts a member's description for the response. Its type is 0 if it uses the classic protocol, and otherwise 1.
-fn show(image: &Image, member: &MemberDescription) -> Member {
+fn to_response_member(image: &Image, member: &MemberDescription) -> Member {
     let profile = &member.profile;
     Member {
-        member_id: text(&member.id),
-        instance_id: profile.instance_id.as_deref().map(text),
-        rack_id: profile.rack_id.as_deref().map(text),
+        member_id: to_wire_str(&member.id),
+        instance_id: profile.instance_id.as_deref().map(to_wire_str),
+        rack_id: profile.rack_id.as_deref().map(to_wire_str),
         member_epoch: member.epoch,
-        client_id: text(&profile.client_id),
-        client_host: text(&profile.client_host),
-        subscribed_topic_names: texts(&profile.subscription.names),
-        subscribed_topic_regex: profile.subscription.regex.as_deref().map(text),
-        assignment: assignment(image, &member.assigned),
-        target_assignment: assignment(image, &member.target),
+        client_id: to_wire_str(&profile.client_id),
+        client_host: to_wire_str(&profile.client_host),
+        subscribed_topic_names: to_wire_strs(&profile.subscription.names),
+        subscribed_topic_regex: profile.subscription.regex.as_deref().map(to_wire_str),
+        assignment: to_response_assignment(image, &member.assigned),
+        target_assignment: to_response_assignment(image, &member.target),
         member_type: i8::from(profile.classic.is_none()),
     }
 }
 
-fn assignment(image: &Image, units: &Units) -> Assignment {
+fn to_response_assignment(image: &Image, units: &Units) -> Assignment {
     let topic =
         |(topic_id, topic_name, partitions)| TopicPartitions { topic_id, topic_name, partitions };
-    Assignment { topic_partitions: named_topics(image, units).map(topic).collect() }
+    Assignment { topic_partitions: partitions_by_topic(image, units).map(topic).collect() }
 }

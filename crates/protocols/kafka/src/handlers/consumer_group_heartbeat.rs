@@ -13,53 +13,63 @@ use wire::messages::consumer_group_heartbeat::{
     Assignment, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
 };
 
-use super::managed_fields::{copies, copy, heartbeat, ms, refusal, reported, topics};
-use crate::answer::Reply;
-use crate::call::Call;
+use super::managed_fields::{
+    base_heartbeat, collect_owned, error_response_of, partitions_by_topic_id, to_arc_str,
+    to_arc_strs, to_millis,
+};
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
-/// Passes a member's heartbeat to its coordinator, and answers with its epoch and any assignment. In version 0, the broker chooses the id
-/// of a joining member that brings none.
+/// Passes a member's heartbeat to the group coordinator (KIP-848), and responds with the member's epoch and any new assignment. In version 0, the broker generates the id of a joining member that sends none.
 pub(crate) fn handle(
-    shared: &Arc<Shared>,
-    call: Call,
+    server: &Arc<ServerState>,
+    context: RequestContext,
     request: ConsumerGroupHeartbeatRequest,
 ) -> Reply {
-    let broker = shared.broker.clone();
-    let member_id = match (call.version, request.member_epoch, request.member_id.as_str()) {
+    let broker = server.broker.clone();
+    let member_id = match (context.version, request.member_epoch, request.member_id.as_str()) {
         (0, 0, "") => Str::from(Uuid::from_bytes(broker.env().random.id()).to_string()),
         _ => request.member_id.detach(),
     };
-    let units =
+    let to_owned_partitions =
         |topic: TopicPartitions| Source::Topic(topic.topic_id.into_bytes()).units(topic.partitions);
     let heartbeat = Box::new(Heartbeat {
-        instance_id: request.instance_id.as_ref().map(copy),
-        rack_id: request.rack_id.as_ref().map(copy),
+        instance_id: request.instance_id.as_ref().map(to_arc_str),
+        rack_id: request.rack_id.as_ref().map(to_arc_str),
         rebalance_timeout_ms: Some(request.rebalance_timeout_ms).filter(|ms| *ms >= 0),
-        topics: request.subscribed_topic_names.as_deref().map(copies),
-        regex: request.subscribed_topic_regex.as_ref().map(copy),
-        assignor: request.server_assignor.as_ref().map(copy),
-        owned: request.topic_partitions.map(|owned| reported(owned.into_iter().flat_map(units))),
-        ..heartbeat(&call, Kind::Consumer, &request.group_id, &member_id, request.member_epoch)
+        topics: request.subscribed_topic_names.as_deref().map(to_arc_strs),
+        regex: request.subscribed_topic_regex.as_ref().map(to_arc_str),
+        assignor: request.server_assignor.as_ref().map(to_arc_str),
+        owned: request
+            .topic_partitions
+            .map(|owned| collect_owned(owned.into_iter().flat_map(to_owned_partitions))),
+        ..base_heartbeat(
+            &context,
+            Kind::Consumer,
+            &request.group_id,
+            &member_id,
+            request.member_epoch,
+        )
     });
 
     Reply::later(async move {
-        call.answer(&match broker.drivers().group_heartbeat(heartbeat).await {
+        context.encode_response(&match broker.drivers().group_heartbeat(heartbeat).await {
             Ok(accepted) => ConsumerGroupHeartbeatResponse {
                 member_id: Some(member_id),
                 member_epoch: accepted.epoch,
-                heartbeat_interval_ms: ms(accepted.interval),
-                assignment: accepted.assignment.as_ref().map(assignment),
+                heartbeat_interval_ms: to_millis(accepted.interval),
+                assignment: accepted.assignment.as_ref().map(to_response_assignment),
                 ..ConsumerGroupHeartbeatResponse::default()
             },
-            Err(refused) => refusal!(ConsumerGroupHeartbeatResponse, refused),
+            Err(rejection) => error_response_of!(ConsumerGroupHeartbeatResponse, rejection),
         })
     })
 }
 
-fn assignment(units: &Units) -> Assignment {
-    let topics =
-        topics(units).map(|(topic_id, partitions)| TopicPartitions { topic_id, partitions });
+fn to_response_assignment(units: &Units) -> Assignment {
+    let topics = partitions_by_topic_id(units)
+        .map(|(topic_id, partitions)| TopicPartitions { topic_id, partitions });
     Assignment { topic_partitions: topics.collect() }
 }

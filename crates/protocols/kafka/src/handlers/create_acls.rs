@@ -5,43 +5,51 @@ use std::sync::Arc;
 use broker::access::{Acl, AclFilter, Change, NameFilter};
 use wire::messages::create_acls::{AclCreationResult, CreateAclsRequest, CreateAclsResponse};
 
-use super::policy_fields::{change, check_enforced, filter};
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::errors::Fault;
-use crate::shared::Shared;
+use super::policy_fields::{apply_change_sets, ensure_authorization_enabled, parse_acl_filter};
+use crate::errors::ApiError;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// Adds the requested ACLs, with one result for each.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreateAclsRequest) -> Reply {
-    let broker = shared.broker.clone();
-    let items = request.creations.iter().map(|creation| {
-        check_enforced(&broker)?;
-        let numbers = [
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: CreateAclsRequest,
+) -> Reply {
+    let broker = server.broker.clone();
+    let change_sets = request.creations.iter().map(|creation| {
+        ensure_authorization_enabled(&broker)?;
+        let enum_fields = [
             creation.resource_type,
             creation.resource_pattern_type,
             creation.operation,
             creation.permission_type,
         ];
-        let acl = exact(filter(
-            numbers,
+        // An ACL has the same fields as a filter, so parse it as one and then reject wildcards.
+        let acl = to_exact_acl(parse_acl_filter(
+            enum_fields,
             [&creation.resource_name, &creation.principal, &creation.host].map(Some),
         )?);
         Ok(vec![Change::AddAcl(
-            acl.ok_or_else(|| Fault::invalid_request("ANY and MATCH are only for filters."))?,
+            acl.ok_or_else(|| ApiError::invalid_request("ANY and MATCH are only for filters."))?,
         )])
     });
 
-    let items = items.collect();
+    let change_sets = change_sets.collect();
     Reply::later(async move {
-        let results = change(&broker, &call, items).await.into_iter();
+        let results = apply_change_sets(&broker, &context, change_sets).await.into_iter();
         let results = results
             .map(|(error_code, error_message)| AclCreationResult { error_code, error_message });
-        call.answer(&CreateAclsResponse { results: results.collect(), ..Default::default() })
+        context.encode_response(&CreateAclsResponse {
+            results: results.collect(),
+            ..Default::default()
+        })
     })
 }
 
 /// Converts a filter that has an exact value in every field into the ACL that it selects. `None` for any other filter.
-fn exact(filter: AclFilter) -> Option<Acl> {
+fn to_exact_acl(filter: AclFilter) -> Option<Acl> {
     Some(Acl {
         kind: filter.kind?,
         name: filter.name?,

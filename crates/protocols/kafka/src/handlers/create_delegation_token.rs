@@ -7,44 +7,44 @@ use wire::messages::create_delegation_token::{
     CreateDelegationTokenRequest, CreateDelegationTokenResponse,
 };
 
-use super::policy_fields::split;
-use crate::answer::Reply;
-use crate::call::Call;
+use super::policy_fields::split_principal;
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// The first version that tells the requester from the owner.
 pub(super) const REQUESTER_SINCE: i16 = 3;
 
-/// Creates a delegation token, and answers with its id, its times and its secret.
+/// Creates a delegation token, and responds with its id, its timestamps and its HMAC.
 pub(crate) fn handle(
-    shared: &Arc<Shared>,
-    call: Call,
+    server: &Arc<ServerState>,
+    context: RequestContext,
     request: CreateDelegationTokenRequest,
 ) -> Reply {
-    let broker = shared.broker.clone();
-    let caller = call.caller(&shared.broker);
-    let owner = owner(&request, &caller);
+    let broker = server.broker.clone();
+    let caller = context.caller(&server.broker);
+    let owner = token_owner(&request, &caller);
     let renewers = request
         .renewers
         .iter()
-        .map(|it| format!("{}:{}", it.principal_type, it.principal_name))
+        .map(|renewer| format!("{}:{}", renewer.principal_type, renewer.principal_name))
         .collect();
     let lifetime_ms = Some(request.max_lifetime_ms).filter(|ms| *ms > 0);
     Reply::later(async move {
         let created = broker.accounts().create_token(&caller, owner, renewers, lifetime_ms).await;
         let mut response = CreateDelegationTokenResponse {
-            error_code: created.code().number(),
+            error_code: created.error_code().number(),
             ..Default::default()
         };
 
         if let Ok((token, secret)) = created {
-            (response.principal_type, response.principal_name) = split(&token.owner);
-            if call.version >= REQUESTER_SINCE {
+            (response.principal_type, response.principal_name) = split_principal(&token.owner);
+            if context.version >= REQUESTER_SINCE {
                 (
                     response.token_requester_principal_type,
                     response.token_requester_principal_name,
-                ) = split(&token.requester);
+                ) = split_principal(&token.requester);
             }
             response.issue_timestamp_ms = token.issued_ms;
             response.expiry_timestamp_ms = token.expires_ms;
@@ -52,12 +52,12 @@ pub(crate) fn handle(
             response.token_id = token.id.into();
             response.hmac = secret.expose().to_vec().into();
         }
-        call.answer(&response)
+        context.encode_response(&response)
     })
 }
 
-/// The principal that the token is for.
-pub(crate) fn owner(request: &CreateDelegationTokenRequest, caller: &Caller) -> String {
+/// The principal that the token is for: the one that the request names, or else the caller.
+pub(crate) fn token_owner(request: &CreateDelegationTokenRequest, caller: &Caller) -> String {
     match request.owner_principal_name.as_deref() {
         None | Some("") => caller.principal().to_owned(),
         Some(name) => {

@@ -18,10 +18,10 @@ use wire::messages::create_topics::{
 };
 use wire::{ErrorCode, Str};
 
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::errors::Fault;
-use crate::shared::Shared;
+use crate::errors::ApiError;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// The first version whose response has the partition count, replication factor and settings of a topic.
 const DETAILS_SINCE: i16 = 5;
@@ -30,7 +30,11 @@ const DETAILS_SINCE: i16 = 5;
 const METADATA_TOPIC: &str = "__cluster_metadata";
 
 /// Creates each requested topic, or only validates it. Each topic has its own result.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreateTopicsRequest) -> Reply {
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: CreateTopicsRequest,
+) -> Reply {
     let mut seen = HashSet::new();
     let names = request.topics.iter().map(|topic| &topic.name);
     let duplicates: HashSet<&Str> = names.filter(|name| !seen.insert(*name)).collect();
@@ -40,109 +44,114 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreateTopicsRequ
         if duplicates.contains(&topic.name) {
             continue;
         }
-        let checked = match shared.broker.replicas().check_new_name(&topic.name) {
+        let parsed = match server.broker.replicas().check_new_name(&topic.name) {
             // Nobody may create it, and the controller has no topic of this name.
-            _ if topic.name == METADATA_TOPIC => Err(Fault::invalid_request(format!(
+            _ if topic.name == METADATA_TOPIC => Err(ApiError::invalid_request(format!(
                 "Creation of internal topic {METADATA_TOPIC} is prohibited."
             ))),
-            Ok(()) => to_request(topic),
-            Err(refusal) => Err(Fault::of(&refusal)),
+            Ok(()) => parse_topic(topic),
+            Err(error) => Err(ApiError::from_error(&error)),
         };
-        match checked {
+        match parsed {
             Ok(topic) => to_create.push(topic),
-            Err(fault) => results.push(refused(topic.name.detach(), fault)),
+            Err(api_error) => results.push(error_result(topic.name.detach(), api_error)),
         }
     }
 
     for name in duplicates {
-        let fault = Fault::invalid_request("Duplicate topic name.");
-        results.push(refused(name.detach(), fault));
+        let api_error = ApiError::invalid_request("Duplicate topic name.");
+        results.push(error_result(name.detach(), api_error));
     }
 
-    let broker = shared.broker.clone();
+    let broker = server.broker.clone();
     let mode = Mode::of_flag(request.validate_only);
     Reply::later(async move {
-        let asked: Vec<_> =
+        let names_and_configs: Vec<_> =
             to_create.iter().map(|topic| (topic.name.clone(), topic.configs.clone())).collect();
-        let outcomes = call.execute(&broker, to_create, mode).await;
+        let outcomes = context.execute_admin(&broker, to_create, mode).await;
         let config = broker.config();
-        for ((name, overrides), outcome) in asked.into_iter().zip(outcomes) {
+        for ((name, overrides), outcome) in names_and_configs.into_iter().zip(outcomes) {
             results.push(match outcome {
-                Ok(created) if call.version >= DETAILS_SINCE => {
-                    with_details(&created, &overrides, &config)
+                Ok(created) if context.version >= DETAILS_SINCE => {
+                    detailed_result(&created, &overrides, &config)
                 }
                 Ok(created) => CreatableTopicResult {
                     name: Str::from(created.name),
                     ..CreatableTopicResult::default()
                 },
-                Err(refusal) => refused(Str::from(name), Fault::of(&refusal)),
+                Err(error) => error_result(Str::from(name), ApiError::from_error(&error)),
             });
         }
-        call.answer(&CreateTopicsResponse { topics: results, ..CreateTopicsResponse::default() })
+        context.encode_response(&CreateTopicsResponse {
+            topics: results,
+            ..CreateTopicsResponse::default()
+        })
     })
 }
 
 /// Converts one topic of the request for the controller. Fails if a setting has no value, or if the assignments are invalid.
-fn to_request(topic: &CreatableTopic) -> Result<CreateTopic, Fault> {
+fn parse_topic(topic: &CreatableTopic) -> Result<CreateTopic, ApiError> {
     let mut configs = BTreeMap::new();
-    let mut valueless = Vec::new();
+    let mut null_keys = Vec::new();
     for config in &topic.configs {
         match &config.value {
             Some(value) => {
                 configs.insert(config.name.to_string(), value.to_string());
             }
-            None => valueless.push(config.name.as_str()),
+            None => null_keys.push(config.name.as_str()),
         }
     }
 
-    if !valueless.is_empty() {
+    if !null_keys.is_empty() {
         let message =
-            format!("Null value not supported for topic configs: {}", valueless.join(","));
-        return Err(Fault::new(ErrorCode::InvalidConfig, message));
+            format!("Null value not supported for topic configs: {}", null_keys.join(","));
+        return Err(ApiError::new(ErrorCode::InvalidConfig, message));
     }
 
     Ok(CreateTopic {
         name: topic.name.to_string(),
         partitions: (topic.num_partitions != -1).then_some(topic.num_partitions),
         replication_factor: (topic.replication_factor != -1).then_some(topic.replication_factor),
-        assignments: assignments(topic)?,
+        assignments: parse_assignments(topic)?,
         configs,
     })
 }
 
 /// The manually assigned replicas of each partition. Fails if the request also gives counts, or names a partition twice.
-fn assignments(topic: &CreatableTopic) -> Result<BTreeMap<i32, Vec<i32>>, Fault> {
+fn parse_assignments(topic: &CreatableTopic) -> Result<BTreeMap<i32, Vec<i32>>, ApiError> {
     let mut by_partition = BTreeMap::new();
     if topic.assignments.is_empty() {
         return Ok(by_partition);
     }
 
-    let not_left_open = |what: &str| {
-        Err(Fault::invalid_request(format!(
-            "A manual partition assignment was specified, but {what} was not set to -1."
+    let conflict_error = |field: &str| {
+        Err(ApiError::invalid_request(format!(
+            "A manual partition assignment was specified, but {field} was not set to -1."
         )))
     };
     if topic.replication_factor != -1 {
-        return not_left_open("replication factor");
+        return conflict_error("replication factor");
     }
     if topic.num_partitions != -1 {
-        return not_left_open("numPartitions");
+        return conflict_error("numPartitions");
     }
 
     for assignment in &topic.assignments {
-        let number = assignment.partition_index;
-        if by_partition.insert(number, assignment.broker_ids.clone()).is_some() {
-            return Err(Fault::new(
+        let partition_index = assignment.partition_index;
+        if by_partition.insert(partition_index, assignment.broker_ids.clone()).is_some() {
+            return Err(ApiError::new(
                 ErrorCode::InvalidReplicaAssignment,
-                format!("Found multiple manual partition assignments for partition {number}"),
+                format!(
+                    "Found multiple manual partition assignments for partition {partition_index}"
+                ),
             ));
         }
     }
     Ok(by_partition)
 }
 
-/// The result for a created topic in versions from 5, with its size and its effective settings.
-fn with_details(
+/// The result for a created topic from version 5 on, with its partition count, replication factor and effective configs (KIP-525).
+fn detailed_result(
     created: &CreatedTopic,
     overrides: &BTreeMap<String, String>,
     config: &BrokerConfig,
@@ -165,8 +174,8 @@ fn with_details(
     }
 }
 
-fn refused(name: Str, fault: Fault) -> CreatableTopicResult {
-    let (error_code, error_message) = Fault::fields(Err(fault));
+fn error_result(name: Str, api_error: ApiError) -> CreatableTopicResult {
+    let (error_code, error_message) = ApiError::response_fields(Err(api_error));
     CreatableTopicResult {
         name,
         error_code,

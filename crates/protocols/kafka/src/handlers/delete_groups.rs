@@ -12,17 +12,21 @@ use wire::messages::delete_groups::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse,
 };
 
-use crate::answer::Reply;
-use crate::call::Call;
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// Deletes each requested group. A group that is named twice gets one result.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DeleteGroupsRequest) -> Reply {
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: DeleteGroupsRequest,
+) -> Reply {
     let mut seen = HashSet::new();
     let names = request.groups_names.iter().filter(|name| seen.insert(name.as_str()));
     let names: Vec<String> = names.map(|name| name.to_string()).collect();
-    let broker = shared.broker.clone();
+    let broker = server.broker.clone();
     Reply::later(async move {
         let mut results = Vec::with_capacity(names.len());
         for group_id in names {
@@ -30,10 +34,11 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DeleteGroupsRequ
             let outcome = broker.drivers().delete_group(group_id).await;
             results.push(DeletableGroupResult {
                 group_id: name,
-                error_code: outcome.code().number(),
+                error_code: outcome.error_code().number(),
                 error_message: outcome.err().map(|error| error.to_string().into()),
             });
         }
-        call.answer(&DeleteGroupsResponse { results, ..DeleteGroupsResponse::default() })
+        context
+            .encode_response(&DeleteGroupsResponse { results, ..DeleteGroupsResponse::default() })
     })
 }

@@ -17,73 +17,87 @@ use wire::messages::delete_records::{
     DeleteRecordsResponse, DeleteRecordsTopicResult,
 };
 
-use crate::answer::Reply;
-use crate::call::Call;
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// The offset in a request that means the high watermark.
 const HIGH_WATERMARK: i64 = -1;
 
-/// Deletes the requested records on a thread that may block, and answers with the new log start offsets.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, mut request: DeleteRecordsRequest) -> Reply {
+/// Deletes the requested records on a thread that may block, and responds with the new log start offsets.
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    mut request: DeleteRecordsRequest,
+) -> Reply {
     for topic in &mut request.topics {
         topic.name = topic.name.detach();
     }
-    let broker = shared.broker.clone();
+    let broker = server.broker.clone();
     Reply::later(async move {
         // Each partition costs a write to the disk and perhaps a sync.
-        let deleted = env::blocking(move || delete(&broker, request)).await;
+        let deleted = env::blocking(move || delete_all_partitions(&broker, request)).await;
         match deleted {
-            Ok(response) => call.answer(&response),
+            Ok(response) => context.encode_response(&response),
             Err(error) => std::panic::resume_unwind(error.into_panic()),
         }
     })
 }
 
 /// Deletes the records of every requested partition, and builds the response. Blocks on the disk.
-fn delete(broker: &Broker, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
-    let topics = request.topics.into_iter().map(|asked| {
-        let topic = broker.topic(TopicRef::Name(&asked.name));
-        let partitions = asked.partitions.iter().map(|partition| match &topic {
-            Ok(topic) if topic.internal => answer(partition, Err(ErrorCode::InvalidTopicException)),
+fn delete_all_partitions(broker: &Broker, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
+    let topics = request.topics.into_iter().map(|requested_topic| {
+        let topic = broker.topic(TopicRef::Name(&requested_topic.name));
+        let partitions = requested_topic.partitions.iter().map(|partition| match &topic {
+            Ok(topic) if topic.internal => {
+                partition_result(partition, Err(ErrorCode::InvalidTopicException))
+            }
             Ok(topic) => {
                 let cleanup = topic.config().log.cleanup;
-                let deletable = cleanup.delete || !cleanup.compact;
-                let found = topic.partition(partition.partition_index);
-                answer(partition, delete_from(broker, found, deletable, partition.offset))
+                let policy_allows_delete = cleanup.delete || !cleanup.compact;
+                let replica = topic.partition(partition.partition_index);
+                partition_result(
+                    partition,
+                    delete_partition_records(
+                        broker,
+                        replica,
+                        policy_allows_delete,
+                        partition.offset,
+                    ),
+                )
             }
-            Err(error) => answer(partition, Err(error.code())),
+            Err(error) => partition_result(partition, Err(error.error_code())),
         });
         let partitions = partitions.collect();
-        DeleteRecordsTopicResult { name: asked.name, partitions }
+        DeleteRecordsTopicResult { name: requested_topic.name, partitions }
     });
     DeleteRecordsResponse { topics: topics.collect(), ..DeleteRecordsResponse::default() }
 }
 
-/// Deletes a partition's records below `offset`, and returns the new log start offset. `deletable` says whether the topic's
-/// cleanup policy allows that.
-fn delete_from(
+/// Deletes a partition's records below `offset`, and returns the new log start offset. Fails unless `policy_allows_delete`, which comes from the topic's `cleanup.policy`.
+fn delete_partition_records(
     broker: &Broker,
     partition: Result<Arc<Partition>, PartitionError>,
-    deletable: bool,
+    policy_allows_delete: bool,
     offset: i64,
 ) -> Result<Offset, ErrorCode> {
-    let partition = partition.map_err(|error| error.code())?;
-    let before = (offset != HIGH_WATERMARK).then_some(Offset(offset));
+    let partition = partition.map_err(|error| error.error_code())?;
+    let before_offset = (offset != HIGH_WATERMARK).then_some(Offset(offset));
+    // The service for delayed delivery goes first, as it may object to deleting records that it has not delivered yet.
     broker
         .drivers()
         .delays
-        .delete_records(&partition, deletable, before)
-        .map_err(|refusal| refusal.code())
+        .delete_records(&partition, policy_allows_delete, before_offset)
+        .map_err(|error| error.error_code())
 }
 
-fn answer(
-    asked: &DeleteRecordsPartition,
+fn partition_result(
+    requested: &DeleteRecordsPartition,
     outcome: Result<Offset, ErrorCode>,
 ) -> DeleteRecordsPartitionResult {
     DeleteRecordsPartitionResult {
-        partition_index: asked.partition_index,
+        partition_index: requested.partition_index,
         low_watermark: outcome.map_or(-1, |start| start.0),
         error_code: outcome.err().unwrap_or(ErrorCode::None).number(),
     }

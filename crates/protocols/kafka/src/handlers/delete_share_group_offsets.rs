@@ -10,21 +10,21 @@ use wire::messages::delete_share_group_offsets::{
     DeleteShareGroupOffsetsResponseTopic as Topic,
 };
 
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::errors::Fault;
-use crate::shared::Shared;
+use crate::errors::ApiError;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// Deletes a share group's state for the requested topics.
 pub(crate) fn handle(
-    shared: &Arc<Shared>,
-    call: Call,
+    server: &Arc<ServerState>,
+    context: RequestContext,
     request: DeleteShareGroupOffsetsRequest,
 ) -> Reply {
-    let broker = shared.broker.clone();
+    let broker = server.broker.clone();
     let group = request.group_id.detach();
     let names: BTreeSet<String> =
-        request.topics.iter().map(|it| it.topic_name.to_string()).collect();
+        request.topics.iter().map(|topic| topic.topic_name.to_string()).collect();
     Reply::later(async move {
         let mut response = DeleteShareGroupOffsetsResponse::default();
         match broker.queues().delete_queues(&group, |name| names.contains(name)).await {
@@ -33,23 +33,27 @@ pub(crate) fn handle(
                     deleted.iter().map(|topic| (&*topic.name, topic.id)).collect();
                 response
                     .responses
-                    .extend(names.iter().map(|name| topic(name, ids.get(&**name).copied())));
+                    .extend(names.iter().map(|name| topic_result(name, ids.get(&**name).copied())));
             }
             Err(error) => {
                 (response.error_code, response.error_message) =
-                    Fault::fields(Err(Fault::of(&error)));
+                    ApiError::response_fields(Err(ApiError::from_error(&error)));
             }
         }
-        call.answer(&response)
+        context.encode_response(&response)
     })
 }
 
-/// The result for one topic. `deleted` is its id, or `None` if the group had no offsets for it.
-fn topic(name: &str, deleted: Option<[u8; 16]>) -> Topic {
-    let unknown = || {
-        Fault::new(ErrorCode::UnknownTopicOrPartition, "The group has no offsets for this topic.")
+/// The result for one topic. `deleted_topic_id` is `None` if the group had no offsets for it.
+fn topic_result(name: &str, deleted_topic_id: Option<[u8; 16]>) -> Topic {
+    let no_offsets_error = || {
+        ApiError::new(
+            ErrorCode::UnknownTopicOrPartition,
+            "The group has no offsets for this topic.",
+        )
     };
-    let (error_code, error_message) = Fault::fields(deleted.map(drop).ok_or_else(unknown));
-    let topic_id = Uuid::from_bytes(deleted.unwrap_or_default());
+    let (error_code, error_message) =
+        ApiError::response_fields(deleted_topic_id.map(drop).ok_or_else(no_offsets_error));
+    let topic_id = Uuid::from_bytes(deleted_topic_id.unwrap_or_default());
     Topic { topic_name: name.into(), topic_id, error_code, error_message }
 }

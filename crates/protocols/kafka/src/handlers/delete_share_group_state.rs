@@ -10,10 +10,12 @@ use wire::messages::delete_share_group_state::{
 
 super::share_state::handler!(Delete: DeleteShareGroupStateRequest => DeleteShareGroupStateResponse, DeleteStateResult);
 
-fn asked(queue: QueueState, _: &PartitionData) -> Option<QueueState> {
-    Some(queue)
+/// Copies what this API sets from a partition of the request into the blank `state`. `None` if it is invalid.
+fn parse_partition(state: QueueState, _: &PartitionData) -> Option<QueueState> {
+    Some(state)
 }
 
-fn result(_: &QueueState) -> PartitionResult {
+/// The fields of the response that come from the stored state of a share partition.
+fn to_partition_result(_: &QueueState) -> PartitionResult {
     PartitionResult::default()
 }

@@ -16,16 +16,16 @@ use wire::messages::delete_topics::{
 };
 use wire::{ErrorCode, Str};
 
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::errors::Fault;
-use crate::shared::Shared;
+use crate::errors::ApiError;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// First version that names topics in a struct, by name or id.
-const STATES_SINCE: i16 = 6;
+const TOPIC_IDS_SINCE: i16 = 6;
 
 /// The first version that knows `TopicDeletionDisabled`.
-const DISABLED_SINCE: i16 = 3;
+const DELETION_DISABLED_ERROR_SINCE: i16 = 3;
 
 /// How a request names a topic.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -36,27 +36,33 @@ enum TopicIdentifier {
 
 /// A topic to delete, and how the client referred to it.
 struct TopicToDelete {
-    named: TopicIdentifier,
+    identifier: TopicIdentifier,
     topic: DeleteTopic,
 }
 
-/// Deletes each requested topic, or refuses them all if the broker's settings forbid deletion.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DeleteTopicsRequest) -> Reply {
+/// Deletes each requested topic, or rejects them all if `delete.topic.enable` is off.
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: DeleteTopicsRequest,
+) -> Reply {
     let mut results = Vec::new();
-    let named = named(call.version, request, &mut results);
-    if !shared.broker.config().delete_topic_enable {
-        let fault = deletion_disabled(call.version);
-        results.extend(named.into_iter().map(|named| refused(named, fault.clone())));
+    let identifiers = unique_identifiers(context.version, request, &mut results);
+    if !server.broker.config().delete_topic_enable {
+        let api_error = deletion_disabled_error(context.version);
+        results.extend(
+            identifiers.into_iter().map(|identifiers| error_result(identifiers, api_error.clone())),
+        );
         let responses = results;
         let response = DeleteTopicsResponse { responses, ..DeleteTopicsResponse::default() };
-        return Reply::Now(call.answer(&response));
+        return Reply::Now(context.encode_response(&response));
     }
 
-    let to_delete = look_up(&shared.broker.image(), named, &mut results);
-    let broker = shared.broker.clone();
+    let to_delete = resolve_topics(&server.broker.image(), identifiers, &mut results);
+    let broker = server.broker.clone();
     Reply::later(async move {
         let deletions = to_delete.iter().map(|to_delete| to_delete.topic.clone()).collect();
-        let outcomes = call.execute(&broker, deletions, Mode::Apply).await;
+        let outcomes = context.execute_admin(&broker, deletions, Mode::Apply).await;
         for (to_delete, outcome) in to_delete.into_iter().zip(outcomes) {
             results.push(match outcome {
                 Ok(()) => DeletableTopicResult {
@@ -64,117 +70,128 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DeleteTopicsRequ
                     topic_id: to_delete.topic.id.0,
                     ..DeletableTopicResult::default()
                 },
-                Err(refusal) => {
-                    let fault = match Fault::of(&refusal) {
+                Err(error) => {
+                    let api_error = match ApiError::from_error(&error) {
                         // Somebody else deleted it meanwhile.
-                        Fault { code: ErrorCode::UnknownTopicId, .. } => unknown(&to_delete.named),
-                        fault => fault,
+                        ApiError { code: ErrorCode::UnknownTopicId, .. } => {
+                            unknown_topic_error(&to_delete.identifier)
+                        }
+                        api_error => api_error,
                     };
-                    refused(to_delete.named, fault)
+                    error_result(to_delete.identifier, api_error)
                 }
             });
         }
 
         let responses = results;
-        call.answer(&DeleteTopicsResponse { responses, ..DeleteTopicsResponse::default() })
+        context
+            .encode_response(&DeleteTopicsResponse { responses, ..DeleteTopicsResponse::default() })
     })
 }
 
 /// Returns the topic names and ids that occur exactly once in the request. Adds errors to `results` for duplicates, and for
 /// entries that have both a name and an id, or neither.
-fn named(
+fn unique_identifiers(
     version: i16,
     request: DeleteTopicsRequest,
     results: &mut Vec<DeletableTopicResult>,
 ) -> Vec<TopicIdentifier> {
-    let mut all = Vec::new();
-    if version < STATES_SINCE {
-        all.extend(request.topic_names.iter().map(|name| TopicIdentifier::Name(name.detach())));
+    let mut identifiers = Vec::new();
+    if version < TOPIC_IDS_SINCE {
+        identifiers
+            .extend(request.topic_names.iter().map(|name| TopicIdentifier::Name(name.detach())));
     }
 
     for topic in request.topics {
         match topic.name {
             None if topic.topic_id.is_nil() => {
-                let fault = Fault::invalid_request("Neither topic name nor id were specified.");
-                results.push(refused(TopicIdentifier::Id(Uuid::nil()), fault));
+                let api_error =
+                    ApiError::invalid_request("Neither topic name nor id were specified.");
+                results.push(error_result(TopicIdentifier::Id(Uuid::nil()), api_error));
             }
-            None => all.push(TopicIdentifier::Id(topic.topic_id)),
-            Some(name) if topic.topic_id.is_nil() => all.push(TopicIdentifier::Name(name.detach())),
+            None => identifiers.push(TopicIdentifier::Id(topic.topic_id)),
+            Some(name) if topic.topic_id.is_nil() => {
+                identifiers.push(TopicIdentifier::Name(name.detach()));
+            }
             Some(name) => {
                 let message = "You may not specify both topic name and topic id.";
-                let mut both =
-                    refused(TopicIdentifier::Name(name.detach()), Fault::invalid_request(message));
-                both.topic_id = topic.topic_id;
-                results.push(both);
+                let mut result = error_result(
+                    TopicIdentifier::Name(name.detach()),
+                    ApiError::invalid_request(message),
+                );
+                result.topic_id = topic.topic_id;
+                results.push(result);
             }
         }
     }
 
     let mut seen = HashSet::new();
     let duplicates: HashSet<TopicIdentifier> =
-        all.iter().filter(|named| !seen.insert(*named)).cloned().collect();
-    all.retain(|named| !duplicates.contains(named));
-    for named in duplicates {
-        let message = match named {
+        identifiers.iter().filter(|identifier| !seen.insert(*identifier)).cloned().collect();
+    identifiers.retain(|identifier| !duplicates.contains(identifier));
+    for identifier in duplicates {
+        let message = match identifier {
             TopicIdentifier::Name(_) => "Duplicate topic name.",
             TopicIdentifier::Id(_) => "Duplicate topic id.",
         };
-        results.push(refused(named, Fault::invalid_request(message)));
+        results.push(error_result(identifier, ApiError::invalid_request(message)));
     }
-    all
+    identifiers
 }
 
 /// Resolves names and ids to existing topics. Adds errors to `results` for unknown topics, and for a second reference to a topic.
-fn look_up(
+fn resolve_topics(
     image: &Image,
-    named: Vec<TopicIdentifier>,
+    identifiers: Vec<TopicIdentifier>,
     results: &mut Vec<DeletableTopicResult>,
 ) -> Vec<TopicToDelete> {
-    let mut to_delete: Vec<TopicToDelete> = Vec::with_capacity(named.len());
+    let mut to_delete: Vec<TopicToDelete> = Vec::with_capacity(identifiers.len());
     let mut ids = HashSet::new();
-    for named in named {
-        let topic = match &named {
+    for identifier in identifiers {
+        let topic = match &identifier {
             TopicIdentifier::Name(name) => image.topic(name),
             TopicIdentifier::Id(id) => image.topic_by_id(TopicId(*id)),
         };
         match topic.map(|topic| DeleteTopic { name: topic.name.to_string(), id: topic.id }) {
             None => {
-                let fault = unknown(&named);
-                results.push(refused(named, fault));
+                let api_error = unknown_topic_error(&identifier);
+                results.push(error_result(identifier, api_error));
             }
-            Some(topic) if ids.insert(topic.id) => to_delete.push(TopicToDelete { named, topic }),
+            Some(topic) if ids.insert(topic.id) => {
+                to_delete.push(TopicToDelete { identifier, topic });
+            }
             Some(_) => {
                 let message = "The provided topic name maps to an ID that was already supplied.";
-                results.push(refused(named, Fault::invalid_request(message)));
+                results.push(error_result(identifier, ApiError::invalid_request(message)));
             }
         }
     }
     to_delete
 }
 
-fn unknown(named: &TopicIdentifier) -> Fault {
-    match named {
-        TopicIdentifier::Name(_) => Fault::new(
+fn unknown_topic_error(identifier: &TopicIdentifier) -> ApiError {
+    match identifier {
+        TopicIdentifier::Name(_) => ApiError::new(
             ErrorCode::UnknownTopicOrPartition,
             "This server does not host this topic-partition.",
         ),
         TopicIdentifier::Id(_) => {
-            Fault::new(ErrorCode::UnknownTopicId, "This server does not host this topic ID.")
+            ApiError::new(ErrorCode::UnknownTopicId, "This server does not host this topic ID.")
         }
     }
 }
 
-fn deletion_disabled(version: i16) -> Fault {
-    if version < DISABLED_SINCE {
+fn deletion_disabled_error(version: i16) -> ApiError {
+    if version < DELETION_DISABLED_ERROR_SINCE {
         let message = "This version does not support topic deletion being disabled.";
-        return Fault::invalid_request(message);
+        return ApiError::invalid_request(message);
     }
-    Fault::new(ErrorCode::TopicDeletionDisabled, "Topic deletion is disabled.")
+    ApiError::new(ErrorCode::TopicDeletionDisabled, "Topic deletion is disabled.")
 }
 
-fn refused(named: TopicIdentifier, fault: Fault) -> DeletableTopicResult {
-    let (error_code, error_message) = Fault::fields(Err(fault));
-    let (name, topic_id) = match named {
+fn error_result(identifier: TopicIdentifier, api_error: ApiError) -> DeletableTopicResult {
+    let (error_code, error_message) = ApiError::response_fields(Err(api_error));
+    let (name, topic_id) = match identifier {
         TopicIdentifier::Name(name) => (Some(name), Uuid::nil()),
         TopicIdentifier::Id(id) => (None, id),
     };

@@ -7,31 +7,47 @@ use wire::messages::describe_acls::{
     AclDescription, DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse,
 };
 
-use super::policy_fields::{check_enforced, filter, types};
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::errors::Fault;
-use crate::shared::Shared;
+use super::policy_fields::{
+    ensure_authorization_enabled, parse_acl_filter, pattern_and_permission_types,
+};
+use crate::errors::ApiError;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeAclsRequest) -> Reply {
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: DescribeAclsRequest,
+) -> Reply {
     let mut response = DescribeAclsResponse::default();
-    let found = find(&shared.broker, &request).map(|found| response.resources = found);
-    (response.error_code, response.error_message) = Fault::fields(found);
-    Reply::Now(call.answer(&response))
+    let outcome = find_matching_acls(&server.broker, &request)
+        .map(|resources| response.resources = resources);
+    (response.error_code, response.error_message) = ApiError::response_fields(outcome);
+    Reply::Now(context.encode_response(&response))
 }
 
 /// Lists the ACLs that the request's filter selects, grouped by resource pattern.
-fn find(broker: &Broker, it: &DescribeAclsRequest) -> Result<Vec<DescribeAclsResource>, Fault> {
-    check_enforced(broker)?;
-    let filter = filter(
-        [it.resource_type_filter, it.pattern_type_filter, it.operation, it.permission_type],
-        [&it.resource_name_filter, &it.principal_filter, &it.host_filter].map(Option::as_ref),
+fn find_matching_acls(
+    broker: &Broker,
+    request: &DescribeAclsRequest,
+) -> Result<Vec<DescribeAclsResource>, ApiError> {
+    ensure_authorization_enabled(broker)?;
+    let filter = parse_acl_filter(
+        [
+            request.resource_type_filter,
+            request.pattern_type_filter,
+            request.operation,
+            request.permission_type,
+        ],
+        [&request.resource_name_filter, &request.principal_filter, &request.host_filter]
+            .map(Option::as_ref),
     )?;
 
     let mut resources: Vec<DescribeAclsResource> = Vec::new();
     for acl in broker.guard().policy().acls().iter().filter(|acl| filter.selects(acl)) {
         let resource_type = acl.kind.number();
-        let (pattern_type, permission_type) = types(acl);
+        let (pattern_type, permission_type) = pattern_and_permission_types(acl);
         let description = AclDescription {
             principal: acl.principal.as_str().into(),
             host: acl.host.as_str().into(),
@@ -40,11 +56,10 @@ fn find(broker: &Broker, it: &DescribeAclsRequest) -> Result<Vec<DescribeAclsRes
         };
 
         let pattern = (resource_type, pattern_type, acl.name.as_str());
-        match resources
-            .last_mut()
-            .filter(|it| (it.resource_type, it.pattern_type, it.resource_name.as_str()) == pattern)
-        {
-            Some(same) => same.acls.push(description),
+        match resources.last_mut().filter(|last| {
+            (last.resource_type, last.pattern_type, last.resource_name.as_str()) == pattern
+        }) {
+            Some(resource) => resource.acls.push(description),
             None => resources.push(DescribeAclsResource {
                 resource_type,
                 resource_name: acl.name.as_str().into(),

@@ -8,10 +8,10 @@ use wire::messages::describe_client_quotas::{
     EntryData, ValueData,
 };
 
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::errors::Fault;
-use crate::shared::Shared;
+use crate::errors::ApiError;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// Match types.
 const EXACT: i8 = 0;
@@ -20,39 +20,47 @@ const ANY: i8 = 2;
 
 /// Lists the quotas of the entities that match every component of the filter. A strict filter excludes entities with further parts.
 pub(crate) fn handle(
-    shared: &Arc<Shared>,
-    call: Call,
+    server: &Arc<ServerState>,
+    context: RequestContext,
     request: DescribeClientQuotasRequest,
 ) -> Reply {
     let mut response = DescribeClientQuotasResponse::default();
     let components = &request.components;
-    let is_valid = |it: &ComponentData| {
-        matches!((it.match_type, &it.r#match), (EXACT, Some(_)) | (DEFAULT | ANY, None))
+    let is_valid = |component: &ComponentData| {
+        matches!(
+            (component.match_type, &component.r#match),
+            (EXACT, Some(_)) | (DEFAULT | ANY, None)
+        )
     };
-    let named = Entity::from_parts(
-        components.iter().map(|it| (it.entity_type.as_str(), it.r#match.as_deref())),
+    let filter_entity = Entity::from_parts(
+        components
+            .iter()
+            .map(|component| (component.entity_type.as_str(), component.r#match.as_deref())),
     );
 
-    let Some(named) = named.filter(|_| components.iter().all(is_valid)) else {
-        let fault = Fault::invalid_request(
+    let Some(filter_entity) = filter_entity.filter(|_| components.iter().all(is_valid)) else {
+        let api_error = ApiError::invalid_request(
             "A filter names user, client-id or ip at most once, with a name only for an exact match.",
         );
-        (response.error_code, response.error_message) = Fault::fields(Err(fault));
-        return Reply::Now(call.answer(&response));
+        (response.error_code, response.error_message) = ApiError::response_fields(Err(api_error));
+        return Reply::Now(context.encode_response(&response));
     };
 
-    let is_any =
-        |kind: &str| components.iter().any(|it| it.entity_type == *kind && it.match_type == ANY);
+    let matches_any_name = |kind: &str| {
+        components
+            .iter()
+            .any(|component| component.entity_type == *kind && component.match_type == ANY)
+    };
     let is_selected = |entity: &Entity| {
         (!request.strict || entity.parts().count() == components.len())
-            && named.parts().all(|(kind, name)| {
+            && filter_entity.parts().all(|(kind, name)| {
                 entity.parts().any(|(part_kind, part_name)| {
-                    part_kind == kind && (part_name == name || is_any(kind))
+                    part_kind == kind && (part_name == name || matches_any_name(kind))
                 })
             })
     };
 
-    let policy = shared.broker.guard().policy();
+    let policy = server.broker.guard().policy();
     let entries =
         policy.quotas().iter().filter(|(entity, _)| is_selected(entity)).map(|(entity, rates)| {
             EntryData {
@@ -70,5 +78,5 @@ pub(crate) fn handle(
             }
         });
     response.entries = Some(entries.collect());
-    Reply::Now(call.answer(&response))
+    Reply::Now(context.encode_response(&response))
 }

@@ -12,34 +12,39 @@ use wire::messages::describe_cluster::{
 };
 use wire::{ErrorCode, Str};
 
-use super::{brokers, permissions};
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::errors::Fault;
-use crate::shared::Shared;
+use super::brokers;
+use super::permissions::{self, AuthorizedOperations};
+use crate::errors::ApiError;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// Endpoint types.
 const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
 
-/// Answers with the cluster's id, its controller, and its brokers as this listener's clients reach them.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeClusterRequest) -> Reply {
-    if let Err(fault) = check(request.endpoint_type) {
-        let (error_code, error_message) = Fault::fields(Err(fault));
-        return Reply::Now(call.answer(&DescribeClusterResponse {
+/// Responds with the cluster's id, its controller, and its brokers with their endpoints for the client's listener.
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: DescribeClusterRequest,
+) -> Reply {
+    if let Err(api_error) = check_endpoint_type(request.endpoint_type) {
+        let (error_code, error_message) = ApiError::response_fields(Err(api_error));
+        return Reply::Now(context.encode_response(&DescribeClusterResponse {
             error_code,
             error_message,
             ..DescribeClusterResponse::default()
         }));
     }
 
-    let image = shared.broker.image();
-    let shown = if request.include_fenced_brokers {
-        brokers::registered(&image, &shared.listener)
+    let image = server.broker.image();
+    let endpoints = if request.include_fenced_brokers {
+        brokers::registered(&image, &server.listener_name)
     } else {
-        brokers::alive(&image, &shared.listener)
+        brokers::alive(&image, &server.listener_name)
     };
-    let shown = shown.into_iter().map(|node| DescribeClusterBroker {
+    let endpoints = endpoints.into_iter().map(|node| DescribeClusterBroker {
         broker_id: node.id,
         host: node.host,
         port: node.port,
@@ -47,26 +52,26 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeClusterR
         is_fenced: node.fenced,
     });
 
-    let operations = request.include_cluster_authorized_operations;
-    Reply::Now(call.answer(&DescribeClusterResponse {
+    let operations = AuthorizedOperations::from_flag(request.include_cluster_authorized_operations);
+    Reply::Now(context.encode_response(&DescribeClusterResponse {
         cluster_id: Str::from(image.cluster_id()),
-        controller_id: brokers::controller(&image),
-        brokers: shown.collect(),
+        controller_id: brokers::controller_id(&image),
+        brokers: endpoints.collect(),
         cluster_authorized_operations: permissions::cluster(operations),
         ..DescribeClusterResponse::default()
     }))
 }
 
-/// Refuses every endpoint type other than that of brokers, with Kafka's messages.
-fn check(endpoint_type: i8) -> Result<(), Fault> {
+/// Rejects every endpoint type other than that of brokers (KIP-919), with Kafka's messages.
+fn check_endpoint_type(endpoint_type: i8) -> Result<(), ApiError> {
     match endpoint_type {
         BROKERS => Ok(()),
-        CONTROLLERS => Err(Fault::new(
+        CONTROLLERS => Err(ApiError::new(
             ErrorCode::MismatchedEndpointType,
             "The request was sent to an endpoint of type BROKER, but we wanted an endpoint of type \
              CONTROLLER",
         )),
-        other => Err(Fault::new(
+        other => Err(ApiError::new(
             ErrorCode::UnsupportedEndpointType,
             format!("Unsupported endpoint type {other}"),
         )),

@@ -10,41 +10,45 @@ use wire::messages::describe_delegation_token::{
 };
 
 use super::create_delegation_token::REQUESTER_SINCE;
-use super::policy_fields::split;
-use crate::answer::Reply;
-use crate::call::Call;
+use super::policy_fields::split_principal;
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// Lists the delegation tokens that the caller may see. If the request names owners, only the tokens of those principals are listed.
 pub(crate) fn handle(
-    shared: &Arc<Shared>,
-    call: Call,
+    server: &Arc<ServerState>,
+    context: RequestContext,
     request: DescribeDelegationTokenRequest,
 ) -> Reply {
-    let found = shared.broker.accounts().tokens(&call.caller(&shared.broker));
+    let visible_tokens = server.broker.accounts().tokens(&context.caller(&server.broker));
     let owners: HashSet<String> = request
         .owners
         .iter()
         .flatten()
-        .map(|it| format!("{}:{}", it.principal_type, it.principal_name))
+        .map(|owner| format!("{}:{}", owner.principal_type, owner.principal_name))
         .collect();
 
-    let is_asked = |token: &Token| {
-        request.owners.is_none() || token.principals().any(|it| owners.contains(it))
+    let is_requested = |token: &Token| {
+        request.owners.is_none() || token.principals().any(|principal| owners.contains(principal))
     };
-    let asked = found.iter().flatten().filter(|(token, _)| is_asked(token));
-    Reply::Now(call.answer(&DescribeDelegationTokenResponse {
-        error_code: found.code().number(),
-        tokens: asked.map(|(token, secret)| show(token, secret, call.version)).collect(),
-        ..Default::default()
-    }))
+    let selected = visible_tokens.iter().flatten().filter(|(token, _)| is_requested(token));
+    Reply::Now(
+        context.encode_response(&DescribeDelegationTokenResponse {
+            error_code: visible_tokens.error_code().number(),
+            tokens: selected
+                .map(|(token, secret)| to_response_token(token, secret, context.version))
+                .collect(),
+            ..Default::default()
+        }),
+    )
 }
 
 /// Converts a token and its secret for a response of this version.
-fn show(token: &Token, secret: &Secret, version: i16) -> DescribedDelegationToken {
-    let (principal_type, principal_name) = split(&token.owner);
-    let requester = split(if version >= REQUESTER_SINCE { &token.requester } else { "" });
+fn to_response_token(token: &Token, secret: &Secret, version: i16) -> DescribedDelegationToken {
+    let (principal_type, principal_name) = split_principal(&token.owner);
+    let requester = split_principal(if version >= REQUESTER_SINCE { &token.requester } else { "" });
     let renewer = |(principal_type, principal_name)| DescribedDelegationTokenRenewer {
         principal_type,
         principal_name,
@@ -59,6 +63,10 @@ fn show(token: &Token, secret: &Secret, version: i16) -> DescribedDelegationToke
         max_timestamp: token.expires_ms_max,
         token_id: token.id.as_str().into(),
         hmac: secret.expose().to_vec().into(),
-        renewers: token.renewers.iter().map(|it| renewer(split(it))).collect(),
+        renewers: token
+            .renewers
+            .iter()
+            .map(|principal| renewer(split_principal(principal)))
+            .collect(),
     }
 }

@@ -15,40 +15,48 @@ use wire::messages::describe_groups::{
 };
 use wire::{ErrorCode, Str};
 
-use super::group_fields::{bytes, text};
-use super::permissions;
-use crate::answer::Reply;
-use crate::call::Call;
+use super::group_fields::{to_wire_bytes, to_wire_str};
+use super::permissions::{self, AuthorizedOperations};
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// First version with an error for a group that does not exist.
 const NOT_FOUND_SINCE: i16 = 6;
 
 /// Asks the coordinator for the state and the members of each requested group, one group after another.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeGroupsRequest) -> Reply {
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: DescribeGroupsRequest,
+) -> Reply {
     let names: Vec<String> = request.groups.iter().map(|name| name.to_string()).collect();
-    let operations = request.include_authorized_operations;
-    let groups = shared.broker.groups().clone();
+    let operations = AuthorizedOperations::from_flag(request.include_authorized_operations);
+    let groups = server.broker.groups().clone();
     Reply::later(async move {
         let mut described = Vec::with_capacity(names.len());
         for group_id in names {
             match groups.request(GroupRequest::Describe { group_id }).await {
                 GroupReply::Describe(group) => {
-                    described.push(show(call.version, group, operations));
+                    described.push(to_response_group(context.version, group, operations));
                 }
                 other => unreachable!("a describe was answered with {other:?}"),
             }
         }
-        call.answer(&DescribeGroupsResponse {
+        context.encode_response(&DescribeGroupsResponse {
             groups: described,
             ..DescribeGroupsResponse::default()
         })
     })
 }
 
-/// Converts a group's description for a response of this version. `operations` says whether to include the authorized operations.
-fn show(version: i16, group: GroupDescription, operations: bool) -> DescribedGroup {
+/// Converts a group's description for a response of this version. A group that does not exist has the state `Dead`, and is an error only from version 6 (KIP-1043).
+fn to_response_group(
+    version: i16,
+    group: GroupDescription,
+    operations: AuthorizedOperations,
+) -> DescribedGroup {
     let (error, message) = match group.error {
         None => (ErrorCode::None, None),
         Some(GroupError::GroupIdNotFound) if version < NOT_FOUND_SINCE => (ErrorCode::None, None),
@@ -58,27 +66,28 @@ fn show(version: i16, group: GroupDescription, operations: bool) -> DescribedGro
         }
         Some(error) => {
             return DescribedGroup {
-                error_code: error.code().number(),
-                error_message: (version >= NOT_FOUND_SINCE).then(|| text(&error.to_string())),
+                error_code: error.error_code().number(),
+                error_message: (version >= NOT_FOUND_SINCE)
+                    .then(|| to_wire_str(&error.to_string())),
                 group_id: Str::from(group.group_id),
                 ..DescribedGroup::default()
             };
         }
     };
     let members = group.members.iter().map(|member| DescribedGroupMember {
-        member_id: text(&member.member_id),
-        group_instance_id: member.instance_id.as_deref().map(text),
-        client_id: text(&member.client_id),
-        client_host: text(&member.client_host),
-        member_metadata: bytes(&member.metadata),
-        member_assignment: bytes(&member.assignment),
+        member_id: to_wire_str(&member.member_id),
+        group_instance_id: member.instance_id.as_deref().map(to_wire_str),
+        client_id: to_wire_str(&member.client_id),
+        client_host: to_wire_str(&member.client_host),
+        member_metadata: to_wire_bytes(&member.metadata),
+        member_assignment: to_wire_bytes(&member.assignment),
     });
     DescribedGroup {
         error_code: error.number(),
         error_message: message,
         group_state: Str::from_static(group.state.as_str()),
-        protocol_type: text(group.protocol_type.as_deref().unwrap_or_default()),
-        protocol_data: text(group.protocol_name.as_deref().unwrap_or_default()),
+        protocol_type: to_wire_str(group.protocol_type.as_deref().unwrap_or_default()),
+        protocol_data: to_wire_str(group.protocol_name.as_deref().unwrap_or_default()),
         members: members.collect(),
         authorized_operations: permissions::group(operations),
         group_id: Str::from(group.group_id),

@@ -17,22 +17,27 @@ use wire::messages::describe_log_dirs::{
 };
 use wire::{ErrorCode, Str};
 
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
-/// Describes this node's data directories, with the requested replicas in each, or all. An offline directory gets an error.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeLogDirsRequest) -> Reply {
-    let broker = &shared.broker;
+/// Describes this broker's log directories, each with the requested replicas, or all if the topic list is null. An offline directory gets an error.
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: DescribeLogDirsRequest,
+) -> Reply {
+    let broker = &server.broker;
     let log_dirs = broker.log_dirs();
     let online = log_dirs.online().iter().map(|storage| {
         let topics = match &request.topics {
-            None => all(broker, storage),
-            Some(topics) => {
-                topics.iter().filter_map(|topic| listed(broker, storage, topic)).collect()
-            }
+            None => all_topics_in_dir(broker, storage),
+            Some(topics) => topics
+                .iter()
+                .filter_map(|topic| requested_partitions_in_dir(broker, storage, topic))
+                .collect(),
         };
-        describe(&storage.dir, topics)
+        describe_log_dir(&storage.dir, topics)
     });
 
     let offline = log_dirs.offline().iter().map(|dir| DescribeLogDirsResult {
@@ -41,11 +46,11 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeLogDirsR
         ..DescribeLogDirsResult::default()
     });
     let results = online.chain(offline).collect();
-    Reply::Now(call.answer(&DescribeLogDirsResponse { results, ..Default::default() }))
+    Reply::Now(context.encode_response(&DescribeLogDirsResponse { results, ..Default::default() }))
 }
 
 /// The result for one log directory, with its total and free space. It has an error if the directory has failed.
-fn describe(dir: &LogDir, topics: Vec<DescribeLogDirsTopic>) -> DescribeLogDirsResult {
+fn describe_log_dir(dir: &LogDir, topics: Vec<DescribeLogDirsTopic>) -> DescribeLogDirsResult {
     let size = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
     let (mut error, total_bytes, usable_bytes) = match dir.space() {
         Ok(space) => (ErrorCode::None, size(space.total), size(space.available)),
@@ -54,6 +59,7 @@ fn describe(dir: &LogDir, topics: Vec<DescribeLogDirsTopic>) -> DescribeLogDirsR
             (ErrorCode::KafkaStorageError, -1, -1)
         }
     };
+    // A directory is fenced after an I/O error.
     if dir.fenced().is_some() {
         error = ErrorCode::KafkaStorageError;
     }
@@ -69,28 +75,33 @@ fn describe(dir: &LogDir, topics: Vec<DescribeLogDirsTopic>) -> DescribeLogDirsR
 }
 
 /// All partitions that this broker has in one log directory, sorted by topic.
-fn all(broker: &Broker, storage: &Arc<Storage>) -> Vec<DescribeLogDirsTopic> {
+fn all_topics_in_dir(broker: &Broker, storage: &Arc<Storage>) -> Vec<DescribeLogDirsTopic> {
     let mut topics = broker.topics();
     topics.sort_unstable_by(|left, right| left.name.cmp(&right.name));
-    topics.iter().filter_map(|topic| show(broker, topic, storage, |_| true)).collect()
+    topics
+        .iter()
+        .filter_map(|topic| describe_topic_in_dir(broker, topic, storage, |_| true))
+        .collect()
 }
 
 /// The requested partitions of one topic that are in this log directory.
-fn listed(
+fn requested_partitions_in_dir(
     broker: &Broker,
     storage: &Arc<Storage>,
-    asked: &DescribableLogDirTopic,
+    requested: &DescribableLogDirTopic,
 ) -> Option<DescribeLogDirsTopic> {
-    let topic = broker.topic(TopicRef::Name(&asked.topic)).ok()?;
-    show(broker, &topic, storage, |number| asked.partitions.contains(&number))
+    let topic = broker.topic(TopicRef::Name(&requested.topic)).ok()?;
+    describe_topic_in_dir(broker, &topic, storage, |partition_index| {
+        requested.partitions.contains(&partition_index)
+    })
 }
 
-/// The replicas of `topic` that `is_asked` selects and that are in `storage`, or are moving there. `None` if there are none.
-fn show(
+/// Describes the replicas of `topic` that `is_requested` selects and that are in the log directory `storage`. Those that are moving there are listed as future replicas (KIP-113). `None` if there are none.
+fn describe_topic_in_dir(
     broker: &Broker,
     topic: &Topic,
     storage: &Arc<Storage>,
-    is_asked: impl Fn(i32) -> bool,
+    is_requested: impl Fn(i32) -> bool,
 ) -> Option<DescribeLogDirsTopic> {
     let size = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
     let describe = |replica: &Arc<Partition>| {
@@ -104,14 +115,15 @@ fn show(
             });
         }
 
-        let moving = broker
+        let replica_move = broker
             .moves()
             .move_of(replica)
-            .filter(|moving| Arc::ptr_eq(&moving.target, storage))?;
+            .filter(|replica_move| Arc::ptr_eq(&replica_move.target, storage))?;
         Some(DescribeLogDirsPartition {
             partition_index,
-            partition_size: size(moving.progress.bytes.load(Ordering::Relaxed)),
-            offset_lag: (replica.own_end().0 - moving.progress.end.load(Ordering::Relaxed)).max(0),
+            partition_size: size(replica_move.progress.bytes.load(Ordering::Relaxed)),
+            offset_lag: (replica.own_end().0 - replica_move.progress.end.load(Ordering::Relaxed))
+                .max(0),
             is_future_key: true,
         })
     };
@@ -119,7 +131,7 @@ fn show(
     let partitions: Vec<_> = topic
         .partitions()
         .iter()
-        .filter(|replica| is_asked(replica.id().index))
+        .filter(|replica| is_requested(replica.id().index))
         .filter_map(describe)
         .collect();
     (!partitions.is_empty())

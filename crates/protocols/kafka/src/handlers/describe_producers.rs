@@ -11,41 +11,47 @@ use wire::messages::describe_producers::{
     TopicResponse,
 };
 
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::errors::{Fault, HasErrorCode};
-use crate::shared::Shared;
+use crate::errors::{ApiError, HasErrorCode};
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// The value of a producer's field that is not set.
 const NONE: i32 = -1;
 
 /// Lists the active producers of each requested partition.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeProducersRequest) -> Reply {
-    let topics = request.topics.into_iter().map(|asked| {
-        let topic = shared.broker.topic(TopicRef::Name(&asked.name));
-        let partitions = asked.partition_indexes.iter().map(|number| {
-            let found = topic.as_ref().map_err(|error| *error).and_then(|t| t.partition(*number));
-            let found = found.and_then(|p| p.log().map_err(|_| PartitionError::Offline));
-            let outcome = found.as_ref().map(|_| ()).map_err(Fault::of);
-            let (_, error_message) = Fault::fields(outcome);
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: DescribeProducersRequest,
+) -> Reply {
+    let topics = request.topics.into_iter().map(|requested_topic| {
+        let topic = server.broker.topic(TopicRef::Name(&requested_topic.name));
+        let partitions = requested_topic.partition_indexes.iter().map(|partition_index| {
+            let topic = topic.as_ref().map_err(|error| *error);
+            let replica = topic.and_then(|topic| topic.partition(*partition_index));
+            let partition_log =
+                replica.and_then(|replica| replica.log().map_err(|_| PartitionError::Offline));
+            let outcome = partition_log.as_ref().map(|_| ()).map_err(ApiError::from_error);
+            let (_, error_message) = ApiError::response_fields(outcome);
             PartitionResponse {
-                partition_index: *number,
-                error_code: found.code().number(),
+                partition_index: *partition_index,
+                error_code: partition_log.error_code().number(),
                 error_message,
-                active_producers: found.map_or_else(
+                active_producers: partition_log.map_or_else(
                     |_| Vec::new(),
-                    |log| log.active_producers().iter().map(show).collect(),
+                    |log| log.active_producers().iter().map(to_producer_state).collect(),
                 ),
             }
         });
         let partitions = partitions.collect();
-        TopicResponse { name: asked.name, partitions }
+        TopicResponse { name: requested_topic.name, partitions }
     });
     let topics = topics.collect();
-    Reply::Now(call.answer(&DescribeProducersResponse { topics, ..Default::default() }))
+    Reply::Now(context.encode_response(&DescribeProducersResponse { topics, ..Default::default() }))
 }
 
-fn show(producer: &ProducerEntry) -> ProducerState {
+fn to_producer_state(producer: &ProducerEntry) -> ProducerState {
     ProducerState {
         producer_id: producer.producer_id.0,
         producer_epoch: i32::from(producer.epoch.0),

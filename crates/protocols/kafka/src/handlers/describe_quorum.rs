@@ -14,10 +14,10 @@ use wire::messages::describe_quorum::{
 use wire::{ErrorCode, Str};
 
 use super::brokers;
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::errors::text;
-use crate::shared::Shared;
+use crate::errors::to_error_message;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// Kafka's name for the metadata log, as a topic with one partition.
 const METADATA_TOPIC: &str = "__cluster_metadata";
@@ -26,18 +26,24 @@ const METADATA_TOPIC: &str = "__cluster_metadata";
 const NODES_SINCE: i16 = 2;
 
 /// Describes the metadata quorum as this node sees it. Any partition other than that of the metadata gets an error.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeQuorumRequest) -> Reply {
-    let status = shared.broker.member().quorum_status();
-    let now = shared.broker.env().clock.wall_ms();
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: DescribeQuorumRequest,
+) -> Reply {
+    let status = server.broker.member().quorum_status();
+    let now = server.broker.env().clock.wall_ms();
     let topics = request.topics.into_iter().map(|topic| {
         let is_metadata_topic = *topic.topic_name == *METADATA_TOPIC;
-        let describe = |asked: RequestPartitionData| match asked.partition_index {
-            0 if is_metadata_topic => partition(&status, now),
+        let describe = |requested: RequestPartitionData| match requested.partition_index {
+            0 if is_metadata_topic => describe_metadata_partition(&status, now),
             partition_index => ResponsePartitionData {
                 partition_index,
                 error_code: ErrorCode::UnknownTopicOrPartition.number(),
-                error_message: text(&"Only the partition 0 of __cluster_metadata has a quorum."),
-                leader_id: brokers::NOBODY,
+                error_message: to_error_message(
+                    &"Only the partition 0 of __cluster_metadata has a quorum.",
+                ),
+                leader_id: brokers::NO_BROKER_ID,
                 ..ResponsePartitionData::default()
             },
         };
@@ -46,47 +52,51 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeQuorumRe
     });
 
     let topics = topics.collect();
-    let nodes = if call.version >= NODES_SINCE { nodes(shared) } else { Vec::new() };
-    Reply::Now(call.answer(&DescribeQuorumResponse { topics, nodes, ..Default::default() }))
+    let nodes = if context.version >= NODES_SINCE { registered_nodes(server) } else { Vec::new() };
+    Reply::Now(context.encode_response(&DescribeQuorumResponse {
+        topics,
+        nodes,
+        ..Default::default()
+    }))
 }
 
 /// Describes the quorum as partition 0 of the metadata topic. `now` is the wall-clock time in milliseconds.
-fn partition(status: &QuorumStatus, now: i64) -> ResponsePartitionData {
+fn describe_metadata_partition(status: &QuorumStatus, now: i64) -> ResponsePartitionData {
     let member = |member: &MemberStatus| {
         let ago = member.heard_ms_ago.and_then(|ago| i64::try_from(ago).ok());
-        let heard = ago.map_or(-1, |ago| now - ago);
+        let last_heard_at = ago.map_or(-1, |ago| now - ago);
         let is_leader = status.leader == Some(member.node);
-        let stored = if is_leader { Some(status.committed) } else { member.stored };
+        let last_stored_index = if is_leader { Some(status.committed) } else { member.stored };
         ReplicaState {
             replica_id: member.node.0,
             replica_directory_id: Uuid::nil(),
-            log_end_offset: stored.map_or(-1, offset),
-            last_fetch_timestamp: heard,
-            last_caught_up_timestamp: if is_leader { now } else { heard },
+            log_end_offset: last_stored_index.map_or(-1, end_offset_of),
+            last_fetch_timestamp: last_heard_at,
+            last_caught_up_timestamp: if is_leader { now } else { last_heard_at },
         }
     };
     ResponsePartitionData {
-        leader_id: status.leader.map_or(brokers::NOBODY, |leader| leader.0),
+        leader_id: status.leader.map_or(brokers::NO_BROKER_ID, |leader| leader.0),
         leader_epoch: i32::try_from(status.term).unwrap_or(i32::MAX),
-        high_watermark: offset(status.committed),
+        high_watermark: end_offset_of(status.committed),
         current_voters: status.voters.iter().map(member).collect(),
         observers: status.observers.iter().map(member).collect(),
         ..ResponsePartitionData::default()
     }
 }
 
-/// The offset after an entry of the log.
-fn offset(index: u64) -> i64 {
+/// Converts the index of a Raft log entry to the offset after that entry.
+fn end_offset_of(index: u64) -> i64 {
     i64::try_from(index).map_or(i64::MAX, |index| index.saturating_add(1))
 }
 
 /// The addresses of all registered nodes on the listener that the client uses.
-fn nodes(shared: &Shared) -> Vec<Node> {
-    let registered = brokers::registered(&shared.broker.image(), &shared.listener).into_iter();
+fn registered_nodes(server: &ServerState) -> Vec<Node> {
+    let registered = brokers::registered(&server.broker.image(), &server.listener_name).into_iter();
     let nodes = registered.map(|node| Node {
         node_id: node.id,
         listeners: vec![Listener {
-            name: Str::from(&*shared.listener),
+            name: Str::from(&*server.listener_name),
             host: node.host,
             port: u16::try_from(node.port).unwrap_or_default(),
         }],

@@ -17,11 +17,11 @@ use wire::messages::describe_topic_partitions::{
 use wire::{ErrorCode, Str};
 
 use super::leadership::Leadership;
-use super::permissions;
-use crate::answer::Reply;
-use crate::call::Call;
+use super::permissions::{self, AuthorizedOperations};
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// A page that is being filled.
 struct Page<'a> {
@@ -29,50 +29,54 @@ struct Page<'a> {
     image: &'a Image,
     /// The first partition of the first topic, unless this is the first page.
     cursor: Option<&'a Cursor>,
-    left: usize,
+    partitions_left: usize,
     topics: Vec<DescribeTopicPartitionsResponseTopic>,
-    next: Option<Cursor>,
+    next_cursor: Option<Cursor>,
 }
 
-/// Answers with one page of partitions, in the order of the topics' names, and a cursor if more follow. A request without topics means
-/// all that the client may see.
+/// Responds with one page of partitions, sorted by topic name, and a cursor if more follow. A request without topics means all that the client may describe.
 pub(crate) fn handle(
-    shared: &Arc<Shared>,
-    call: Call,
+    server: &Arc<ServerState>,
+    context: RequestContext,
     request: DescribeTopicPartitionsRequest,
 ) -> Reply {
-    let image = shared.broker.image();
-    if let Err(error) = check(&request) {
-        return Reply::Now(call.answer(&refused(&request, error)));
+    let image = server.broker.image();
+    if let Err(error) = check_cursor(&request) {
+        return Reply::Now(context.encode_response(&error_response(&request, error)));
     }
 
     let limit = usize::try_from(request.response_partition_limit).unwrap_or_default();
     let mut page = Page {
-        broker: &shared.broker,
+        broker: &server.broker,
         image: &image,
         cursor: request.cursor.as_ref(),
-        left: limit.clamp(1, DESCRIBE_PARTITIONS_MAX),
+        partitions_left: limit.clamp(1, DESCRIBE_PARTITIONS_MAX),
         topics: Vec::new(),
-        next: None,
+        next_cursor: None,
     };
 
     let first_name = request.cursor.as_ref().map_or("", |cursor| cursor.topic_name.as_str());
     if request.topics.is_empty() {
         // The image is sorted by name.
         let topics = image.topics().skip_while(|topic| &*topic.name < first_name);
-        for topic in topics.filter(|it| call.rights.as_ref().is_none_or(|may| may.see(&it.name))) {
-            if !page.add(topic) {
+        for topic in topics.filter(|topic| {
+            context
+                .authorizer
+                .as_ref()
+                .is_none_or(|authorizer| authorizer.can_describe_topic(&topic.name))
+        }) {
+            if !page.add_topic(topic) {
                 break;
             }
         }
     } else {
         let names: BTreeSet<&str> = request.topics.iter().map(|topic| &*topic.name).collect();
         for name in names.range(first_name..) {
-            let has_room = match image.topic(name) {
-                Some(topic) => page.add(topic),
-                None => page.add_unknown(name),
+            let has_space = match image.topic(name) {
+                Some(topic) => page.add_topic(topic),
+                None => page.add_unknown_topic(name),
             };
-            if !has_room {
+            if !has_space {
                 break;
             }
         }
@@ -80,14 +84,14 @@ pub(crate) fn handle(
 
     let response = DescribeTopicPartitionsResponse {
         topics: page.topics,
-        next_cursor: page.next,
+        next_cursor: page.next_cursor,
         ..DescribeTopicPartitionsResponse::default()
     };
-    Reply::Now(call.answer(&response))
+    Reply::Now(context.encode_response(&response))
 }
 
-/// Whether the cursor is valid for the requested topics.
-fn check(request: &DescribeTopicPartitionsRequest) -> Result<(), ErrorCode> {
+/// Checks that the cursor, if there is one, names a requested topic and a partition that is not negative.
+fn check_cursor(request: &DescribeTopicPartitionsRequest) -> Result<(), ErrorCode> {
     let Some(cursor) = &request.cursor else { return Ok(()) };
     let is_named = request.topics.is_empty()
         || request.topics.iter().any(|topic| topic.name == cursor.topic_name);
@@ -98,30 +102,30 @@ fn check(request: &DescribeTopicPartitionsRequest) -> Result<(), ErrorCode> {
 }
 
 impl Page<'_> {
-    /// Adds a topic, as far as there is room. Returns whether there is room for more.
-    fn add(&mut self, topic: &TopicImage) -> bool {
-        if !self.has_room(&topic.name) {
+    /// Adds as many partitions of a topic as fit into the response page, and sets the next cursor if some do not. Returns whether the caller may go on with the next topic.
+    fn add_topic(&mut self, topic: &TopicImage) -> bool {
+        if !self.check_space_for(&topic.name) {
             return false;
         }
 
-        let first = match self.cursor {
+        let first_partition = match self.cursor {
             Some(cursor) if cursor.topic_name == *topic.name => cursor.partition_index,
             _ => 0,
         };
-        let skipped = usize::try_from(first).unwrap_or_default();
+        let skipped = usize::try_from(first_partition).unwrap_or_default();
         let partitions: Vec<_> = (0..)
             .zip(&topic.partitions)
             .skip(skipped)
-            .take(self.left)
-            .map(|(number, partition)| {
-                describe_partition(self.broker, self.image, topic, number, partition)
+            .take(self.partitions_left)
+            .map(|(partition_index, partition)| {
+                describe_partition(self.broker, self.image, topic, partition_index, partition)
             })
             .collect();
 
-        self.left -= partitions.len();
+        self.partitions_left -= partitions.len();
         let end = skipped.saturating_add(partitions.len());
         if end < topic.partitions.len() {
-            self.next = Some(Cursor {
+            self.next_cursor = Some(Cursor {
                 topic_name: Str::from(&*topic.name),
                 partition_index: i32::try_from(end).unwrap_or(i32::MAX),
             });
@@ -133,66 +137,66 @@ impl Page<'_> {
             topic_id: topic.id.0,
             is_internal: topic.internal,
             partitions,
-            topic_authorized_operations: permissions::topic(true),
+            topic_authorized_operations: permissions::topic(AuthorizedOperations::Included),
         });
-        self.next.is_none()
+        self.next_cursor.is_none()
     }
 
     /// Adds an error for a topic that does not exist. Returns false if the page is full.
-    fn add_unknown(&mut self, name: &str) -> bool {
-        if !self.has_room(name) {
+    fn add_unknown_topic(&mut self, name: &str) -> bool {
+        if !self.check_space_for(name) {
             return false;
         }
 
         let error = match check_topic_name(name) {
             Ok(()) => ErrorCode::UnknownTopicOrPartition,
-            Err(refusal) => refusal.code(),
+            Err(invalid_name) => invalid_name.error_code(),
         };
         self.topics.push(DescribeTopicPartitionsResponseTopic {
             error_code: error.number(),
             name: Some(Str::from(name)),
             is_internal: is_internal(name),
-            topic_authorized_operations: permissions::topic(true),
+            topic_authorized_operations: permissions::topic(AuthorizedOperations::Included),
             ..DescribeTopicPartitionsResponseTopic::default()
         });
         true
     }
 
-    /// Whether this page has room for another topic. If not, the next page starts with that topic.
-    fn has_room(&mut self, name: &str) -> bool {
-        if self.left == 0 {
-            self.next = Some(Cursor { topic_name: Str::from(name), partition_index: 0 });
+    /// Whether the page has space for another topic. If not, sets the next cursor to the topic `name`.
+    fn check_space_for(&mut self, name: &str) -> bool {
+        if self.partitions_left == 0 {
+            self.next_cursor = Some(Cursor { topic_name: Str::from(name), partition_index: 0 });
         }
-        self.left > 0
+        self.partitions_left > 0
     }
 }
 
-/// Converts one partition for the response: its leader, and its replicas by their state.
+/// Describes one partition for the response: its leader, replicas, ISR and eligible leader replicas (KIP-966).
 fn describe_partition(
     broker: &Broker,
     image: &Image,
     topic: &TopicImage,
-    number: i32,
+    partition_index: i32,
     partition: &PartitionImage,
 ) -> DescribeTopicPartitionsResponsePartition {
-    let shown = Leadership::of(broker, image, topic, number, partition);
+    let leadership = Leadership::describe(broker, image, topic, partition_index, partition);
     DescribeTopicPartitionsResponsePartition {
-        error_code: shown.error_code,
-        partition_index: number,
-        leader_id: shown.leader_id,
-        leader_epoch: shown.leader_epoch,
-        replica_nodes: shown.replicas,
-        isr_nodes: shown.in_sync,
+        error_code: leadership.error_code,
+        partition_index,
+        leader_id: leadership.leader_id,
+        leader_epoch: leadership.leader_epoch,
+        replica_nodes: leadership.replicas,
+        isr_nodes: leadership.in_sync,
         eligible_leader_replicas: Some(
             partition.safety.eligible.iter().map(|node| node.0).collect(),
         ),
         last_known_elr: Some(Vec::new()),
-        offline_replicas: shown.offline,
+        offline_replicas: leadership.offline,
     }
 }
 
 /// The response that gives every requested topic the same error.
-fn refused(
+fn error_response(
     request: &DescribeTopicPartitionsRequest,
     error: ErrorCode,
 ) -> DescribeTopicPartitionsResponse {

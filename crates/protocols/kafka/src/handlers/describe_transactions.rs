@@ -8,19 +8,19 @@ use wire::messages::describe_transactions::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, TopicData, TransactionState,
 };
 
-use super::transaction_fields::by_topic;
-use crate::answer::Reply;
-use crate::call::Call;
+use super::transaction_fields::group_by_topic;
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// Asks the coordinator for the state, the producer and the partitions of each requested transactional id.
 pub(crate) fn handle(
-    shared: &Arc<Shared>,
-    call: Call,
+    server: &Arc<ServerState>,
+    context: RequestContext,
     request: DescribeTransactionsRequest,
 ) -> Reply {
-    let broker = shared.broker.clone();
+    let broker = server.broker.clone();
     let ids: Vec<Str> = request.transactional_ids.iter().map(Str::detach).collect();
     Reply::later(async move {
         let mut transaction_states = Vec::with_capacity(ids.len());
@@ -31,27 +31,27 @@ pub(crate) fn handle(
                 other => unreachable!("a describe was answered with {other:?}"),
             };
             transaction_states.push(match described {
-                Ok(found) => TransactionState {
+                Ok(transaction) => TransactionState {
                     transactional_id: id,
-                    transaction_state: Str::from_static(found.state.as_str()),
-                    transaction_timeout_ms: found.timeout_ms,
-                    transaction_start_time_ms: found.started.0,
-                    producer_id: found.producer.id.0,
-                    producer_epoch: found.producer.epoch.0,
-                    topics: by_topic(&found.partitions)
+                    transaction_state: Str::from_static(transaction.state.as_str()),
+                    transaction_timeout_ms: transaction.timeout_ms,
+                    transaction_start_time_ms: transaction.started.0,
+                    producer_id: transaction.producer.id.0,
+                    producer_epoch: transaction.producer.epoch.0,
+                    topics: group_by_topic(&transaction.partitions)
                         .into_iter()
                         .map(|(topic, partitions)| TopicData { topic, partitions })
                         .collect(),
                     ..TransactionState::default()
                 },
                 Err(error) => TransactionState {
-                    error_code: error.code().number(),
+                    error_code: error.error_code().number(),
                     transactional_id: id,
                     ..TransactionState::default()
                 },
             });
         }
-        call.answer(&DescribeTransactionsResponse {
+        context.encode_response(&DescribeTransactionsResponse {
             transaction_states,
             ..DescribeTransactionsResponse::default()
         })

@@ -8,31 +8,33 @@ use wire::messages::describe_user_scram_credentials::{
 };
 use wire::{ErrorCode, Str};
 
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::errors::Fault;
-use crate::shared::Shared;
+use crate::errors::ApiError;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// Lists the mechanisms and iteration counts of the requested users' credentials, or of all users if none is named.
 pub(crate) fn handle(
-    shared: &Arc<Shared>,
-    call: Call,
+    server: &Arc<ServerState>,
+    context: RequestContext,
     request: DescribeUserScramCredentialsRequest,
 ) -> Reply {
-    let policy = shared.broker.guard().policy();
+    let policy = server.broker.guard().policy();
     let mut users: Vec<Str> = request.users.into_iter().flatten().map(|user| user.name).collect();
     if users.is_empty() {
         users.extend(policy.users().keys().map(|name| Str::from(name.as_str())));
     }
 
     let results = users.into_iter().map(|user| {
-        let found = policy.users().get(user.as_str());
-        let infos = found.into_iter().flatten().map(|(hash, it)| CredentialInfo {
+        let credentials = policy.users().get(user.as_str());
+        let infos = credentials.into_iter().flatten().map(|(hash, credential)| CredentialInfo {
             mechanism: *hash as i8,
-            iterations: it.iterations.cast_signed(),
+            iterations: credential.iterations.cast_signed(),
         });
-        let missing = || Fault::new(ErrorCode::ResourceNotFound, "The user has no credential.");
-        let (error_code, error_message) = Fault::fields(found.map(drop).ok_or_else(missing));
+        let not_found_error =
+            || ApiError::new(ErrorCode::ResourceNotFound, "The user has no credential.");
+        let (error_code, error_message) =
+            ApiError::response_fields(credentials.map(drop).ok_or_else(not_found_error));
         DescribeUserScramCredentialsResult {
             user,
             error_code,
@@ -41,7 +43,7 @@ pub(crate) fn handle(
         }
     });
 
-    Reply::Now(call.answer(&DescribeUserScramCredentialsResponse {
+    Reply::Now(context.encode_response(&DescribeUserScramCredentialsResponse {
         results: results.collect(),
         ..Default::default()
     }))

@@ -11,47 +11,58 @@ use wire::messages::elect_leaders::{
 };
 use wire::{ErrorCode, Str};
 
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::errors::{HasErrorCode, text};
-use crate::shared::Shared;
+use crate::errors::{HasErrorCode, to_error_message};
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// Election types.
 const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
 
 /// The first version with an error for the whole response.
-const ERROR_SINCE: i16 = 1;
+const TOP_LEVEL_ERROR_SINCE: i16 = 1;
 
 /// Holds a preferred or an unclean election for the requested partitions, or for all if the list is null.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ElectLeadersRequest) -> Reply {
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: ElectLeadersRequest,
+) -> Reply {
     let election = match request.election_type {
         PREFERRED => Election::Preferred,
         UNCLEAN => Election::Unclean,
-        _ => return Reply::Now(call.answer(&failed(&call, ErrorCode::InvalidRequest))),
+        _ => {
+            return Reply::Now(
+                context.encode_response(&error_response(&context, ErrorCode::InvalidRequest)),
+            );
+        }
     };
 
-    let broker = shared.broker.clone();
+    let broker = server.broker.clone();
     let image = broker.image();
     let mut results = Vec::new();
     let partitions =
         request.topic_partitions.map(|topics| existing_partitions(&image, topics, &mut results));
     if partitions.as_ref().is_some_and(Vec::is_empty) {
-        return Reply::Now(call.answer(&response(results)));
+        return Reply::Now(context.encode_response(&results_response(results)));
     }
 
     Reply::later(async move {
-        match call.execute_one(&broker, ElectLeaders { partitions, election }, Mode::Apply).await {
+        match context
+            .execute_one_admin(&broker, ElectLeaders { partitions, election }, Mode::Apply)
+            .await
+        {
             Ok(elected) => {
                 for (topic, partition, outcome) in elected {
                     let name = image.topic_by_id(topic).map(|topic| Str::from(&*topic.name));
-                    add(&mut results, name.unwrap_or_default(), partition, outcome);
+                    add_result(&mut results, name.unwrap_or_default(), partition, outcome);
                 }
-                call.answer(&response(results))
+                context.encode_response(&results_response(results))
             }
             Err(error) => {
                 tracing::warn!(%error, "leaders cannot be elected");
-                call.answer(&failed(&call, error.code()))
+                context.encode_response(&error_response(&context, error.error_code()))
             }
         }
     })
@@ -64,14 +75,19 @@ fn existing_partitions(
     results: &mut Vec<ReplicaElectionResult>,
 ) -> Vec<(TopicId, i32)> {
     let mut existing = Vec::new();
-    for asked in topics {
-        let topic = image.topic(&asked.topic);
-        for number in asked.partitions {
-            match topic.filter(|topic| topic.partition(number).is_some()) {
-                Some(topic) => existing.push((topic.id, number)),
+    for requested_topic in topics {
+        let topic = image.topic(&requested_topic.topic);
+        for partition_index in requested_topic.partitions {
+            match topic.filter(|topic| topic.partition(partition_index).is_some()) {
+                Some(topic) => existing.push((topic.id, partition_index)),
                 None => {
-                    let refusal = Refusal::UnknownTopic { name: asked.topic.to_string() };
-                    add(results, asked.topic.detach(), number, Err(refusal));
+                    let error = Refusal::UnknownTopic { name: requested_topic.topic.to_string() };
+                    add_result(
+                        results,
+                        requested_topic.topic.detach(),
+                        partition_index,
+                        Err(error),
+                    );
                 }
             }
         }
@@ -80,7 +96,7 @@ fn existing_partitions(
 }
 
 /// Adds the outcome for one partition to the result of its topic.
-fn add(
+fn add_result(
     results: &mut Vec<ReplicaElectionResult>,
     topic: Str,
     partition_id: i32,
@@ -88,8 +104,8 @@ fn add(
 ) {
     let result = PartitionResult {
         partition_id,
-        error_code: outcome.code().number(),
-        error_message: outcome.as_ref().err().and_then(text),
+        error_code: outcome.error_code().number(),
+        error_message: outcome.as_ref().err().and_then(to_error_message),
     };
     match results.iter_mut().find(|entry| entry.topic == topic) {
         Some(entry) => entry.partition_result.push(result),
@@ -97,11 +113,11 @@ fn add(
     }
 }
 
-fn response(replica_election_results: Vec<ReplicaElectionResult>) -> ElectLeadersResponse {
+fn results_response(replica_election_results: Vec<ReplicaElectionResult>) -> ElectLeadersResponse {
     ElectLeadersResponse { replica_election_results, ..ElectLeadersResponse::default() }
 }
 
-fn failed(call: &Call, error: ErrorCode) -> ElectLeadersResponse {
-    let error_code = if call.version >= ERROR_SINCE { error.number() } else { 0 };
+fn error_response(context: &RequestContext, error: ErrorCode) -> ElectLeadersResponse {
+    let error_code = if context.version >= TOP_LEVEL_ERROR_SINCE { error.number() } else { 0 };
     ElectLeadersResponse { error_code, ..ElectLeadersResponse::default() }
 }

@@ -1,7 +1,7 @@
 //! EndTxn (26), versions 0 to 5: commits or aborts the transaction of a producer.
 //!
 //! The reply is sent as soon as the outcome is decided and stored. Until all partitions have their marker, the next
-//! transaction is refused with ConcurrentTransactions, which clients retry. From version 5 the producer gets
+//! transaction is rejected with ConcurrentTransactions, which clients retry. From version 5 the producer gets
 //! another epoch for its next transaction (KIP-890).
 
 use std::sync::Arc;
@@ -12,40 +12,44 @@ use broker::transactions::{
 use records::{ProducerEpoch, ProducerId};
 use wire::messages::end_txn::{EndTxnRequest, EndTxnResponse};
 
-use super::transaction_fields::fenced_if_supported;
-use crate::answer::Reply;
-use crate::call::Call;
+use super::transaction_fields::{TRANSACTION_V0, TRANSACTION_V2, downgrade_producer_fenced};
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// The first version that gives the producer a new epoch.
-const EPOCH_SINCE: i16 = 5;
+const EPOCH_BUMP_SINCE: i16 = 5;
 
 /// The first version that knows `ProducerFenced`.
-const FENCED_SINCE: i16 = 2;
+const PRODUCER_FENCED_SINCE: i16 = 2;
 
-/// Asks the coordinator to commit or abort a transaction, and answers with the producer's id and epoch after that.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EndTxnRequest) -> Reply {
+/// Asks the coordinator to commit or abort a transaction, and responds with the producer's id and epoch after that.
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: EndTxnRequest,
+) -> Reply {
     let producer = Producer {
         id: ProducerId(request.producer_id),
         epoch: ProducerEpoch(request.producer_epoch),
     };
-    let end = TransactionRequest::End(EndRequest {
+    let end_request = TransactionRequest::End(EndRequest {
         transactional_id: request.transactional_id.to_string(),
         producer,
         commit: request.committed,
-        version: if call.version >= EPOCH_SINCE { 2 } else { 0 },
+        version: if context.version >= EPOCH_BUMP_SINCE { TRANSACTION_V2 } else { TRANSACTION_V0 },
         starts: Default::default(),
         checked: None,
         fresh: None,
     });
 
-    let broker = shared.broker.clone();
-    let id = request.transactional_id.detach();
+    let broker = server.broker.clone();
+    let transactional_id = request.transactional_id.detach();
     Reply::later(async move {
-        let reply = broker.transactions().transaction(end).await;
+        let reply = broker.transactions().transaction(end_request).await;
         if let TransactionReply::End(Ok(producer)) = reply {
-            call.holds_producer(&broker, &id, producer);
+            context.abort_transaction_on_logout(&broker, &transactional_id, producer);
         }
 
         let response = match reply {
@@ -55,19 +59,23 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EndTxnRequest) -
                 ..EndTxnResponse::default()
             },
             // Older clients abort after this error, and go on with a new epoch. For newer ones it is fatal.
-            TransactionReply::End(Err(TransactionError::Abortable)) if call.version < 4 => {
+            TransactionReply::End(Err(TransactionError::Abortable)) if context.version < 4 => {
                 EndTxnResponse {
                     error_code: wire::ErrorCode::InvalidProducerIdMapping.number(),
                     ..EndTxnResponse::default()
                 }
             }
             TransactionReply::End(Err(error)) => EndTxnResponse {
-                error_code: fenced_if_supported(error.code(), call.version >= FENCED_SINCE)
-                    .number(),
+                error_code: downgrade_producer_fenced(
+                    error.error_code(),
+                    context.version,
+                    PRODUCER_FENCED_SINCE,
+                )
+                .number(),
                 ..EndTxnResponse::default()
             },
             other => unreachable!("an end was answered with {other:?}"),
         };
-        call.answer(&response)
+        context.encode_response(&response)
     })
 }

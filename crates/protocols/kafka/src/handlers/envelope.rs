@@ -10,60 +10,68 @@ use broker::link::Hello;
 use wire::ErrorCode;
 use wire::messages::envelope::{EnvelopeRequest, EnvelopeResponse};
 
-use crate::answer::{NodeProtocol, Reply, Upgrade};
-use crate::call::Call;
-use crate::shared::Shared;
+use crate::reply::{NodeProtocol, Reply, Upgrade};
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
-/// Serves what an envelope carries: an administrative request or a question about recovery on any listener, and messages between nodes
-/// only on the listener for nodes.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EnvelopeRequest) -> Reply {
+/// Handles Envelope, in which Walser carries its internal protocols. Admin requests and recovery queries from the command line are served on any listener. Messages between nodes, and upgrades to a replication stream or an RPC link, are served only on the inter-node listener.
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: EnvelopeRequest,
+) -> Reply {
     if let Some(request) = request.request_data.strip_prefix(broker::ADMINISTERED)
-        && let Some(answer) = shared.broker.inbox().administer(call.caller(&shared.broker), request)
+        && let Some(payload) =
+            server.broker.inbox().administer(context.caller(&server.broker), request)
     {
-        return Reply::later(async move { call.answer(&response(Some(answer.await))) });
+        return Reply::later(async move {
+            context.encode_response(&envelope_response(Some(payload.await)))
+        });
     }
 
-    let is_question = broker::questions::is_question(&request.request_data);
-    if !is_question && *shared.listener != *shared.broker.config().node_listener {
+    let is_recovery_query = broker::questions::is_question(&request.request_data);
+    if !is_recovery_query && *server.listener_name != *server.broker.config().node_listener {
         let response = EnvelopeResponse {
             error_code: ErrorCode::ClusterAuthorizationFailed.number(),
             ..EnvelopeResponse::default()
         };
-        return Reply::Now(call.answer(&response));
+        return Reply::Now(context.encode_response(&response));
     }
 
     if let Some(hello) = request.request_data.strip_prefix(broker::OPEN_STREAM) {
-        return open_stream(shared, &call, hello);
+        return open_replication_stream(server, &context, hello);
     }
 
     if let Some(hello) = Hello::decode(&request.request_data) {
-        return upgrade(&call, NodeProtocol::Link(hello));
+        return upgrade_connection(&context, NodeProtocol::Link(hello));
     }
 
-    let messages = broker::NodeMessages::Running(shared.broker.clone());
+    let messages = broker::NodeMessages::Running(server.broker.clone());
     Reply::later(async move {
-        let answer = messages.answer(&request.request_data).await;
-        call.answer(&response(answer))
+        let payload = messages.answer(&request.request_data).await;
+        context.encode_response(&envelope_response(payload))
     })
 }
 
-/// Turns the connection into a replication stream to the follower that sent `hello`, unless the replicator refuses it.
-fn open_stream(shared: &Shared, call: &Call, hello: &[u8]) -> Reply {
-    let Some(follower) = shared.broker.replicas().replicator.accept_stream(hello) else {
+/// Turns the connection into a replication stream to the follower that sent the handshake `hello`. Responds with `StaleBrokerEpoch` if the replicator rejects it.
+fn open_replication_stream(server: &ServerState, context: &RequestContext, hello: &[u8]) -> Reply {
+    let Some(follower) = server.broker.replicas().replicator.accept_stream(hello) else {
         let error_code = ErrorCode::StaleBrokerEpoch.number();
-        return Reply::Now(call.answer(&EnvelopeResponse { error_code, ..Default::default() }));
+        return Reply::Now(
+            context.encode_response(&EnvelopeResponse { error_code, ..Default::default() }),
+        );
     };
-    upgrade(call, NodeProtocol::Replication(follower))
+    upgrade_connection(context, NodeProtocol::Replication(follower))
 }
 
-fn upgrade(call: &Call, protocol: NodeProtocol) -> Reply {
-    let answer = call.answer(&EnvelopeResponse::default());
-    Reply::Upgrade(Box::new(Upgrade { answer, protocol }))
+fn upgrade_connection(context: &RequestContext, protocol: NodeProtocol) -> Reply {
+    let response = context.encode_response(&EnvelopeResponse::default());
+    Reply::Upgrade(Box::new(Upgrade { response, protocol }))
 }
 
-/// The response with an answer, or with the refusal of a message that this node does not know.
-pub(crate) fn response(answer: Option<Vec<u8>>) -> EnvelopeResponse {
+/// Wraps the payload of a response. `None` means that this node does not know the message.
+pub(crate) fn envelope_response(payload: Option<Vec<u8>>) -> EnvelopeResponse {
     // `InvalidRequest` would make this node look like one of release 1.0.0.
-    let error = if answer.is_some() { ErrorCode::None } else { ErrorCode::UnsupportedVersion };
-    EnvelopeResponse { error_code: error.number(), response_data: answer.map(Into::into) }
+    let error = if payload.is_some() { ErrorCode::None } else { ErrorCode::UnsupportedVersion };
+    EnvelopeResponse { error_code: error.number(), response_data: payload.map(Into::into) }
 }

@@ -10,15 +10,15 @@
 //!
 //! A `read_committed` consumer gets the records before the first open transaction, and the list of aborted transactions.
 //!
-//! A consumer that names its rack may read from a follower there ([`nearby`]).
+//! A consumer that names its rack may read from a follower there ([`follower_reads`]).
 //!
 //! A consumer of records that are not in memory is paused as the I/O budget of their disk demands. An export over loopback gets
 //! its pause as a throttle time.
 //!
 //! Gap: no diverging epochs for clients.
 
-mod nearby;
-mod pass;
+mod follower_reads;
+mod read_attempt;
 pub(crate) mod regions;
 
 use std::io;
@@ -36,19 +36,19 @@ use wire::messages::fetch::{
 };
 use wire::{ErrorCode, Records};
 
-use self::pass::{Limits, PartitionFetch, Pass};
-use self::regions::{copy_max, records};
-use super::new_leaders::NewLeaders;
-use crate::answer::{Answer, Reply};
-use crate::call::Call;
+use self::read_attempt::{FetchParams, PartitionFetch, ReadAttempt};
+use self::regions::{copy_bytes_max, to_records_field};
+use super::new_leaders::LeaderHints;
+use crate::authorizer::RequestAuthorizer;
 use crate::errors::HasErrorCode;
-use crate::fetch_sessions::{IDS_SINCE, Plan, RequestedPartition, TopicKey};
-use crate::output::FilePiece;
-use crate::rights::Rights;
-use crate::shared::Shared;
+use crate::fetch_sessions::{FetchPlan, RequestedPartition, TOPIC_IDS_SINCE, TopicKey};
+use crate::output::FileChunk;
+use crate::reply::{EncodedResponse, Reply};
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// The first version that names the leaders of partitions that have moved (KIP-951).
-const LEADERS_SINCE: i16 = 16;
+const LEADER_HINTS_SINCE: i16 = 16;
 
 /// Some clients with older versions cannot skip markers: kafka-go, kafka-python 2.0 and rskafka.
 const MARKERS_SKIPPED_SINCE: i16 = 11;
@@ -60,184 +60,205 @@ const CLI_CLIENT_ID: &str = "walser-cli";
 const READ_COMMITTED: i8 = 1;
 
 /// What a consumer with this isolation level sees.
-pub(super) fn isolation(level: i8) -> Isolation {
+pub(super) fn parse_isolation_level(level: i8) -> Isolation {
     if level == READ_COMMITTED { Isolation::Committed } else { Isolation::ClientUncommitted }
 }
 
-/// Notes the first topics of a request in the activity of its connection, which operators see.
-pub(super) fn note_reads<'a>(broker: &Broker, topics: impl Iterator<Item = TopicRef<'a>>) {
-    for topic in topics.take(broker::activity::READS_MAX).filter_map(|it| broker.topic(it).ok()) {
+/// Records the first topics of a request in the activity of its connection, which operators see.
+pub(super) fn record_topic_reads<'a>(broker: &Broker, topics: impl Iterator<Item = TopicRef<'a>>) {
+    for topic in topics
+        .take(broker::activity::READS_MAX)
+        .filter_map(|topic_ref| broker.topic(topic_ref).ok())
+    {
         broker::activity::note_topic(&topic.name);
     }
 }
 
-/// Serves the fetch of a consumer. It answers at once if a first pass without the disk finds enough or
-/// the client does not wait, and otherwise reads until there is enough or the wait ends.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FetchRequest) -> Reply {
-    let broker = shared.broker.clone();
+/// Handles a consumer's Fetch. It responds at once if a first read without disk I/O finds enough data, or if the client does not want to wait. Otherwise it parks the request until there is enough or `max_wait_ms` has passed.
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: FetchRequest,
+) -> Reply {
+    let broker = server.broker.clone();
     let now = broker.env().clock.monotonic();
 
-    // The stored level also returns hidden records, of all producers, which consumers must not get yet. So it needs a cluster
-    // permission.
+    // The stored isolation level is Walser's extension for mirrors. It also returns hidden records, of all producers, which consumers must not get yet. So it needs a cluster permission.
     if request.isolation_level == STORED_LEVEL
-        && let Some(rights) = &call.rights
-        && let Err(error) = rights.cluster(Action::DescribeConfigs)
+        && let Some(authorizer) = &context.authorizer
+        && let Err(error) = authorizer.check_cluster(Action::DescribeConfigs)
     {
-        return refuse_request(&call, error);
+        return reject_request(&context, error);
     }
 
-    let limits = limits_of(&broker, call.version, &request);
-    let wait = Duration::from_millis(request.max_wait_ms.max(0).unsigned_abs().into());
-    let rights = call.rights.as_deref().filter(|rights| !rights.guard().is_open());
-    let owner = rights.map_or("", |rights| rights.caller.principal());
-    let may_read_nearby =
+    let params = fetch_params(&broker, context.version, &request);
+    let max_wait = Duration::from_millis(request.max_wait_ms.max(0).unsigned_abs().into());
+    let authorizer =
+        context.authorizer.as_deref().filter(|authorizer| !authorizer.guard().is_open());
+    let owner = authorizer.map_or("", |authorizer| authorizer.caller.principal());
+    let allows_follower_fetch =
         !request.rack_id.is_empty() && broker.config().balance.reads_from_followers;
-    let rack = may_read_nearby.then(|| Box::from(&*request.rack_id));
+    let rack = allows_follower_fetch.then(|| Box::from(&*request.rack_id));
 
-    let mut plan = match shared.fetch_sessions.begin(owner, call.version, request, now) {
+    let mut plan = match server.fetch_sessions.plan_fetch(owner, context.version, request, now) {
         Ok(plan) => plan,
-        Err(error) => return refuse_request(&call, error),
+        Err(error) => return reject_request(&context, error),
     };
     plan.rack = rack;
-    if let Some(rights) = rights {
-        authorize(rights, &mut plan, limits.isolation);
+    if let Some(authorizer) = authorizer {
+        authorize_partitions(authorizer, &mut plan, params.isolation);
     }
-    note_reads(&broker, allowed_topics(&plan, limits));
+    record_topic_reads(&broker, allowed_topics(&plan, params));
 
-    let mut pass = Pass::run(&broker, &plan, limits, Wait::Never);
-    let enough = pass.suffices(limits) || wait.is_zero();
-    if !pass.needs_disk && enough && pass.load(copy_max(&broker), Wait::Never) {
-        return Reply::Now(answer(shared, &call, &plan, pass, limits));
+    let mut attempt = ReadAttempt::run(&broker, &plan, params, Wait::Never);
+    let can_respond = attempt.is_satisfied(params) || max_wait.is_zero();
+    if !attempt.needs_disk
+        && can_respond
+        && attempt.load_batches(copy_bytes_max(&broker), Wait::Never)
+    {
+        return Reply::Now(encode_fetch_response(server, &context, &plan, attempt, params));
     }
 
-    let shared = shared.clone();
+    let server = server.clone();
     Reply::later(async move {
-        let reader = Reader { broker, plan: Arc::new(plan), limits };
-        match reader.read(pass, wait.min(FETCH_WAIT_MAX)).await {
-            Ok(pass) if !pass.suffices(limits) => {
-                answer(&shared, &call, &reader.plan, pass, limits).last_if_isolated(&shared.broker)
+        let delayed_fetch = DelayedFetch { broker, plan: Arc::new(plan), params };
+        match delayed_fetch.complete(attempt, max_wait.min(FETCH_WAIT_MAX)).await {
+            Ok(attempt) if !attempt.is_satisfied(params) => {
+                encode_fetch_response(&server, &context, &delayed_fetch.plan, attempt, params)
+                    .close_if_isolated(&server.broker)
             }
-            Ok(pass) => answer(&shared, &call, &reader.plan, pass, limits),
+            Ok(attempt) => {
+                encode_fetch_response(&server, &context, &delayed_fetch.plan, attempt, params)
+            }
             // The process is stopping, or a thread panicked.
-            Err(_) => Answer::broken(),
+            Err(_) => EncodedResponse::close_connection(),
         }
     })
 }
 
-/// Answers the whole request with an error.
-fn refuse_request(call: &Call, error: ErrorCode) -> Reply {
+/// Responds to the whole request with an error.
+fn reject_request(context: &RequestContext, error: ErrorCode) -> Reply {
     let response = FetchResponse { error_code: error.number(), ..FetchResponse::default() };
-    Reply::Now(call.answer(&response))
+    Reply::Now(context.encode_response(&response))
 }
 
-/// The sizes, the isolation level and the version's options that apply to a fetch. The broker's setting caps the size.
-fn limits_of(broker: &Broker, version: i16, request: &FetchRequest) -> Limits {
+/// Collects the size limits, the isolation level and the version-dependent options of a Fetch request. The broker's `fetch.max.bytes` caps the size.
+fn fetch_params(broker: &Broker, version: i16, request: &FetchRequest) -> FetchParams {
     let size = |bytes: i32| usize::try_from(bytes).unwrap_or_default();
-    Limits {
+    FetchParams {
         bytes_min: size(request.min_bytes),
-        may_wait: request.max_wait_ms > 0,
+        can_wait: request.max_wait_ms > 0,
         bytes_max: size(request.max_bytes).min(broker.config().fetch_max_bytes),
         isolation: match request.isolation_level {
             STORED_LEVEL => Isolation::Stored,
-            level => isolation(level),
+            level => parse_isolation_level(level),
         },
-        by_id: version >= IDS_SINCE,
+        uses_topic_ids: version >= TOPIC_IDS_SINCE,
         skips_markers: version >= MARKERS_SKIPPED_SINCE,
     }
 }
 
-/// Marks the partitions that the caller may not read. Checks consecutive partitions of a topic once.
-fn authorize(rights: &Rights, plan: &mut Plan, isolation: Isolation) {
-    for partitions in plan.requested.chunk_by_mut(|a, b| a.topic == b.topic) {
+/// Sets an authorization error on the partitions that the principal may not read. On a dead-letter topic it may read only records from some source topics, and then the partition gets a filter. Consecutive partitions of a topic are checked once.
+fn authorize_partitions(
+    authorizer: &RequestAuthorizer,
+    plan: &mut FetchPlan,
+    isolation: Isolation,
+) {
+    for partitions in plan.partitions.chunk_by_mut(|a, b| a.topic == b.topic) {
         let Some(first) = partitions.first() else { continue };
         let TopicKey { name, id } = &first.topic;
         let allowed = match isolation {
             // A mirror needs every record.
-            Isolation::Stored => rights.topic_or_id(Action::Read, name, *id).map(|()| None),
+            Isolation::Stored => {
+                authorizer.check_topic_or_id(Action::Read, name, *id).map(|()| None)
+            }
             Isolation::Uncommitted | Isolation::ClientUncommitted | Isolation::Committed => {
-                rights.read_filtered(name, *id)
+                authorizer.check_read_filtered(name, *id)
             }
         };
 
-        let denied = allowed.as_ref().err().copied();
+        let error = allowed.as_ref().err().copied();
         let filter = allowed.ok().flatten().map(Arc::new);
         for partition in partitions {
-            partition.denied = denied;
-            partition.filter.clone_from(&filter);
+            partition.authorization_error = error;
+            partition.dead_letter_filter.clone_from(&filter);
         }
     }
 }
 
 /// The topics of the plan that the caller may read.
-fn allowed_topics(plan: &Plan, limits: Limits) -> impl Iterator<Item = TopicRef<'_>> {
-    plan.requested
+fn allowed_topics(plan: &FetchPlan, params: FetchParams) -> impl Iterator<Item = TopicRef<'_>> {
+    plan.partitions
         .chunk_by(|a, b| a.topic == b.topic)
         .flat_map(<[_]>::first)
-        .filter(|partition| partition.denied.is_none())
-        .map(move |partition| limits.topic_ref(&partition.topic))
+        .filter(|partition| partition.authorization_error.is_none())
+        .map(move |partition| params.topic_ref(&partition.topic))
 }
 
 /// A fetch that has to wait for records or for the disk.
-struct Reader {
+struct DelayedFetch {
     broker: Arc<Broker>,
-    plan: Arc<Plan>,
-    limits: Limits,
+    plan: Arc<FetchPlan>,
+    params: FetchParams,
 }
 
-impl Reader {
-    /// Continues after the first pass. Returns the pass to answer with, loaded.
-    async fn read(&self, mut pass: Pass, wait: Duration) -> io::Result<Pass> {
-        if pass.needs_disk {
-            pass = self.pass().await?;
+impl DelayedFetch {
+    /// Completes a fetch whose first attempt needed the disk or found too little data: reads from disk, long-polls for up to `max_wait`, and loads the batches. Returns the attempt to respond with.
+    async fn complete(
+        &self,
+        mut attempt: ReadAttempt,
+        max_wait: Duration,
+    ) -> io::Result<ReadAttempt> {
+        if attempt.needs_disk {
+            attempt = self.read_partitions().await?;
         }
-        if !pass.suffices(self.limits) && !wait.is_zero() {
-            pass = self.long_poll(pass, wait).await?;
+        if !attempt.is_satisfied(self.params) && !max_wait.is_zero() {
+            attempt = self.long_poll(attempt, max_wait).await?;
         }
 
-        let copy_max = copy_max(&self.broker);
-        if !pass.load(copy_max, Wait::Never) {
+        let copy_max = copy_bytes_max(&self.broker);
+        if !attempt.load_batches(copy_max, Wait::Never) {
+            // The batches have left the page cache since they were found, so read again on a thread that may block.
             let broker = self.broker.clone();
             let plan = self.plan.clone();
-            let limits = self.limits;
+            let params = self.params;
             let repeated = self.broker.cold_reads().run(move || {
-                let mut pass = Pass::run(&broker, &plan, limits, Wait::ForDisk);
-                pass.load(copy_max, Wait::ForDisk);
-                pass
+                let mut attempt = ReadAttempt::run(&broker, &plan, params, Wait::ForDisk);
+                attempt.load_batches(copy_max, Wait::ForDisk);
+                attempt
             });
-            pass = repeated.await?;
+            attempt = repeated.await?;
         }
 
-        // The pause holds no slot in the queue of cold reads, so followers never wait for it.
-        if !pass.pause.is_zero() {
-            env::clock::sleep(pass.pause).await;
+        // Throttle for the disk's I/O budget only here, where the fetch holds no thread for disk reads. So followers never wait for it.
+        if !attempt.throttle_time.is_zero() {
+            env::clock::sleep(attempt.throttle_time).await;
         }
-        Ok(pass)
+        Ok(attempt)
     }
 
-    /// Runs a pass on this thread, and repeats it on a thread for cold reads if it needs the disk.
-    async fn pass(&self) -> io::Result<Pass> {
-        let limits = self.limits;
-        let pass = Pass::run(&self.broker, &self.plan, limits, Wait::Never);
-        if !pass.needs_disk {
-            return Ok(pass);
+    /// Reads all partitions of the fetch on this thread. If that would block on the disk, repeats the read on the thread pool for cold reads.
+    async fn read_partitions(&self) -> io::Result<ReadAttempt> {
+        let params = self.params;
+        let attempt = ReadAttempt::run(&self.broker, &self.plan, params, Wait::Never);
+        if !attempt.needs_disk {
+            return Ok(attempt);
         }
 
         let broker = self.broker.clone();
         let plan = self.plan.clone();
-        let run = move || Pass::run(&broker, &plan, limits, Wait::ForDisk);
-        self.broker.cold_reads().run(run).await
+        let read_from_disk = move || ReadAttempt::run(&broker, &plan, params, Wait::ForDisk);
+        self.broker.cold_reads().run(read_from_disk).await
     }
 
-    /// Waits until the fetch has enough records to answer, or `wait` is over. A *pass* looks once for records in all partitions of the
-    /// fetch, and `first` is the one that found too few. Another pass runs whenever a partition gets more records, or a download of
-    /// its records from tiered storage ends. Returns the last pass.
-    async fn long_poll(&self, first: Pass, wait: Duration) -> io::Result<Pass> {
+    /// Waits until the fetch has enough data to respond, or `max_wait` is over. `first` is the read attempt that found too little. It reads again whenever a high watermark advances or a download from tiered storage ends, and returns the last attempt.
+    async fn long_poll(&self, first: ReadAttempt, max_wait: Duration) -> io::Result<ReadAttempt> {
         let mut watermarks = first.watermarks();
         let mut downloads = first.downloads();
-        let unknown_partitions_before = first.unknown;
+        let unknown_partitions_before = first.unknown_partitions;
         drop(first);
 
-        let enough = async {
+        let until_enough = async {
             loop {
                 if downloads.is_empty() {
                     wait_for_more(&watermarks).await;
@@ -248,56 +269,65 @@ impl Reader {
                     }
                 }
 
-                let pass = self.pass().await?;
+                let attempt = self.read_partitions().await?;
                 // If more partitions are unknown than before, one was deleted meanwhile. Report that at once.
-                if pass.suffices(self.limits) || pass.unknown > unknown_partitions_before {
-                    return Ok(pass);
+                if attempt.is_satisfied(self.params)
+                    || attempt.unknown_partitions > unknown_partitions_before
+                {
+                    return Ok(attempt);
                 }
 
-                watermarks = pass.watermarks();
-                downloads = pass.downloads();
+                watermarks = attempt.watermarks();
+                downloads = attempt.downloads();
             }
         };
 
-        match env::clock::timeout(wait, enough).await {
-            Some(pass) => pass,
-            None => self.pass().await,
+        match env::clock::timeout(max_wait, until_enough).await {
+            Some(attempt) => attempt,
+            None => self.read_partitions().await,
         }
     }
 }
 
-/// Encodes the response from what the pass has loaded. An incremental response leaves out partitions without news.
-fn answer(shared: &Shared, call: &Call, plan: &Plan, pass: Pass, limits: Limits) -> Answer {
-    let pause = if is_local_export(call) && shared.broker.config().log_background_percent_min < 100
-    {
-        pass.pause_of_copy(shared.broker.env().clock.monotonic())
-    } else {
-        Duration::ZERO
-    };
+/// Encodes the Fetch response from the batches that `attempt` has loaded. An incremental response leaves out unchanged partitions, and a partition that has moved names its new leader (KIP-951).
+fn encode_fetch_response(
+    server: &ServerState,
+    context: &RequestContext,
+    plan: &FetchPlan,
+    attempt: ReadAttempt,
+    params: FetchParams,
+) -> EncodedResponse {
+    // `walser export` on this machine may write to the disks of the logs, so throttle it in favour of producers.
+    let throttle_time =
+        if is_local_export(context) && server.broker.config().log_background_percent_min < 100 {
+            attempt.export_throttle_time(server.broker.env().clock.monotonic())
+        } else {
+            Duration::ZERO
+        };
 
-    let mut files = Vec::new();
+    let mut file_chunks = Vec::new();
     let mut new_leaders = None;
     let mut responses: Vec<FetchableTopicResponse> = Vec::new();
-    for (requested, found) in plan.requested.iter().zip(pass.found) {
-        let mut data = partition_data(requested, found, limits, &mut files);
-        if data.error_code != 0 && call.version >= LEADERS_SINCE {
-            let leaders = new_leaders.get_or_insert_with(|| NewLeaders::new(shared));
+    for (requested, partition_fetch) in plan.partitions.iter().zip(attempt.partitions) {
+        let mut data = partition_response(requested, partition_fetch, params, &mut file_chunks);
+        if data.error_code != 0 && context.version >= LEADER_HINTS_SINCE {
+            let leaders = new_leaders.get_or_insert_with(|| LeaderHints::new(server));
             let topic = TopicRef::Id(TopicId(requested.topic.id));
-            if let Some(leader) = leaders.of(topic, requested.partition, data.error_code) {
+            if let Some(leader) = leaders.hint_for(topic, requested.partition, data.error_code) {
                 data.current_leader =
                     LeaderIdAndEpoch { leader_id: leader.id, leader_epoch: leader.epoch };
             }
         }
 
-        let is_included = plan.record(&requested.topic, &data);
+        let is_included = plan.record_response(&requested.topic, &data);
         if is_included {
             add_partition(&mut responses, &requested.topic, data);
         }
     }
 
-    let nodes = new_leaders.map(NewLeaders::into_nodes).unwrap_or_default().into_iter();
+    let nodes = new_leaders.map(LeaderHints::into_endpoints).unwrap_or_default().into_iter();
     let response = FetchResponse {
-        throttle_time_ms: pause.as_millis().try_into().unwrap_or(i32::MAX),
+        throttle_time_ms: throttle_time.as_millis().try_into().unwrap_or(i32::MAX),
         session_id: plan.session_id,
         responses,
         node_endpoints: nodes
@@ -310,7 +340,7 @@ fn answer(shared: &Shared, call: &Call, plan: &Plan, pass: Pass, limits: Limits)
             .collect(),
         ..FetchResponse::default()
     };
-    call.answer_with(&response, &files)
+    context.encode_response_with_files(&response, &file_chunks)
 }
 
 /// Adds a partition to the response of its topic, or begins a response for the topic.
@@ -319,16 +349,16 @@ fn add_partition(
     topic: &TopicKey,
     data: PartitionData,
 ) {
-    let is_of_topic = |response: &FetchableTopicResponse| {
+    let is_same_topic = |response: &FetchableTopicResponse| {
         response.topic == topic.name && response.topic_id == topic.id
     };
 
     // If the order starts in the middle of a topic, its other partitions come last. Some clients
     // expect each topic once.
-    let existing = if responses.last().is_some_and(is_of_topic) {
+    let existing = if responses.last().is_some_and(is_same_topic) {
         responses.last_mut()
     } else {
-        responses.first_mut().filter(|first| is_of_topic(first))
+        responses.first_mut().filter(|first| is_same_topic(first))
     };
 
     match existing {
@@ -342,26 +372,32 @@ fn add_partition(
 }
 
 /// Whether the client may be `walser export` on this machine, where its files may share a disk with the logs.
-fn is_local_export(call: &Call) -> bool {
-    call.client_id.as_deref() == Some(CLI_CLIENT_ID) && call.peer.ip().is_loopback()
+fn is_local_export(context: &RequestContext) -> bool {
+    context.client_id.as_deref() == Some(CLI_CLIENT_ID) && context.peer_address.ip().is_loopback()
 }
 
-/// The response for one partition. Adds the regions that it refers to to `files`.
-fn partition_data(
+/// Builds the Fetch response for one partition. Records that are sent straight from segment files are appended to `file_chunks`.
+fn partition_response(
     requested: &RequestedPartition,
-    found: PartitionFetch,
-    limits: Limits,
-    files: &mut Vec<FilePiece>,
+    result: PartitionFetch,
+    params: FetchParams,
+    file_chunks: &mut Vec<FileChunk>,
 ) -> PartitionData {
-    let fetched = match found.fetched {
+    let fetched = match result.fetched {
         Ok(fetched) => fetched,
-        Err(refusal) => return refused(requested, found.log.as_deref(), refusal.code()),
+        Err(error) => {
+            return partition_error_response(requested, result.log.as_deref(), error.error_code());
+        }
     };
-    let Some(records) = records(found.parts, files) else {
-        return refused(requested, found.log.as_deref(), ErrorCode::KafkaStorageError);
+    let Some(records) = to_records_field(result.chunks, file_chunks) else {
+        return partition_error_response(
+            requested,
+            result.log.as_deref(),
+            ErrorCode::KafkaStorageError,
+        );
     };
 
-    if let Some(log) = found.log {
+    if let Some(log) = result.log {
         log.count_out(records.len());
     }
 
@@ -370,21 +406,21 @@ fn partition_data(
         high_watermark: fetched.high_watermark.0,
         last_stable_offset: fetched.last_stable.0,
         log_start_offset: fetched.log_start.0,
-        aborted_transactions: (limits.isolation == Isolation::Committed).then(|| {
+        aborted_transactions: (params.isolation == Isolation::Committed).then(|| {
             let aborted = fetched.aborted.iter().map(|aborted| AbortedTransaction {
                 producer_id: aborted.producer_id.0,
                 first_offset: aborted.first.0,
             });
             aborted.collect()
         }),
-        preferred_read_replica: found.preferred_replica.map_or(-1, |node| node.0),
+        preferred_read_replica: result.preferred_replica.map_or(-1, |node| node.0),
         records: Some(records),
         ..PartitionData::default()
     }
 }
 
 /// The response for a partition with an error. It has the high watermark and the log start offset if the log was found.
-fn refused(
+fn partition_error_response(
     requested: &RequestedPartition,
     log: Option<&Partition>,
     error: ErrorCode,

@@ -8,27 +8,27 @@ use bytes::Bytes;
 use wire::{ErrorCode, Str};
 
 /// Copies an optional name of a request.
-pub(super) fn name(name: Option<Str>) -> Option<String> {
+pub(super) fn to_owned_name(name: Option<Str>) -> Option<String> {
     name.map(String::from)
 }
 
 /// Copies opaque bytes of a request.
-pub(super) fn opaque(bytes: &Bytes) -> Arc<[u8]> {
+pub(super) fn to_owned_bytes(bytes: &Bytes) -> Arc<[u8]> {
     Arc::from(&**bytes)
 }
 
 /// Opaque bytes for a response.
-pub(super) fn bytes(opaque: &[u8]) -> Bytes {
+pub(super) fn to_wire_bytes(opaque: &[u8]) -> Bytes {
     Bytes::copy_from_slice(opaque)
 }
 
 /// A name for a response.
-pub(super) fn text(name: &str) -> Str {
+pub(super) fn to_wire_str(name: &str) -> Str {
     Str::from(name)
 }
 
-/// Checks the length of names that a group would keep.
-pub(super) fn check_names(
+/// Checks the lengths of the group id, member id and instance id, which the coordinator would keep in memory.
+pub(super) fn check_id_lengths(
     group: &str,
     member: &str,
     instance: Option<&str>,

@@ -7,34 +7,37 @@ use std::sync::Arc;
 use broker::groups::{self, GroupReply, GroupRequest};
 use wire::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 
-use super::group_fields::name;
-use crate::answer::Reply;
-use crate::call::Call;
+use super::group_fields::to_owned_name;
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
-/// Passes the heartbeat of a classic group's member to the coordinator. After a success, it notes that this connection holds the
-/// membership.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: HeartbeatRequest) -> Reply {
-    let beat = groups::HeartbeatRequest {
+/// Passes the heartbeat of a classic group's member to the coordinator. After a success, the member is registered to be removed from its group if an operator ends this user's session.
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: HeartbeatRequest,
+) -> Reply {
+    let heartbeat = groups::HeartbeatRequest {
         group_id: request.group_id.to_string(),
         member_id: request.member_id.to_string(),
-        instance_id: name(request.group_instance_id),
+        instance_id: to_owned_name(request.group_instance_id),
         generation: request.generation_id,
     };
 
-    let broker = shared.broker.clone();
+    let broker = server.broker.clone();
     let group_id = request.group_id.detach();
     let member_id = request.member_id.detach();
     Reply::later(async move {
-        let error = match broker.groups().request(GroupRequest::Heartbeat(beat)).await {
-            GroupReply::Heartbeat(outcome) => outcome.code(),
+        let error = match broker.groups().request(GroupRequest::Heartbeat(heartbeat)).await {
+            GroupReply::Heartbeat(outcome) => outcome.error_code(),
             other => unreachable!("a heartbeat was answered with {other:?}"),
         };
         if error == wire::ErrorCode::None {
-            call.holds_membership(&broker, &group_id, &member_id);
+            context.leave_group_on_logout(&broker, &group_id, &member_id);
         }
-        call.answer(&HeartbeatResponse {
+        context.encode_response(&HeartbeatResponse {
             error_code: error.number(),
             ..HeartbeatResponse::default()
         })

@@ -3,7 +3,7 @@
 //! Each resource is changed as a whole or not at all, and has its own result. A broker accepts changes for itself, and under the
 //! empty name for all brokers.
 //!
-//! Gaps: loggers and client metrics (KIP-714) have no settings here and are refused.
+//! Gaps: loggers and client metrics (KIP-714) have no settings here and are rejected.
 
 use std::sync::Arc;
 
@@ -15,11 +15,14 @@ use wire::messages::incremental_alter_configs::{
     IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
 
-use super::resources::{ConfigAlterations, check_keys, duplicate_fault, duplicates, to_alter};
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::errors::Fault;
-use crate::shared::Shared;
+use super::resources::{
+    ConfigAlterations, check_config_keys, duplicate_resource_error, duplicate_resources,
+    parse_config_resource,
+};
+use crate::errors::ApiError;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// The operations on a key.
 const SET: i8 = 0;
@@ -27,34 +30,34 @@ const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
-/// Edits the settings of each resource, or only validates the edits. A resource that is named twice is refused.
+/// Edits the configs of each resource, or only validates the edits. A resource that is named twice is rejected.
 pub(crate) fn handle(
-    shared: &Arc<Shared>,
-    call: Call,
+    server: &Arc<ServerState>,
+    context: RequestContext,
     request: IncrementalAlterConfigsRequest,
 ) -> Reply {
-    let named = request.resources.iter().map(|r| (r.resource_type, &r.resource_name));
-    let duplicates = duplicates(named);
+    let resource_keys = request.resources.iter().map(|r| (r.resource_type, &r.resource_name));
+    let duplicates = duplicate_resources(resource_keys);
     let mut alterations = ConfigAlterations::default();
     for resource in &request.resources {
         let key = (resource.resource_type, &resource.resource_name);
-        let requested = if duplicates.contains(&key) {
-            Err(duplicate_fault())
+        let alter_request = if duplicates.contains(&key) {
+            Err(duplicate_resource_error())
         } else {
-            to_request(&shared.broker, resource)
+            to_alter_request(&server.broker, resource)
         };
-        alterations.add(resource.resource_type, &resource.resource_name, requested);
+        alterations.add(resource.resource_type, &resource.resource_name, alter_request);
     }
 
-    let broker = shared.broker.clone();
+    let broker = server.broker.clone();
     let mode = Mode::of_flag(request.validate_only);
     Reply::later(async move {
-        let outcomes = alterations.apply(&broker, &call, mode).await;
+        let outcomes = alterations.apply(&broker, &context, mode).await;
         let responses = outcomes.into_iter().map(|(resource_type, resource_name, outcome)| {
-            let (error_code, error_message) = Fault::fields(outcome);
+            let (error_code, error_message) = ApiError::response_fields(outcome);
             AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }
         });
-        call.answer(&IncrementalAlterConfigsResponse {
+        context.encode_response(&IncrementalAlterConfigsResponse {
             responses: responses.collect(),
             ..IncrementalAlterConfigsResponse::default()
         })
@@ -62,11 +65,14 @@ pub(crate) fn handle(
 }
 
 /// Converts one resource of the request into edits of its settings.
-fn to_request(broker: &Broker, resource: &AlterConfigsResource) -> Result<AlterRequest, Fault> {
+fn to_alter_request(
+    broker: &Broker,
+    resource: &AlterConfigsResource,
+) -> Result<AlterRequest, ApiError> {
     let has_value =
         |config: &AlterableConfig| config.config_operation == DELETE || config.value.is_some();
-    check_keys(resource.configs.iter().map(|config| (&config.name, has_value(config))))?;
-    let target = to_alter(broker, resource.resource_type, &resource.resource_name)?;
+    check_config_keys(resource.configs.iter().map(|config| (&config.name, has_value(config))))?;
+    let target = parse_config_resource(broker, resource.resource_type, &resource.resource_name)?;
     let mut edits = Vec::with_capacity(resource.configs.len());
     for config in &resource.configs {
         let value = config.value.as_ref().map(Str::to_string).unwrap_or_default();
@@ -75,7 +81,7 @@ fn to_request(broker: &Broker, resource: &AlterConfigsResource) -> Result<AlterR
             DELETE => RequestedEdit::Delete,
             APPEND => RequestedEdit::Append(value),
             SUBTRACT => RequestedEdit::Subtract(value),
-            other => return Err(Fault::invalid_request(format!("Unknown operation {other}"))),
+            other => return Err(ApiError::invalid_request(format!("Unknown operation {other}"))),
         };
         edits.push((config.name.to_string(), edit));
     }

@@ -11,31 +11,35 @@ use records::{ProducerEpoch, ProducerId};
 use wire::ErrorCode;
 use wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 
-use super::transaction_fields::fenced_if_supported;
-use crate::answer::Reply;
-use crate::call::Call;
+use super::transaction_fields::downgrade_producer_fenced;
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// "None" for producer id and epoch.
 const NONE: i16 = -1;
 
 /// The first version that knows `ProducerFenced`.
-const FENCED_SINCE: i16 = 4;
+const PRODUCER_FENCED_SINCE: i16 = 4;
 
 /// Gives a producer its id and epoch: from the transaction coordinator if it has a transactional id, and otherwise a new id.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: InitProducerIdRequest) -> Reply {
-    if let Err(error) = check(&request) {
-        return Reply::Now(call.answer(&refused(error)));
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: InitProducerIdRequest,
+) -> Reply {
+    if let Err(error) = validate_request(&request) {
+        return Reply::Now(context.encode_response(&error_response(error)));
     }
 
-    let broker = shared.broker.clone();
-    if let Some(init) = transactional(&request) {
+    let broker = server.broker.clone();
+    if let Some(init) = to_coordinator_request(&request) {
         return Reply::later(async move {
             let id = init.transactional_id.clone();
             let reply = broker.transactions().transaction(TransactionRequest::Init(init)).await;
             if let TransactionReply::Init(Ok(producer)) = reply {
-                call.holds_producer(&broker, &id, producer);
+                context.abort_transaction_on_logout(&broker, &id, producer);
             }
 
             let response = match reply {
@@ -44,12 +48,14 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: InitProducerIdRe
                     producer_epoch: producer.epoch.0,
                     ..InitProducerIdResponse::default()
                 },
-                TransactionReply::Init(Err(error)) => {
-                    refused(fenced_if_supported(error.code(), call.version >= FENCED_SINCE))
-                }
+                TransactionReply::Init(Err(error)) => error_response(downgrade_producer_fenced(
+                    error.error_code(),
+                    context.version,
+                    PRODUCER_FENCED_SINCE,
+                )),
                 other => unreachable!("an init was answered with {other:?}"),
             };
-            call.answer(&response)
+            context.encode_response(&response)
         });
     }
 
@@ -63,15 +69,15 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: InitProducerIdRe
             Err(error) => {
                 tracing::warn!(%error, "cannot allocate a producer id");
                 // Kafka's error while it waits for the next block of ids. The producer retries.
-                refused(ErrorCode::CoordinatorLoadInProgress)
+                error_response(ErrorCode::CoordinatorLoadInProgress)
             }
         };
-        call.answer(&response)
+        context.encode_response(&response)
     })
 }
 
 /// The request for the transaction coordinator. `None` if the producer has no transactional id.
-fn transactional(request: &InitProducerIdRequest) -> Option<InitRequest> {
+fn to_coordinator_request(request: &InitProducerIdRequest) -> Option<InitRequest> {
     let transactional_id = request.transactional_id.as_deref()?.to_owned();
     let id = ProducerId(request.producer_id);
     let epoch = ProducerEpoch(request.producer_epoch);
@@ -83,8 +89,8 @@ fn transactional(request: &InitProducerIdRequest) -> Option<InitRequest> {
     })
 }
 
-/// Refuses an empty transactional id, and a producer id without an epoch or the reverse.
-fn check(request: &InitProducerIdRequest) -> Result<(), ErrorCode> {
+/// Rejects an empty transactional id, and a producer id without an epoch or the reverse.
+fn validate_request(request: &InitProducerIdRequest) -> Result<(), ErrorCode> {
     if request.transactional_id.as_deref() == Some("") {
         return Err(ErrorCode::InvalidRequest);
     }
@@ -93,7 +99,7 @@ fn check(request: &InitProducerIdRequest) -> Result<(), ErrorCode> {
     if has_id == has_epoch { Ok(()) } else { Err(ErrorCode::InvalidRequest) }
 }
 
-fn refused(error: ErrorCode) -> InitProducerIdResponse {
+fn error_response(error: ErrorCode) -> InitProducerIdResponse {
     InitProducerIdResponse {
         error_code: error.number(),
         producer_id: i64::from(NONE),

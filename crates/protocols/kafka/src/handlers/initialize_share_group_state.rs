@@ -10,10 +10,12 @@ use wire::messages::initialize_share_group_state::{
 
 super::share_state::handler!(Reset: InitializeShareGroupStateRequest => InitializeShareGroupStateResponse, InitializeStateResult);
 
-fn asked(queue: QueueState, data: &PartitionData) -> Option<QueueState> {
-    Some(QueueState { state_epoch: data.state_epoch, ..queue.starting_at(data.start_offset) })
+/// Copies what this API sets from a partition of the request into the blank `state`. `None` if it is invalid.
+fn parse_partition(state: QueueState, data: &PartitionData) -> Option<QueueState> {
+    Some(QueueState { state_epoch: data.state_epoch, ..state.starting_at(data.start_offset) })
 }
 
-fn result(_: &QueueState) -> PartitionResult {
+/// The fields of the response that come from the stored state of a share partition.
+fn to_partition_result(_: &QueueState) -> PartitionResult {
     PartitionResult::default()
 }

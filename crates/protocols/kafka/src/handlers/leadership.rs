@@ -20,26 +20,27 @@ pub(super) struct Leadership {
 
 impl Leadership {
     /// Describes a partition from the metadata, and from the health of this broker's log directories.
-    pub(super) fn of(
+    pub(super) fn describe(
         broker: &Broker,
         image: &Image,
         topic: &TopicImage,
-        number: i32,
+        partition_index: i32,
         partition: &PartitionImage,
     ) -> Leadership {
         let health = match broker.log_dirs() {
             log_dirs if log_dirs.all_work() => ReplicaHealth::Works,
-            log_dirs => log_dirs.health(topic, number),
+            log_dirs => log_dirs.health(topic, partition_index),
         };
-        let here = broker.node();
-        let is_served = |node: NodeId| {
-            image.is_alive(node) && (node != here || health != ReplicaHealth::Offline)
+        let local_node = broker.node();
+        let is_readable = |node: NodeId| {
+            image.is_alive(node) && (node != local_node || health != ReplicaHealth::Offline)
         };
-        let is_healthy =
-            |node: NodeId| image.is_alive(node) && (node != here || health == ReplicaHealth::Works);
+        let is_healthy = |node: NodeId| {
+            image.is_alive(node) && (node != local_node || health == ReplicaHealth::Works)
+        };
 
         // A leader that cannot write can still be read from.
-        let leader = partition.leader.filter(|leader| is_served(*leader));
+        let leader = partition.leader.filter(|leader| is_readable(*leader));
         let error = match leader {
             Some(_) => ErrorCode::None,
             None => ErrorCode::LeaderNotAvailable,
@@ -47,7 +48,7 @@ impl Leadership {
         let offline = partition.replicas.iter().filter(|replica| !is_healthy(**replica));
         Leadership {
             error_code: error.number(),
-            leader_id: leader.map_or(brokers::NOBODY, |leader| leader.0),
+            leader_id: leader.map_or(brokers::NO_BROKER_ID, |leader| leader.0),
             leader_epoch: partition.leader_epoch.0,
             replicas: partition.replicas.iter().map(|replica| replica.0).collect(),
             in_sync: partition.isr.iter().map(|replica| replica.0).collect(),
@@ -57,6 +58,6 @@ impl Leadership {
 
     /// The leader, if there is one.
     pub(super) fn leader(&self) -> Option<NodeId> {
-        Some(NodeId(self.leader_id)).filter(|leader| leader.0 != brokers::NOBODY)
+        Some(NodeId(self.leader_id)).filter(|leader| leader.0 != brokers::NO_BROKER_ID)
     }
 }

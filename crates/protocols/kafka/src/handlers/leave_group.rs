@@ -13,58 +13,66 @@ use broker::groups::{
 use wire::ErrorCode;
 use wire::messages::leave_group::{LeaveGroupRequest, LeaveGroupResponse, MemberResponse};
 
-use super::group_fields::{name, text};
-use crate::answer::Reply;
-use crate::call::Call;
+use super::group_fields::{to_owned_name, to_wire_str};
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// First version that names several members.
-const MEMBERS_SINCE: i16 = 3;
+const BATCHED_SINCE: i16 = 3;
 
-/// Removes members from a classic group. Before `MEMBERS_SINCE`, a request has one member, whose error is that of the response.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: LeaveGroupRequest) -> Reply {
-    let members: Vec<_> = if call.version >= MEMBERS_SINCE {
+/// Removes members from a classic group. Before `BATCHED_SINCE`, a request has one member, whose error is that of the response.
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: LeaveGroupRequest,
+) -> Reply {
+    let members: Vec<_> = if context.version >= BATCHED_SINCE {
         let members = request.members.into_iter().map(|member| LeavingMember {
             member_id: member.member_id.to_string(),
-            instance_id: name(member.group_instance_id),
+            instance_id: to_owned_name(member.group_instance_id),
         });
         members.collect()
     } else {
         vec![LeavingMember { member_id: request.member_id.to_string(), instance_id: None }]
     };
 
-    let named = members.clone();
-    let leave = LeaveRequest { group_id: request.group_id.to_string(), members };
-    let broker = shared.broker.clone();
-    let group = leave.group_id.clone();
+    let requested_members = members.clone();
+    let leave_request = LeaveRequest { group_id: request.group_id.to_string(), members };
+    let broker = server.broker.clone();
+    let group = leave_request.group_id.clone();
     Reply::later(async move {
-        let (mut error, left) = match broker.groups().request(GroupRequest::Leave(leave)).await {
-            GroupReply::Leave(Ok(left)) => (ErrorCode::None, left),
-            GroupReply::Leave(Err(GroupError::UnknownMemberId)) => {
-                // If the group does not exist, each member gets that error.
-                (ErrorCode::None, named.into_iter().map(unknown).collect())
-            }
-            GroupReply::Leave(Err(error)) => (error.code(), Vec::new()),
-            other => unreachable!("a leave was answered with {other:?}"),
-        };
+        let (mut error, results) =
+            match broker.groups().request(GroupRequest::Leave(leave_request)).await {
+                GroupReply::Leave(Ok(results)) => (ErrorCode::None, results),
+                GroupReply::Leave(Err(GroupError::UnknownMemberId)) => {
+                    // If the group does not exist, each member gets that error.
+                    (
+                        ErrorCode::None,
+                        requested_members.into_iter().map(unknown_member_result).collect(),
+                    )
+                }
+                GroupReply::Leave(Err(error)) => (error.error_code(), Vec::new()),
+                other => unreachable!("a leave was answered with {other:?}"),
+            };
 
-        for member in left.iter().filter(|it| it.error.is_none()) {
-            call.ends_membership(&broker, &group, &member.member_id);
+        for member in results.iter().filter(|member| member.error.is_none()) {
+            context.cancel_leave_on_logout(&broker, &group, &member.member_id);
         }
 
-        if call.version < MEMBERS_SINCE && error == ErrorCode::None {
-            error = left.first().map_or(ErrorCode::None, |member| member.error.code());
+        if context.version < BATCHED_SINCE && error == ErrorCode::None {
+            error = results.first().map_or(ErrorCode::None, |member| member.error.error_code());
         }
 
-        let listed = if call.version >= MEMBERS_SINCE { left } else { Vec::new() };
-        let members = listed.iter().map(|member| MemberResponse {
-            member_id: text(&member.member_id),
-            group_instance_id: member.instance_id.as_deref().map(text),
-            error_code: member.error.code().number(),
+        let response_members = if context.version >= BATCHED_SINCE { results } else { Vec::new() };
+        let members = response_members.iter().map(|member| MemberResponse {
+            member_id: to_wire_str(&member.member_id),
+            group_instance_id: member.instance_id.as_deref().map(to_wire_str),
+            error_code: member.error.error_code().number(),
         });
 
-        call.answer(&LeaveGroupResponse {
+        context.encode_response(&LeaveGroupResponse {
             error_code: error.number(),
             members: members.collect(),
             ..LeaveGroupResponse::default()
@@ -72,7 +80,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: LeaveGroupReques
     })
 }
 
-fn unknown(member: LeavingMember) -> LeftMember {
+fn unknown_member_result(member: LeavingMember) -> LeftMember {
     LeftMember {
         member_id: member.member_id,
         instance_id: member.instance_id,

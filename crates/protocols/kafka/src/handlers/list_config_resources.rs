@@ -11,28 +11,31 @@ use wire::messages::list_config_resources::{
 };
 
 use super::resources::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC};
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
-const TYPES: [i8; 5] = [GROUP, CLIENT_METRICS, BROKER_LOGGER, BROKER, TOPIC];
+const RESOURCE_TYPES: [i8; 5] = [GROUP, CLIENT_METRICS, BROKER_LOGGER, BROKER, TOPIC];
 
 /// Lists the resources with settings that have one of the requested types, or any type if none is given. Version 0 asks only for client
 /// metrics, of which there are none.
 pub(crate) fn handle(
-    shared: &Arc<Shared>,
-    call: Call,
+    server: &Arc<ServerState>,
+    context: RequestContext,
     request: ListConfigResourcesRequest,
 ) -> Reply {
-    let asked = if call.version == 0 { vec![CLIENT_METRICS] } else { request.resource_types };
+    let requested_types =
+        if context.version == 0 { vec![CLIENT_METRICS] } else { request.resource_types };
     let mut response = ListConfigResourcesResponse::default();
-    if !asked.iter().all(|asked| TYPES.contains(asked)) {
+    if !requested_types.iter().all(|resource_type| RESOURCE_TYPES.contains(resource_type)) {
         response.error_code = ErrorCode::UnsupportedVersion.number();
-        return Reply::Now(call.answer(&response));
+        return Reply::Now(context.encode_response(&response));
     }
 
-    let image = shared.broker.image();
-    for resource_type in TYPES.into_iter().filter(|known| asked.is_empty() || asked.contains(known))
+    let image = server.broker.image();
+    for resource_type in RESOURCE_TYPES
+        .into_iter()
+        .filter(|candidate| requested_types.is_empty() || requested_types.contains(candidate))
     {
         let mut add = |name: &str| {
             response
@@ -48,5 +51,5 @@ pub(crate) fn handle(
             _ => {}
         }
     }
-    Reply::Now(call.answer(&response))
+    Reply::Now(context.encode_response(&response))
 }

@@ -9,33 +9,37 @@ use broker::groups::ListFilter;
 use wire::Str;
 use wire::messages::list_groups::{ListGroupsRequest, ListGroupsResponse, ListedGroup};
 
-use super::group_fields::text;
-use crate::answer::Reply;
-use crate::call::Call;
+use super::group_fields::to_wire_str;
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// Lists the groups of this node's coordinator that pass the filters for state and type.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListGroupsRequest) -> Reply {
-    let words = |words: &[Str]| words.iter().map(|word| word.to_string()).collect();
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: ListGroupsRequest,
+) -> Reply {
+    let to_strings = |to_strings: &[Str]| to_strings.iter().map(|word| word.to_string()).collect();
     let filter = ListFilter {
-        states: words(&request.states_filter),
-        types: words(&request.types_filter),
+        states: to_strings(&request.states_filter),
+        types: to_strings(&request.types_filter),
         has_interests: false,
     };
-    let groups = shared.broker.groups().clone();
+    let groups = server.broker.groups().clone();
     Reply::later(async move {
         let listed = groups.list(&filter).await;
-        let error = listed.code();
+        let error = listed.error_code();
         let groups = listed.unwrap_or_default();
         let groups = groups.iter().map(|group| ListedGroup {
-            group_id: text(&group.group_id),
-            protocol_type: text(group.protocol_type.as_deref().unwrap_or_default()),
+            group_id: to_wire_str(&group.group_id),
+            protocol_type: to_wire_str(group.protocol_type.as_deref().unwrap_or_default()),
             group_state: Str::from_static(group.state.as_str()),
             group_type: Str::from_static(group.group_type),
         });
 
-        call.answer(&ListGroupsResponse {
+        context.encode_response(&ListGroupsResponse {
             error_code: error.number(),
             groups: groups.collect(),
             ..ListGroupsResponse::default()

@@ -1,7 +1,7 @@
 //! ListOffsets (2), versions 1 to 11: finds offsets by timestamp or by a special value.
 //!
 //! Special values that the version lacks (-3 before 7, -4 before 8, -5 before 9, -6 before 11) are
-//! refused with UnsupportedVersion for that partition. A partition that is named twice is refused with
+//! rejected with UnsupportedVersion for that partition. A partition that is named twice is rejected with
 //! InvalidRequest. Without records in the bucket, -5 and -6 find nothing, without an error (KIP-1005,
 //! KIP-1023).
 //!
@@ -25,55 +25,64 @@ use wire::messages::list_offsets::{
 };
 use wire::{ErrorCode, Str};
 
-use crate::answer::Reply;
-use crate::call::Call;
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// First version with leader epochs.
 const EPOCHS_SINCE: i16 = 4;
 /// The longest wait for the bucket, as in Kafka.
-const BUCKET_WAIT: Duration = Duration::from_secs(30);
+const REMOTE_LOOKUP_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// Partitions of one request that are searched in the bucket at the same time.
-const SEARCHES_AT_ONCE: usize = 16;
+const CONCURRENT_REMOTE_LOOKUPS: usize = 16;
 
-/// Looks up the offset for each partition's timestamp. Searches that need the bucket run concurrently, and those that do not end in time
-/// get `RequestTimedOut`.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListOffsetsRequest) -> Reply {
-    let duplicates = duplicates(&request.topics);
-    let isolation = super::fetch::isolation(request.isolation_level);
+/// Looks up the offset for each partition's timestamp. Lookups that need tiered storage run concurrently, and those that do not end in time get `RequestTimedOut`.
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: ListOffsetsRequest,
+) -> Reply {
+    let duplicates = duplicate_partitions(&request.topics);
+    let isolation = super::fetch::parse_isolation_level(request.isolation_level);
     let mut response = ListOffsetsResponse::default();
-    let mut searches = Vec::new();
-    for asked in &request.topics {
-        let topic = shared.broker.topic(TopicRef::Name(&asked.name));
-        let mut partitions = Vec::with_capacity(asked.partitions.len());
-        for partition in &asked.partitions {
+    let mut remote_lookups = Vec::new();
+    for requested_topic in &request.topics {
+        let topic = server.broker.topic(TopicRef::Name(&requested_topic.name));
+        let mut partitions = Vec::with_capacity(requested_topic.partitions.len());
+        for partition in &requested_topic.partitions {
             let index = partition.partition_index;
-            let at = if duplicates.contains(&(&asked.name, index)) {
+            let offset_spec = if duplicates.contains(&(&requested_topic.name, index)) {
                 Err(ErrorCode::InvalidRequest)
             } else {
-                parse_timestamp(partition.timestamp, call.version)
+                parse_timestamp(partition.timestamp, context.version)
             };
-            let found = at.and_then(|at| {
+            let result = offset_spec.and_then(|offset_spec| {
                 let replica = topic
                     .as_ref()
                     .map_err(|error| *error)
                     .and_then(|topic| leader_replica(topic, partition))
-                    .map_err(|it| it.code())?;
-                if at.needs_bucket(&replica) {
-                    searches.push(((response.topics.len(), partitions.len()), replica, at));
+                    .map_err(|error| error.error_code())?;
+                if offset_spec.needs_bucket(&replica) {
+                    remote_lookups.push((
+                        (response.topics.len(), partitions.len()),
+                        replica,
+                        offset_spec,
+                    ));
                     // The search replaces this if it ends in time.
                     return Err(ErrorCode::RequestTimedOut);
                 }
-                find(&replica, at, isolation).map_err(|it| it.code())
+                find(&replica, offset_spec, isolation).map_err(|error| error.error_code())
             });
-            partitions.push(answer(index, found, call.version));
+            partitions.push(partition_response(index, result, context.version));
         }
-        response.topics.push(ListOffsetsTopicResponse { name: asked.name.clone(), partitions });
+        response
+            .topics
+            .push(ListOffsetsTopicResponse { name: requested_topic.name.clone(), partitions });
     }
 
-    if searches.is_empty() {
-        return Reply::Now(call.answer(&response));
+    if remote_lookups.is_empty() {
+        return Reply::Now(context.encode_response(&response));
     }
 
     // The response must not keep the receive buffer alive while it waits.
@@ -81,27 +90,39 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListOffsetsReque
         topic.name = topic.name.detach();
     }
 
-    let replicas = shared.broker.replicas().clone();
-    let timeout_ms = u64::try_from(request.timeout_ms).ok().filter(|it| *it > 0);
+    let replicas = server.broker.replicas().clone();
+    let timeout_ms = u64::try_from(request.timeout_ms).ok().filter(|ms| *ms > 0);
     Reply::later(async move {
-        let searches = Vec::from_iter(searches.into_iter().map(|(position, partition, at)| {
-            let replicas = replicas.clone();
-            async move { (position, replicas.find_offset(&partition, at, isolation).await) }
-        }));
-        let mut searches = futures_util::stream::iter(searches).buffer_unordered(SEARCHES_AT_ONCE);
-        let searching = async {
-            while let Some(((topic, partition), found)) = searches.next().await {
+        let remote_lookups =
+            Vec::from_iter(
+                remote_lookups.into_iter().map(|(position, partition, offset_spec)| {
+                    let replicas = replicas.clone();
+                    async move {
+                        (position, replicas.find_offset(&partition, offset_spec, isolation).await)
+                    }
+                }),
+            );
+        let mut remote_lookups =
+            futures_util::stream::iter(remote_lookups).buffer_unordered(CONCURRENT_REMOTE_LOOKUPS);
+        let complete_lookups = async {
+            while let Some(((topic, partition), result)) = remote_lookups.next().await {
                 let entry = &mut response.topics[topic].partitions[partition];
-                *entry = answer(entry.partition_index, found.map_err(|it| it.code()), call.version);
+                *entry = partition_response(
+                    entry.partition_index,
+                    result.map_err(|error| error.error_code()),
+                    context.version,
+                );
             }
         };
 
         env::clock::timeout(
-            timeout_ms.map_or(BUCKET_WAIT, Duration::from_millis).min(BUCKET_WAIT),
-            searching,
+            timeout_ms
+                .map_or(REMOTE_LOOKUP_TIMEOUT_MAX, Duration::from_millis)
+                .min(REMOTE_LOOKUP_TIMEOUT_MAX),
+            complete_lookups,
         )
         .await;
-        call.answer(&response)
+        context.encode_response(&response)
     })
 }
 
@@ -113,9 +134,9 @@ fn error_for_version(error: ErrorCode, version: i16) -> ErrorCode {
     }
 }
 
-/// The meaning of the timestamp field, if the version has that value.
+/// Parses the timestamp field of ListOffsets: a time, or a negative special value. Fails if the request's version does not have that value.
 fn parse_timestamp(timestamp: i64, version: i16) -> Result<OffsetAt, ErrorCode> {
-    let (at, since) = match timestamp {
+    let (offset_spec, first_version) = match timestamp {
         -1 => (OffsetAt::Latest, 1),
         -2 => (OffsetAt::Earliest, 1),
         -3 => (OffsetAt::MaxTimestamp, 7),
@@ -125,33 +146,33 @@ fn parse_timestamp(timestamp: i64, version: i16) -> Result<OffsetAt, ErrorCode> 
         time if time >= 0 => (OffsetAt::Time(Timestamp(time)), 1),
         _ => return Err(ErrorCode::UnsupportedVersion),
     };
-    if version >= since { Ok(at) } else { Err(ErrorCode::UnsupportedVersion) }
+    if version >= first_version { Ok(offset_spec) } else { Err(ErrorCode::UnsupportedVersion) }
 }
 
 /// The requested partition, if this node leads it and the client's leader epoch is current.
 fn leader_replica(
     topic: &Topic,
-    asked: &ListOffsetsPartition,
+    requested: &ListOffsetsPartition,
 ) -> Result<Arc<Partition>, PartitionError> {
-    let partition = topic.partition(asked.partition_index)?;
-    let known =
-        (asked.current_leader_epoch >= 0).then_some(LeaderEpoch(asked.current_leader_epoch));
-    check_epoch(&partition, known).map(|()| partition)
+    let partition = topic.partition(requested.partition_index)?;
+    let client_epoch = (requested.current_leader_epoch >= 0)
+        .then_some(LeaderEpoch(requested.current_leader_epoch));
+    check_epoch(&partition, client_epoch).map(|()| partition)
 }
 
 /// The response for one partition, with the fields and errors that this version knows.
-fn answer(
+fn partition_response(
     partition_index: i32,
-    found: Result<TimedOffset, ErrorCode>,
+    result: Result<TimedOffset, ErrorCode>,
     version: i16,
 ) -> ListOffsetsPartitionResponse {
     let empty =
         ListOffsetsPartitionResponse { partition_index, ..ListOffsetsPartitionResponse::default() };
-    match found {
-        Ok(found) => ListOffsetsPartitionResponse {
-            timestamp: found.timestamp.map_or(-1, |time| time.0),
-            offset: found.offset.map_or(-1, |offset| offset.0),
-            leader_epoch: match found.leader_epoch {
+    match result {
+        Ok(result) => ListOffsetsPartitionResponse {
+            timestamp: result.timestamp.map_or(-1, |time| time.0),
+            offset: result.offset.map_or(-1, |offset| offset.0),
+            leader_epoch: match result.leader_epoch {
                 Some(epoch) if version >= EPOCHS_SINCE => epoch.0,
                 _ => LeaderEpoch::NONE.0,
             },
@@ -165,11 +186,13 @@ fn answer(
 }
 
 /// The partitions that the request names more than once.
-fn duplicates(topics: &[ListOffsetsTopic]) -> HashSet<(&Str, i32)> {
+fn duplicate_partitions(topics: &[ListOffsetsTopic]) -> HashSet<(&Str, i32)> {
     let mut seen = HashSet::new();
     topics
         .iter()
-        .flat_map(|topic| topic.partitions.iter().map(|part| (&topic.name, part.partition_index)))
-        .filter(|named| !seen.insert(*named))
+        .flat_map(|topic| {
+            topic.partitions.iter().map(|partition| (&topic.name, partition.partition_index))
+        })
+        .filter(|topic_partition| !seen.insert(*topic_partition))
         .collect()
 }

@@ -10,38 +10,44 @@ use wire::messages::list_partition_reassignments::{
     OngoingPartitionReassignment, OngoingTopicReassignment,
 };
 
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// Lists the running reassignments of the requested partitions, or of all if the list is null.
 pub(crate) fn handle(
-    shared: &Arc<Shared>,
-    call: Call,
+    server: &Arc<ServerState>,
+    context: RequestContext,
     request: ListPartitionReassignmentsRequest,
 ) -> Reply {
-    let image = shared.broker.image();
+    let image = server.broker.image();
     let topics = match request.topics {
-        None => {
-            image.topics().filter_map(|topic| show(topic, topic.reassignments.keys())).collect()
-        }
-        Some(asked) => asked
+        None => image
+            .topics()
+            .filter_map(|topic| ongoing_reassignments(topic, topic.reassignments.keys()))
+            .collect(),
+        Some(requested) => requested
             .iter()
-            .filter_map(|asked| show(image.topic(&asked.name)?, asked.partition_indexes.iter()))
+            .filter_map(|topic| {
+                ongoing_reassignments(image.topic(&topic.name)?, topic.partition_indexes.iter())
+            })
             .collect(),
     };
-    Reply::Now(call.answer(&ListPartitionReassignmentsResponse { topics, ..Default::default() }))
+    Reply::Now(
+        context
+            .encode_response(&ListPartitionReassignmentsResponse { topics, ..Default::default() }),
+    )
 }
 
-/// The ongoing reassignments among the partitions `numbers` of a topic. `None` if there are none.
-fn show<'a>(
+/// The ongoing reassignments among these partitions of a topic. `None` if there are none.
+fn ongoing_reassignments<'a>(
     topic: &TopicImage,
-    numbers: impl Iterator<Item = &'a i32>,
+    partition_indexes: impl Iterator<Item = &'a i32>,
 ) -> Option<OngoingTopicReassignment> {
-    let ongoing = |number: &i32| {
-        let moving = topic.reassignments.get(number)?;
-        let partition = topic.partition(*number)?;
-        let without = |others: &[NodeId]| {
+    let ongoing = |index: &i32| {
+        let reassignment = topic.reassignments.get(index)?;
+        let partition = topic.partition(*index)?;
+        let replicas_except = |others: &[NodeId]| {
             partition
                 .replicas
                 .iter()
@@ -51,13 +57,13 @@ fn show<'a>(
         };
 
         Some(OngoingPartitionReassignment {
-            partition_index: *number,
-            replicas: without(&[]),
-            adding_replicas: without(&moving.origin),
-            removing_replicas: without(&moving.target),
+            partition_index: *index,
+            replicas: replicas_except(&[]),
+            adding_replicas: replicas_except(&reassignment.origin),
+            removing_replicas: replicas_except(&reassignment.target),
         })
     };
-    let partitions: Vec<_> = numbers.filter_map(ongoing).collect();
+    let partitions: Vec<_> = partition_indexes.filter_map(ongoing).collect();
     (!partitions.is_empty())
         .then(|| OngoingTopicReassignment { name: (&*topic.name).into(), partitions })
 }

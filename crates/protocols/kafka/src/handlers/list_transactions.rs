@@ -2,7 +2,7 @@
 //!
 //! Filters by state, producer id, duration (KIP-994) and by a regular expression that has to match the whole
 //! transactional id (KIP-1152). Matching takes linear time. Groups, backreferences and lookaround of Java's
-//! expressions are refused, as by Kafka, which uses RE2 here.
+//! expressions are rejected, as by Kafka, which uses RE2 here.
 
 use std::sync::Arc;
 
@@ -14,18 +14,22 @@ use wire::messages::list_transactions::{
 };
 use wire::{ErrorCode, Str};
 
-use crate::answer::Reply;
-use crate::call::Call;
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// Lists the transactions of this node's coordinator that pass the filters. The pattern has to match a whole transactional id.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListTransactionsRequest) -> Reply {
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: ListTransactionsRequest,
+) -> Reply {
     let pattern = request.transactional_id_pattern.as_deref().filter(|text| !text.is_empty());
     let pattern = match pattern.map(|text| Regex::new(&format!("^(?:{text})$"))).transpose() {
         Ok(pattern) => pattern,
         Err(_) => {
-            return Reply::Now(call.answer(&ListTransactionsResponse {
+            return Reply::Now(context.encode_response(&ListTransactionsResponse {
                 error_code: ErrorCode::InvalidRegularExpression.number(),
                 ..ListTransactionsResponse::default()
             }));
@@ -39,17 +43,17 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListTransactions
         pattern: pattern.map(|pattern| IdPattern(Arc::new(move |id| pattern.is_match(id)))),
     };
 
-    let transactions = shared.broker.transactions().clone();
+    let transactions = server.broker.transactions().clone();
     Reply::later(async move {
         let listed = transactions.list(&filter).await;
-        let error_code = listed.code().number();
+        let error_code = listed.error_code().number();
         let listed = listed.unwrap_or_default();
-        let states = listed.transactions.iter().map(|found| TransactionState {
-            transactional_id: Str::from(&*found.transactional_id),
-            producer_id: found.producer_id.0,
-            transaction_state: Str::from_static(found.state.as_str()),
+        let states = listed.transactions.iter().map(|transaction| TransactionState {
+            transactional_id: Str::from(&*transaction.transactional_id),
+            producer_id: transaction.producer_id.0,
+            transaction_state: Str::from_static(transaction.state.as_str()),
         });
-        call.answer(&ListTransactionsResponse {
+        context.encode_response(&ListTransactionsResponse {
             error_code,
             unknown_state_filters: listed.unknown_states.iter().map(Str::from).collect(),
             transaction_states: states.collect(),

@@ -11,12 +11,12 @@ use broker::{Broker, Image, TopicId};
 use uuid::Uuid;
 use wire::Str;
 
-use super::group_fields::text;
-use crate::call::Call;
+use super::group_fields::to_wire_str;
+use crate::request_context::RequestContext;
 
-/// The fields that every heartbeat has.
-pub(super) fn heartbeat(
-    call: &Call,
+/// Builds a heartbeat for the coordinator with the fields that consumer, share and streams groups have in common.
+pub(super) fn base_heartbeat(
+    context: &RequestContext,
     kind: Kind,
     group: &str,
     member: &str,
@@ -27,68 +27,70 @@ pub(super) fn heartbeat(
         group_id: group.to_owned(),
         member_id: member.into(),
         epoch,
-        client_id: call.client_id.as_deref().unwrap_or_default().into(),
-        client_host: format!("/{}", call.peer.ip()).into(),
+        client_id: context.client_id.as_deref().unwrap_or_default().into(),
+        client_host: format!("/{}", context.peer_address.ip()).into(),
         ..Heartbeat::default()
     }
 }
 
 /// Copies a name of a request.
-pub(super) fn copy(name: &Str) -> Arc<str> {
+pub(super) fn to_arc_str(name: &Str) -> Arc<str> {
     name.as_str().into()
 }
 
-pub(super) fn copies(names: &[Str]) -> Vec<Arc<str>> {
-    names.iter().map(copy).collect()
+pub(super) fn to_arc_strs(names: &[Str]) -> Vec<Arc<str>> {
+    names.iter().map(to_arc_str).collect()
 }
 
-/// Collects the units that a member says it owns. Stops one above the limit, because a unit takes far more memory here than on
-/// the wire.
-pub(super) fn reported(units: impl Iterator<Item = Unit>) -> Units {
+/// Collects the partitions or tasks that a member says it owns. Stops one above the limit, because each takes far more memory here than on the wire.
+pub(super) fn collect_owned(units: impl Iterator<Item = Unit>) -> Units {
     units.take(OWNED_UNITS_MAX + 1).collect()
 }
 
 /// Names for a response.
-pub(super) fn texts(names: &[Arc<str>]) -> Vec<Str> {
-    names.iter().map(|name| text(name)).collect()
+pub(super) fn to_wire_strs(names: &[Arc<str>]) -> Vec<Str> {
+    names.iter().map(|name| to_wire_str(name)).collect()
 }
 
-pub(super) fn ms(time: Duration) -> i32 {
+pub(super) fn to_millis(time: Duration) -> i32 {
     i32::try_from(time.as_millis()).unwrap_or(i32::MAX)
 }
 
 /// The partitions of an assignment by topic.
-pub(super) fn topics(units: &Units) -> impl Iterator<Item = (Uuid, Vec<i32>)> {
+pub(super) fn partitions_by_topic_id(units: &Units) -> impl Iterator<Item = (Uuid, Vec<i32>)> {
     let sources = Unit::by_source(units).into_iter();
-    sources.filter_map(|(source, numbers)| Some((Uuid::from_bytes(source.topic()?), numbers)))
+    sources.filter_map(|(source, partitions)| Some((Uuid::from_bytes(source.topic()?), partitions)))
 }
 
 /// The partitions of an assignment by topic, with each topic's name. Leaves out deleted topics.
-pub(super) fn named_topics(
+pub(super) fn partitions_by_topic(
     image: &Image,
-    units: &Units,
+    assignment: &Units,
 ) -> impl Iterator<Item = (Uuid, Str, Vec<i32>)> {
-    topics(units).filter_map(|(id, numbers)| {
-        Some((id, text(&image.topic_by_id(TopicId(id))?.name), numbers))
+    partitions_by_topic_id(assignment).filter_map(|(id, partitions)| {
+        Some((id, to_wire_str(&image.topic_by_id(TopicId(id))?.name), partitions))
     })
 }
 
-/// The active and the standby tasks of an assignment, by subtopology.
-pub(super) fn tasks<T>(units: &Units, show: fn(Str, Vec<i32>) -> T) -> (Vec<T>, Vec<T>) {
+/// Splits a streams assignment into its active and its standby tasks. `to_task_ids` converts a subtopology id and its partitions.
+pub(super) fn split_active_and_standby<T>(
+    assignment: &Units,
+    to_task_ids: fn(Str, Vec<i32>) -> T,
+) -> (Vec<T>, Vec<T>) {
     let mut active = Vec::new();
     let mut standby = Vec::new();
-    for (source, partitions) in Unit::by_source(units) {
+    for (source, partitions) in Unit::by_source(assignment) {
         match source {
-            Source::Active(id) => active.push(show(text(id), partitions)),
-            Source::Standby(id) => standby.push(show(text(id), partitions)),
+            Source::Active(id) => active.push(to_task_ids(to_wire_str(id), partitions)),
+            Source::Standby(id) => standby.push(to_task_ids(to_wire_str(id), partitions)),
             Source::Topic(_) => {}
         }
     }
     (active, standby)
 }
 
-/// Describes each group once, so that a small request cannot ask for a huge response.
-pub(super) fn describe(
+/// Asks the coordinator to describe consumer, share or streams groups. A repeated id is described once, so that a small request cannot ask for a huge response.
+pub(super) fn describe_groups(
     broker: &Broker,
     kind: Kind,
     ids: &[Str],
@@ -112,20 +114,20 @@ pub(super) fn describe(
 }
 
 /// A response, or one of its groups, that has only an error.
-macro_rules! refusal {
-    ($message:ident, $refused:expr $(, $field:ident)?) => {
+macro_rules! error_response_of {
+    ($message:ident, $rejection:expr $(, $field:ident)?) => {
         $message {
-            error_code: $refused.error.code().number(),
-            error_message: Some($refused.message.into()),
+            error_code: $rejection.error.error_code().number(),
+            error_message: Some($rejection.message.into()),
             $($field,)?
             ..$message::default()
         }
     };
 }
-pub(super) use refusal;
+pub(super) use error_response_of;
 
 /// The `DescribedGroup` of the calling handler. The three APIs have a type each, with these fields in common.
-macro_rules! described {
+macro_rules! described_group {
     ($id:ident, $outcome:expr, $operations:expr, |$group:ident| { $($rest:tt)+ }) => {
         match $outcome {
             Ok($group) => DescribedGroup {
@@ -137,8 +139,8 @@ macro_rules! described {
                 $($rest)+
                 ..DescribedGroup::default()
             },
-            Err(refused) => super::managed_fields::refusal!(DescribedGroup, refused, $id),
+            Err(rejection) => super::managed_fields::error_response_of!(DescribedGroup, rejection, $id),
         }
     };
 }
-pub(super) use described;
+pub(super) use described_group;

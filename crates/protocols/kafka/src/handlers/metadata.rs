@@ -1,7 +1,7 @@
 //! Metadata (3), versions 0 to 13: brokers, topics, partitions and their leaders.
 //!
 //! The whole response comes from one metadata image. A missing topic that may be auto-created is created, and the response waits
-//! for it. Kafka instead answers with an error and lets the client ask again, which only costs time. From version 12, topics can
+//! for it. Kafka instead responds with an error and lets the client ask again, which only costs time. From version 12, topics can
 //! be requested by id (KIP-516).
 //!
 //! Gap: the response reflects failed log directories only for this broker (KIP-858).
@@ -18,20 +18,21 @@ use wire::messages::metadata::{
 };
 use wire::{ErrorCode, Str};
 
+use super::brokers;
 use super::leadership::Leadership;
-use super::{brokers, permissions};
-use crate::answer::{Answer, Reply};
-use crate::call::Call;
+use super::permissions::{self, AuthorizedOperations};
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::{EncodedResponse, Reply};
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// The first version that may name a topic by its id.
-const ASKED_BY_ID_SINCE: i16 = 12;
+const TOPIC_IDS_SINCE: i16 = 12;
 
 /// The topics that a client asks about.
 enum RequestedTopics {
     All,
-    These(Vec<TopicIdentifier>),
+    Listed(Vec<TopicIdentifier>),
 }
 
 /// A requested topic, by name or by id.
@@ -44,73 +45,101 @@ enum TopicIdentifier {
 /// Which authorized operations the client asks for.
 #[derive(Clone, Copy)]
 struct DescribeOptions {
-    cluster_operations: bool,
-    topic_operations: bool,
+    cluster_operations: AuthorizedOperations,
+    topic_operations: AuthorizedOperations,
 }
 
 /// Why topics could not be created, by name.
-type NotCreated = HashMap<Str, ErrorCode>;
+type CreationErrors = HashMap<Str, ErrorCode>;
 
 /// Describes the brokers and the requested topics. Missing topics are created first, if both the client and the broker allow that.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: MetadataRequest) -> Reply {
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: MetadataRequest,
+) -> Reply {
     let options = DescribeOptions {
-        cluster_operations: request.include_cluster_authorized_operations,
-        topic_operations: request.include_topic_authorized_operations,
+        cluster_operations: AuthorizedOperations::from_flag(
+            request.include_cluster_authorized_operations,
+        ),
+        topic_operations: AuthorizedOperations::from_flag(
+            request.include_topic_authorized_operations,
+        ),
     };
-    let broker = &shared.broker;
-    let may_create = request.allow_auto_topic_creation && broker.config().auto_create_topics_enable;
-    let asked = match asked(call.version, request.topics) {
-        Ok(asked) => asked,
-        Err(response) => return Reply::Now(call.answer(&response)),
+    let broker = &server.broker;
+    let can_auto_create =
+        request.allow_auto_topic_creation && broker.config().auto_create_topics_enable;
+    let requested = match parse_requested_topics(context.version, request.topics) {
+        Ok(requested) => requested,
+        Err(response) => return Reply::Now(context.encode_response(&response)),
     };
     let image = broker.image();
-    let missing = if may_create { missing(&image, &asked) } else { Vec::new() };
-    if missing.is_empty() {
-        return Reply::Now(answer(&call, shared, &image, &asked, options, &NotCreated::new()));
+    let to_create =
+        if can_auto_create { topics_to_auto_create(&image, &requested) } else { Vec::new() };
+    if to_create.is_empty() {
+        return Reply::Now(encode_metadata(
+            &context,
+            server,
+            &image,
+            &requested,
+            options,
+            &CreationErrors::new(),
+        ));
     }
 
-    let shared = shared.clone();
-    let asked = asked.detach();
+    let server = server.clone();
+    let requested = requested.deep_copy();
     Reply::later(async move {
-        let not_created = create(&shared.broker, missing).await;
-        answer(&call, &shared, &shared.broker.image(), &asked, options, &not_created)
+        let creation_errors = auto_create_topics(&server.broker, to_create).await;
+        encode_metadata(
+            &context,
+            &server,
+            &server.broker.image(),
+            &requested,
+            options,
+            &creation_errors,
+        )
     })
 }
 
 /// Parses the topics of a request, without duplicates. `Err` is the response to a request that uses topic ids before version 12.
-fn asked(
+fn parse_requested_topics(
     version: i16,
     topics: Option<Vec<MetadataRequestTopic>>,
 ) -> Result<RequestedTopics, MetadataResponse> {
     let topics = match topics {
         None => return Ok(RequestedTopics::All),
+        // Version 0 cannot send null, so there an empty list means all topics.
         Some(topics) if version == 0 && topics.is_empty() => return Ok(RequestedTopics::All),
         Some(topics) => topics,
     };
-    let is_wrong = |topic: &MetadataRequestTopic| topic.name.is_none() || !topic.topic_id.is_nil();
-    if version < ASKED_BY_ID_SINCE && topics.iter().any(is_wrong) {
-        return Err(contradicts_itself(topics));
+    let uses_topic_id =
+        |topic: &MetadataRequestTopic| topic.name.is_none() || !topic.topic_id.is_nil();
+    if version < TOPIC_IDS_SINCE && topics.iter().any(uses_topic_id) {
+        return Err(invalid_request_response(topics));
     }
 
-    let mut these = Vec::with_capacity(topics.len());
+    let mut identifiers = Vec::with_capacity(topics.len());
     for topic in topics {
-        these.push(match topic.name {
+        identifiers.push(match topic.name {
             Some(name) if topic.topic_id.is_nil() => TopicIdentifier::Name(name),
             _ => TopicIdentifier::Id(topic.topic_id),
         });
     }
 
-    if these.len() > 1 {
-        let mut seen = HashSet::with_capacity(these.len());
-        let firsts: Vec<bool> = these.iter().map(|named| seen.insert(named)).collect();
-        let mut firsts = firsts.into_iter();
-        these.retain(|_| firsts.next().unwrap_or(true));
+    // Remove duplicates, and keep the order of the first occurrences.
+    if identifiers.len() > 1 {
+        let mut seen = HashSet::with_capacity(identifiers.len());
+        let is_first_occurrence: Vec<bool> =
+            identifiers.iter().map(|identifier| seen.insert(identifier)).collect();
+        let mut is_first_occurrence = is_first_occurrence.into_iter();
+        identifiers.retain(|_| is_first_occurrence.next().unwrap_or(true));
     }
-    Ok(RequestedTopics::These(these))
+    Ok(RequestedTopics::Listed(identifiers))
 }
 
-/// The response that refuses the request and each of its topics with `InvalidRequest`.
-fn contradicts_itself(topics: Vec<MetadataRequestTopic>) -> MetadataResponse {
+/// The response that rejects the request and each of its topics with `InvalidRequest`.
+fn invalid_request_response(topics: Vec<MetadataRequestTopic>) -> MetadataResponse {
     let error_code = ErrorCode::InvalidRequest.number();
     let topics = topics.into_iter().map(|topic| MetadataResponseTopic {
         error_code,
@@ -123,24 +152,24 @@ fn contradicts_itself(topics: Vec<MetadataRequestTopic>) -> MetadataResponse {
 
 impl RequestedTopics {
     /// Copies the topic names, so that they do not keep the receive buffer alive.
-    fn detach(self) -> RequestedTopics {
+    fn deep_copy(self) -> RequestedTopics {
         match self {
             RequestedTopics::All => RequestedTopics::All,
-            RequestedTopics::These(these) => {
-                let these = these.into_iter().map(|named| match named {
+            RequestedTopics::Listed(identifiers) => {
+                let identifiers = identifiers.into_iter().map(|identifier| match identifier {
                     TopicIdentifier::Name(name) => TopicIdentifier::Name(name.detach()),
                     TopicIdentifier::Id(id) => TopicIdentifier::Id(id),
                 });
-                RequestedTopics::These(these.collect())
+                RequestedTopics::Listed(identifiers.collect())
             }
         }
     }
 }
 
 /// The valid topic names in the request that do not exist yet, up to the limit for one request's auto-creation.
-fn missing(image: &Image, asked: &RequestedTopics) -> Vec<String> {
-    let RequestedTopics::These(these) = asked else { return Vec::new() };
-    let names = these.iter().filter_map(|named| match named {
+fn topics_to_auto_create(image: &Image, requested: &RequestedTopics) -> Vec<String> {
+    let RequestedTopics::Listed(identifiers) = requested else { return Vec::new() };
+    let names = identifiers.iter().filter_map(|identifier| match identifier {
         TopicIdentifier::Name(name) => Some(name),
         TopicIdentifier::Id(_) => None,
     });
@@ -152,50 +181,53 @@ fn missing(image: &Image, asked: &RequestedTopics) -> Vec<String> {
 }
 
 /// Auto-creates topics. Returns the errors of those that could not be created.
-async fn create(broker: &Broker, names: Vec<String>) -> NotCreated {
-    let mut not_created = NotCreated::new();
-    for (name, created) in names.iter().zip(broker.replicas().auto_create_all(&names).await) {
-        note(&mut not_created, name, created.code());
+async fn auto_create_topics(broker: &Broker, names: Vec<String>) -> CreationErrors {
+    let mut errors = CreationErrors::new();
+    for (name, result) in names.iter().zip(broker.replicas().auto_create_all(&names).await) {
+        record_creation_error(&mut errors, name, result.error_code());
     }
-    not_created
+    errors
 }
 
 /// Records the error of a failed auto-creation. A topic that already exists is no failure.
-fn note(not_created: &mut NotCreated, name: &str, error: ErrorCode) {
+fn record_creation_error(errors: &mut CreationErrors, name: &str, error: ErrorCode) {
     match error {
         // Another request has created it first.
         ErrorCode::None | ErrorCode::TopicAlreadyExists => {}
         error => {
-            not_created.insert(Str::from(name), error);
+            errors.insert(Str::from(name), error);
         }
     }
 }
 
 /// Encodes the response from `image`: the brokers, the controller and the requested topics.
-fn answer(
-    call: &Call,
-    shared: &Shared,
+fn encode_metadata(
+    context: &RequestContext,
+    server: &ServerState,
     image: &Image,
-    asked: &RequestedTopics,
+    requested: &RequestedTopics,
     options: DescribeOptions,
-    not_created: &NotCreated,
-) -> Answer {
-    let broker = &shared.broker;
+    creation_errors: &CreationErrors,
+) -> EncodedResponse {
+    let broker = &server.broker;
     // A node with a hung disk cannot store that it is fenced, so fence it in this response. The client then asks another node
     // next.
     let corrected =
         broker.member().quorum.is_cut_off_by_hung_disk().then(|| image.with_fenced(broker.node()));
     let image = corrected.as_ref().unwrap_or(image);
 
-    let topics = match asked {
+    let topics = match requested {
         RequestedTopics::All => {
-            image.topics().map(|topic| describe(broker, image, topic, options)).collect()
+            image.topics().map(|topic| describe_topic(broker, image, topic, options)).collect()
         }
-        RequestedTopics::These(these) => {
-            these.iter().map(|named| look_up(broker, image, named, options, not_created)).collect()
-        }
+        RequestedTopics::Listed(identifiers) => identifiers
+            .iter()
+            .map(|identifier| {
+                describe_requested_topic(broker, image, identifier, options, creation_errors)
+            })
+            .collect(),
     };
-    let brokers = brokers::to_connect_to(image, &shared.listener).into_iter().map(|node| {
+    let brokers = brokers::advertised(image, &server.listener_name).into_iter().map(|node| {
         MetadataResponseBroker {
             node_id: node.id,
             host: node.host,
@@ -203,10 +235,10 @@ fn answer(
             rack: node.rack,
         }
     });
-    call.answer(&MetadataResponse {
+    context.encode_response(&MetadataResponse {
         brokers: brokers.collect(),
         cluster_id: Some(Str::from(image.cluster_id())),
-        controller_id: brokers::controller(image),
+        controller_id: brokers::controller_id(image),
         topics,
         cluster_authorized_operations: permissions::cluster(options.cluster_operations),
         ..MetadataResponse::default()
@@ -214,20 +246,20 @@ fn answer(
 }
 
 /// Describes one requested topic, or gives the reason why it does not exist.
-fn look_up(
+fn describe_requested_topic(
     broker: &Broker,
     image: &Image,
-    named: &TopicIdentifier,
+    identifier: &TopicIdentifier,
     options: DescribeOptions,
-    not_created: &NotCreated,
+    creation_errors: &CreationErrors,
 ) -> MetadataResponseTopic {
-    let (found, error, name, topic_id) = match named {
+    let (existing, error, name, topic_id) = match identifier {
         TopicIdentifier::Name(name) => {
             let error = match check_topic_name(name) {
-                Err(refusal) => refusal.code(),
+                Err(invalid_name) => invalid_name.error_code(),
                 Ok(()) => {
                     let unknown = ErrorCode::UnknownTopicOrPartition;
-                    not_created.get(name).copied().unwrap_or(unknown)
+                    creation_errors.get(name).copied().unwrap_or(unknown)
                 }
             };
             (image.topic(name), error, Some(name.clone()), Uuid::nil())
@@ -236,8 +268,8 @@ fn look_up(
             (image.topic_by_id(TopicId(*id)), ErrorCode::UnknownTopicId, None, *id)
         }
     };
-    match found {
-        Some(topic) => describe(broker, image, topic, options),
+    match existing {
+        Some(topic) => describe_topic(broker, image, topic, options),
         None => MetadataResponseTopic {
             error_code: error.number(),
             is_internal: name.as_deref().is_some_and(is_internal),
@@ -250,7 +282,7 @@ fn look_up(
 }
 
 /// Converts an existing topic, with all its partitions, for the response.
-fn describe(
+fn describe_topic(
     broker: &Broker,
     image: &Image,
     topic: &TopicImage,
@@ -263,28 +295,28 @@ fn describe(
         topic_id: topic.id.0,
         is_internal: topic.internal,
         partitions: partitions
-            .map(|(number, partition)| describe_partition(broker, image, topic, number, partition))
+            .map(|(index, partition)| describe_partition(broker, image, topic, index, partition))
             .collect(),
         topic_authorized_operations: permissions::topic(options.topic_operations),
     }
 }
 
-/// Converts one partition for the response: its leader, and its replicas by their state.
+/// Describes one partition for the response: its leader, replicas, ISR and offline replicas.
 fn describe_partition(
     broker: &Broker,
     image: &Image,
     topic: &TopicImage,
-    number: i32,
+    partition_index: i32,
     partition: &PartitionImage,
 ) -> MetadataResponsePartition {
-    let shown = Leadership::of(broker, image, topic, number, partition);
+    let leadership = Leadership::describe(broker, image, topic, partition_index, partition);
     MetadataResponsePartition {
-        error_code: shown.error_code,
-        partition_index: number,
-        leader_id: shown.leader_id,
-        leader_epoch: shown.leader_epoch,
-        replica_nodes: shown.replicas,
-        isr_nodes: shown.in_sync,
-        offline_replicas: shown.offline,
+        error_code: leadership.error_code,
+        partition_index,
+        leader_id: leadership.leader_id,
+        leader_epoch: leadership.leader_epoch,
+        replica_nodes: leadership.replicas,
+        isr_nodes: leadership.in_sync,
+        offline_replicas: leadership.offline,
     }
 }

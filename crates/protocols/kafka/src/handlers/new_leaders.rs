@@ -6,14 +6,14 @@ use std::sync::Arc;
 use broker::{Image, TopicRef};
 use wire::ErrorCode;
 
-use super::brokers::{self, Node};
-use crate::shared::Shared;
+use super::brokers::{self, BrokerEndpoint};
+use crate::server_state::ServerState;
 
 /// The leaders that one response names.
-pub(super) struct NewLeaders<'a> {
-    shared: &'a Shared,
+pub(super) struct LeaderHints<'a> {
+    server: &'a ServerState,
     image: Arc<Image>,
-    nodes: Vec<Node>,
+    endpoints: Vec<BrokerEndpoint>,
 }
 
 /// A leader and its epoch.
@@ -22,16 +22,21 @@ pub(super) struct Leader {
     pub(super) epoch: i32,
 }
 
-impl<'a> NewLeaders<'a> {
-    pub(super) fn new(shared: &'a Shared) -> NewLeaders<'a> {
-        NewLeaders { shared, image: shared.broker.image(), nodes: Vec::new() }
+impl<'a> LeaderHints<'a> {
+    pub(super) fn new(server: &'a ServerState) -> LeaderHints<'a> {
+        LeaderHints { server, image: server.broker.image(), endpoints: Vec::new() }
     }
 
-    /// The leader of a partition that was refused with `error`, if another broker leads it.
-    pub(super) fn of(&mut self, topic: TopicRef<'_>, partition: i32, error: i16) -> Option<Leader> {
+    /// The current leader to name in the response for a partition that has failed with `to_produce_error` (KIP-951). Remembers that leader's endpoint for the response, too. `None` unless the error means that leadership has moved, and another live broker leads.
+    pub(super) fn hint_for(
+        &mut self,
+        topic: TopicRef<'_>,
+        partition: i32,
+        error_code: i16,
+    ) -> Option<Leader> {
         let is_moved = [ErrorCode::NotLeaderOrFollower, ErrorCode::FencedLeaderEpoch]
             .iter()
-            .any(|code| code.number() == error);
+            .any(|code| code.number() == error_code);
         if !is_moved {
             return None;
         }
@@ -41,15 +46,19 @@ impl<'a> NewLeaders<'a> {
             TopicRef::Id(id) => self.image.topic_by_id(id),
         };
         let partition = topic?.partition(partition)?;
-        let leader = partition.leader.filter(|leader| *leader != self.shared.broker.node())?;
-        if !self.nodes.iter().any(|node| node.id == leader.0) {
-            self.nodes.push(brokers::find(&self.image, &self.shared.listener, leader)?);
+        let leader = partition.leader.filter(|leader| *leader != self.server.broker.node())?;
+        if !self.endpoints.iter().any(|node| node.id == leader.0) {
+            self.endpoints.push(brokers::find_alive(
+                &self.image,
+                &self.server.listener_name,
+                leader,
+            )?);
         }
         Some(Leader { id: leader.0, epoch: partition.leader_epoch.0 })
     }
 
     /// The addresses of the leaders that were named.
-    pub(super) fn into_nodes(self) -> Vec<Node> {
-        self.nodes
+    pub(super) fn into_endpoints(self) -> Vec<BrokerEndpoint> {
+        self.endpoints
     }
 }

@@ -5,7 +5,7 @@
 //! versions 2 to 4 is stored with the offset. From version 9 the error for an unknown group is
 //! GroupIdNotFound (KIP-848).
 //!
-//! Gap: group ids longer than 1 KiB are refused, unlike in Kafka.
+//! Gap: group ids longer than 1 KiB are rejected, unlike in Kafka.
 
 use std::sync::Arc;
 
@@ -20,104 +20,112 @@ use wire::messages::offset_commit::{
     OffsetCommitResponse, OffsetCommitResponsePartition, OffsetCommitResponseTopic,
 };
 
-use super::group_fields::{check_names, name};
-use crate::answer::Reply;
-use crate::call::Call;
+use super::group_fields::{check_id_lengths, to_owned_name};
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// First version that names topics by id.
-const IDS_SINCE: i16 = 10;
+const TOPIC_IDS_SINCE: i16 = 10;
 
 /// First version with an error for a group that does not exist.
 const GROUP_ID_NOT_FOUND_SINCE: i16 = 9;
 
 /// An OffsetCommit response under construction, with the positions that still wait for the group's outcomes.
 #[derive(Default)]
-pub(super) struct CommitDraft {
+pub(super) struct CommitResponseBuilder {
     topics: Vec<OffsetCommitResponseTopic>,
     /// Positions in `topics`: topic and partition of each offset that the group commits, in order.
-    open: Vec<(usize, usize)>,
+    pending_positions: Vec<(usize, usize)>,
 }
 
-/// Commits a group's offsets at its coordinator. Partitions that are refused beforehand are not passed on.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: OffsetCommitRequest) -> Reply {
-    let image = shared.broker.image();
-    let mut draft = CommitDraft::default();
+/// Commits a group's offsets at its coordinator. Unknown partitions get their error here and are not passed on.
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: OffsetCommitRequest,
+) -> Reply {
+    let image = server.broker.image();
+    let mut builder = CommitResponseBuilder::default();
     let mut topics = Vec::with_capacity(request.topics.len());
-    let too_long = check_names(&request.group_id, &request.member_id, None).err();
+    let id_error = check_id_lengths(&request.group_id, &request.member_id, None).err();
     for topic in &request.topics {
-        topics.extend(draft.add_topic(&image, call.version >= IDS_SINCE, topic, too_long));
+        topics.extend(builder.add_topic(
+            &image,
+            context.version >= TOPIC_IDS_SINCE,
+            topic,
+            id_error,
+        ));
     }
 
     if topics.is_empty() {
-        return Reply::Now(call.answer(&draft.response()));
+        return Reply::Now(context.encode_response(&builder.into_response()));
     }
 
     let commit = CommitOffsets {
         group_id: request.group_id.to_string(),
         member_id: request.member_id.to_string(),
-        instance_id: name(request.group_instance_id),
+        instance_id: to_owned_name(request.group_instance_id),
         generation: request.generation_id_or_member_epoch,
         retention_ms: (request.retention_time_ms >= 0).then_some(request.retention_time_ms),
-        knows_member_epochs: call.version >= GROUP_ID_NOT_FOUND_SINCE,
+        knows_member_epochs: context.version >= GROUP_ID_NOT_FOUND_SINCE,
         transaction: None,
         topics,
     };
 
-    let groups = shared.broker.groups().clone();
+    let groups = server.broker.groups().clone();
     Reply::later(async move {
         match groups.request(GroupRequest::CommitOffsets(commit)).await {
-            GroupReply::CommitOffsets(results) => draft.settle(&results),
+            GroupReply::CommitOffsets(results) => builder.set_results(&results),
             other => unreachable!("a commit was answered with {other:?}"),
         }
-        call.answer(&draft.response())
+        context.encode_response(&builder.into_response())
     })
 }
 
-impl CommitDraft {
-    /// Adds a requested topic to the response, with errors for unknown partitions, or `refused` for all. Returns the remaining
-    /// offsets, for the group to commit.
+impl CommitResponseBuilder {
+    /// Adds a requested topic to the response, with errors for unknown partitions, or with `request_error` for all. Returns the other offsets for the coordinator to commit, or `None` if there are none.
     pub(super) fn add_topic(
         &mut self,
         image: &Image,
-        by_id: bool,
-        asked: &OffsetCommitRequestTopic,
-        refused: Option<ErrorCode>,
+        uses_topic_ids: bool,
+        requested: &OffsetCommitRequestTopic,
+        request_error: Option<ErrorCode>,
     ) -> Option<CommitTopic> {
-        let (topic, unknown) = if by_id {
-            (image.topic_by_id(TopicId(asked.topic_id)), ErrorCode::UnknownTopicId)
+        let (topic, unknown_topic_error) = if uses_topic_ids {
+            (image.topic_by_id(TopicId(requested.topic_id)), ErrorCode::UnknownTopicId)
         } else {
-            (image.topic(&asked.name), ErrorCode::UnknownTopicOrPartition)
+            (image.topic(&requested.name), ErrorCode::UnknownTopicOrPartition)
         };
         let topic: Option<&TopicImage> = topic.map(|topic| &**topic);
 
-        let mut partitions = Vec::with_capacity(asked.partitions.len());
-        let mut to_commit = Vec::with_capacity(asked.partitions.len());
-        for partition in &asked.partitions {
-            let number = partition.partition_index;
+        let mut partitions = Vec::with_capacity(requested.partitions.len());
+        let mut to_commit = Vec::with_capacity(requested.partitions.len());
+        for partition in &requested.partitions {
+            let partition_index = partition.partition_index;
             let error = match topic {
-                _ if refused.is_some() => refused,
-                None => Some(unknown),
-                Some(topic) if topic.partition(number).is_none() => {
+                _ if request_error.is_some() => request_error,
+                None => Some(unknown_topic_error),
+                Some(topic) if topic.partition(partition_index).is_none() => {
                     Some(ErrorCode::UnknownTopicOrPartition)
                 }
                 Some(_) => None,
             };
             if error.is_none() {
-                self.open.push((self.topics.len(), partitions.len()));
-                to_commit.push(commit(partition));
+                self.pending_positions.push((self.topics.len(), partitions.len()));
+                to_commit.push(to_commit_partition(partition));
             }
 
             partitions.push(OffsetCommitResponsePartition {
-                partition_index: number,
+                partition_index,
                 error_code: error.unwrap_or(ErrorCode::None).number(),
             });
         }
 
         self.topics.push(OffsetCommitResponseTopic {
-            name: asked.name.detach(),
-            topic_id: asked.topic_id,
+            name: requested.name.detach(),
+            topic_id: requested.topic_id,
             partitions,
         });
 
@@ -133,9 +141,9 @@ impl CommitDraft {
         })
     }
 
-    /// Sets `error` for every partition that was passed to the group.
-    pub(super) fn refuse(&mut self, error: ErrorCode) {
-        for (topic, partition) in &self.open {
+    /// Sets `error` for every partition that was passed to the coordinator.
+    pub(super) fn fail_pending(&mut self, error: ErrorCode) {
+        for (topic, partition) in &self.pending_positions {
             let entry = self.topics.get_mut(*topic);
             if let Some(entry) = entry.and_then(|topic| topic.partitions.get_mut(*partition)) {
                 entry.error_code = error.number();
@@ -143,23 +151,23 @@ impl CommitDraft {
         }
     }
 
-    /// Fills in the group's outcome for every partition that was passed to it. `results` are in the same order.
-    pub(super) fn settle(&mut self, results: &[TopicResult]) {
+    /// Fills in the coordinator's result for every partition that was passed to it. `results` are in the same order.
+    pub(super) fn set_results(&mut self, results: &[TopicResult]) {
         let results = results.iter().flat_map(|topic| &topic.partitions);
-        for ((topic, partition), result) in self.open.iter().zip(results) {
+        for ((topic, partition), result) in self.pending_positions.iter().zip(results) {
             let entry = self.topics.get_mut(*topic);
             if let Some(entry) = entry.and_then(|topic| topic.partitions.get_mut(*partition)) {
-                entry.error_code = result.error.code().number();
+                entry.error_code = result.error.error_code().number();
             }
         }
     }
 
-    pub(super) fn response(self) -> OffsetCommitResponse {
+    pub(super) fn into_response(self) -> OffsetCommitResponse {
         OffsetCommitResponse { topics: self.topics, ..OffsetCommitResponse::default() }
     }
 }
 
-fn commit(partition: &OffsetCommitRequestPartition) -> CommitPartition {
+fn to_commit_partition(partition: &OffsetCommitRequestPartition) -> CommitPartition {
     CommitPartition {
         partition: partition.partition_index,
         offset: Offset(partition.committed_offset),

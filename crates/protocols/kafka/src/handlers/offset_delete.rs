@@ -13,41 +13,48 @@ use wire::messages::offset_delete::{
     OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
 };
 
-use crate::answer::Reply;
-use crate::call::Call;
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
-/// Deletes a group's committed offsets in the requested partitions. Unknown partitions are answered without the coordinator.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: OffsetDeleteRequest) -> Reply {
-    let image = shared.broker.image();
+/// Deletes a group's committed offsets in the requested partitions. Unknown partitions get their error without the coordinator.
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: OffsetDeleteRequest,
+) -> Reply {
+    let image = server.broker.image();
     let topics =
         request.topics.iter().filter_map(|topic| existing_partitions(&image, topic)).collect();
-    let delete = DeleteOffsets { group_id: request.group_id.to_string(), topics };
-    let answered = request.topics.iter().map(|topic| missing_partitions(&image, topic)).collect();
-    let groups = shared.broker.groups().clone();
+    let delete_request = DeleteOffsets { group_id: request.group_id.to_string(), topics };
+    let unknown_partitions =
+        request.topics.iter().map(|topic| missing_partitions(&image, topic)).collect();
+    let groups = server.broker.groups().clone();
     Reply::later(async move {
-        let response = match groups.request(GroupRequest::DeleteOffsets(delete)).await {
+        let response = match groups.request(GroupRequest::DeleteOffsets(delete_request)).await {
             GroupReply::DeleteOffsets(Ok(results)) => OffsetDeleteResponse {
-                topics: merged(answered, results),
+                topics: merge_results(unknown_partitions, results),
                 ..OffsetDeleteResponse::default()
             },
             GroupReply::DeleteOffsets(Err(error)) => OffsetDeleteResponse {
-                error_code: error.code().number(),
+                error_code: error.error_code().number(),
                 ..OffsetDeleteResponse::default()
             },
             other => unreachable!("a deletion of offsets was answered with {other:?}"),
         };
-        call.answer(&response)
+        context.encode_response(&response)
     })
 }
 
 /// The partitions of a topic that exist; `None` if there are none.
-fn existing_partitions(image: &Image, asked: &OffsetDeleteRequestTopic) -> Option<TopicPartitions> {
-    let topic = image.topic(&asked.name)?;
-    let numbers = asked.partitions.iter().map(|partition| partition.partition_index);
-    let partitions: Vec<i32> =
-        numbers.filter(|number| topic.partition(*number).is_some()).collect();
+fn existing_partitions(
+    image: &Image,
+    requested: &OffsetDeleteRequestTopic,
+) -> Option<TopicPartitions> {
+    let topic = image.topic(&requested.name)?;
+    let indexes = requested.partitions.iter().map(|partition| partition.partition_index);
+    let partitions: Vec<i32> = indexes.filter(|index| topic.partition(*index).is_some()).collect();
     let topic_id = Some(*topic.id.0.as_bytes());
     (!partitions.is_empty()).then(|| TopicPartitions {
         topic: topic.name.to_string(),
@@ -59,38 +66,38 @@ fn existing_partitions(image: &Image, asked: &OffsetDeleteRequestTopic) -> Optio
 /// The partitions of a topic that do not exist, with their error.
 fn missing_partitions(
     image: &Image,
-    asked: &OffsetDeleteRequestTopic,
+    requested: &OffsetDeleteRequestTopic,
 ) -> OffsetDeleteResponseTopic {
-    let topic = image.topic(&asked.name);
-    let exists = |number: i32| topic.is_some_and(|topic| topic.partition(number).is_some());
-    let numbers = asked.partitions.iter().map(|partition| partition.partition_index);
+    let topic = image.topic(&requested.name);
+    let exists = |index: i32| topic.is_some_and(|topic| topic.partition(index).is_some());
+    let indexes = requested.partitions.iter().map(|partition| partition.partition_index);
     OffsetDeleteResponseTopic {
-        name: asked.name.detach(),
-        partitions: numbers
-            .filter(|number| !exists(*number))
-            .map(|number| OffsetDeleteResponsePartition {
-                partition_index: number,
+        name: requested.name.detach(),
+        partitions: indexes
+            .filter(|index| !exists(*index))
+            .map(|index| OffsetDeleteResponsePartition {
+                partition_index: index,
                 error_code: ErrorCode::UnknownTopicOrPartition.number(),
             })
             .collect(),
     }
 }
 
-/// Adds the group's outcomes to the response.
-fn merged(
-    mut answered: Vec<OffsetDeleteResponseTopic>,
+/// Adds the coordinator's `results` to the response's `topics`, which already have the errors for unknown partitions. Both are in the order of the request.
+fn merge_results(
+    mut topics: Vec<OffsetDeleteResponseTopic>,
     results: Vec<TopicResult>,
 ) -> Vec<OffsetDeleteResponseTopic> {
     let mut results = results.into_iter().peekable();
-    for topic in &mut answered {
+    for topic in &mut topics {
         while let Some(result) = results.next_if(|result| topic.name == result.topic) {
             topic.partitions.extend(result.partitions.iter().map(|partition| {
                 OffsetDeleteResponsePartition {
                     partition_index: partition.partition,
-                    error_code: partition.error.code().number(),
+                    error_code: partition.error.error_code().number(),
                 }
             }));
         }
     }
-    answered
+    topics
 }

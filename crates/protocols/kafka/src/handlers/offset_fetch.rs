@@ -24,58 +24,68 @@ use wire::messages::offset_fetch::{
 };
 use wire::{ErrorCode, Str};
 
-use crate::answer::Reply;
-use crate::call::Call;
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// First version that names several groups.
-const GROUPS_SINCE: i16 = 8;
+const BATCHED_SINCE: i16 = 8;
 
 /// First version that names topics by id.
-const IDS_SINCE: i16 = 10;
+const TOPIC_IDS_SINCE: i16 = 10;
 
 /// The request for one group, and its response so far.
-struct GroupFetchDraft {
-    fetch: FetchOffsets,
+struct PendingGroupFetch {
+    request: FetchOffsets,
     /// The requested topics, in order; empty if the request is for all.
     topics: Vec<OffsetFetchResponseTopics>,
     /// Indexes of the `topics` whose offsets are read from the group, in order.
-    open: Vec<usize>,
+    pending_topics: Vec<usize>,
 }
 
-/// Answers with the committed offsets of each requested group. Before `GROUPS_SINCE`, a request has only one group.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: OffsetFetchRequest) -> Reply {
-    let by_id = call.version >= IDS_SINCE;
-    let image = shared.broker.image();
+/// Responds with the committed offsets of each requested group. Before `BATCHED_SINCE`, a request has only one group.
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: OffsetFetchRequest,
+) -> Reply {
+    let uses_topic_ids = context.version >= TOPIC_IDS_SINCE;
+    let image = server.broker.image();
     let require_stable = request.require_stable;
-    let asked = if call.version >= GROUPS_SINCE { request.groups } else { vec![single(request)] };
-    let draft = |group| GroupFetchDraft::new(&image, group, by_id, require_stable);
-    let drafts: Vec<GroupFetchDraft> = asked.iter().map(draft).collect();
-    let groups = shared.broker.groups().clone();
+    let requested_groups = if context.version >= BATCHED_SINCE {
+        request.groups
+    } else {
+        vec![to_batched_request(request)]
+    };
+    let pending_fetch =
+        |group| PendingGroupFetch::new(&image, group, uses_topic_ids, require_stable);
+    let pending_fetches: Vec<PendingGroupFetch> =
+        requested_groups.iter().map(pending_fetch).collect();
+    let groups = server.broker.groups().clone();
     Reply::later(async move {
-        let mut answered = Vec::with_capacity(drafts.len());
-        for draft in drafts {
-            answered.push(draft.ask(&groups, &image, by_id).await);
+        let mut results = Vec::with_capacity(pending_fetches.len());
+        for pending_fetch in pending_fetches {
+            results.push(pending_fetch.fetch_offsets(&groups, &image, uses_topic_ids).await);
         }
 
-        if call.version >= GROUPS_SINCE {
-            for group in answered.iter_mut().filter(|group| !is_ok(group)) {
+        if context.version >= BATCHED_SINCE {
+            for group in results.iter_mut().filter(|group| !is_ok(group)) {
                 group.topics.clear();
             }
-            return call.answer(&OffsetFetchResponse {
-                groups: answered,
+            return context.encode_response(&OffsetFetchResponse {
+                groups: results,
                 ..OffsetFetchResponse::default()
             });
         }
 
-        let only = answered.into_iter().next().unwrap_or_default();
-        call.answer(&for_one_group(only))
+        let result = results.into_iter().next().unwrap_or_default();
+        context.encode_response(&to_single_group_response(result))
     })
 }
 
 /// Converts a request for one group to the form of later versions.
-fn single(request: OffsetFetchRequest) -> OffsetFetchRequestGroup {
+fn to_batched_request(request: OffsetFetchRequest) -> OffsetFetchRequestGroup {
     let topics = request.topics.map(|topics| {
         let topics = topics.into_iter().map(|topic| OffsetFetchRequestTopics {
             name: topic.name,
@@ -91,21 +101,21 @@ fn single(request: OffsetFetchRequest) -> OffsetFetchRequestGroup {
     }
 }
 
-impl GroupFetchDraft {
-    /// Prepares the request to one group, and a response without offsets. Topics with an unknown id get their error here.
+impl PendingGroupFetch {
+    /// Prepares the request to the coordinator for one group, and a response without offsets. Topics with an unknown id get their error here.
     fn new(
         image: &Image,
-        asked: &OffsetFetchRequestGroup,
-        by_id: bool,
+        group: &OffsetFetchRequestGroup,
+        uses_topic_ids: bool,
         require_stable: bool,
-    ) -> GroupFetchDraft {
-        let group_id = asked.group_id.to_string();
+    ) -> PendingGroupFetch {
+        let group_id = group.group_id.to_string();
         let mut topics = Vec::new();
-        let mut open = Vec::new();
-        let to_fetch = asked.topics.as_ref().map(|listed| {
-            let mut to_fetch = Vec::with_capacity(listed.len());
-            for topic in listed {
-                let existing = if by_id {
+        let mut pending_topics = Vec::new();
+        let to_fetch = group.topics.as_ref().map(|requested_topics| {
+            let mut to_fetch = Vec::with_capacity(requested_topics.len());
+            for topic in requested_topics {
+                let existing = if uses_topic_ids {
                     image.topic_by_id(TopicId(topic.topic_id))
                 } else {
                     image.topic(&topic.name)
@@ -113,14 +123,14 @@ impl GroupFetchDraft {
 
                 // The topic need not exist: offsets may outlive it.
                 let name = existing.map(|existing| existing.name.to_string());
-                let name = name.or_else(|| (!by_id).then(|| topic.name.to_string()));
+                let name = name.or_else(|| (!uses_topic_ids).then(|| topic.name.to_string()));
                 let error = match name {
                     Some(_) => ErrorCode::None,
                     None => ErrorCode::UnknownTopicId,
                 };
 
                 if let Some(name) = name {
-                    open.push(topics.len());
+                    pending_topics.push(topics.len());
                     to_fetch.push(TopicPartitions {
                         topic: name,
                         topic_id: existing.map(|existing| *existing.id.0.as_bytes()),
@@ -134,42 +144,51 @@ impl GroupFetchDraft {
                     partitions: topic
                         .partition_indexes
                         .iter()
-                        .map(|number| nothing(*number, error))
+                        .map(|index| no_offset_response(*index, error))
                         .collect(),
                 });
             }
             to_fetch
         });
 
-        let member_id = asked.member_id.as_deref().unwrap_or_default();
-        let member = (asked.member_epoch >= 0).then(|| (member_id.to_owned(), asked.member_epoch));
+        let member_id = group.member_id.as_deref().unwrap_or_default();
+        let member = (group.member_epoch >= 0).then(|| (member_id.to_owned(), group.member_epoch));
         let fetch = FetchOffsets { group_id, member, topics: to_fetch, require_stable };
-        GroupFetchDraft { fetch, topics, open }
+        PendingGroupFetch { request: fetch, topics, pending_topics }
     }
 
     /// Fetches the offsets from the group's coordinator, and completes the group's response with them.
-    async fn ask(self, groups: &Groups, image: &Image, by_id: bool) -> OffsetFetchResponseGroup {
-        let group_id = Str::from(&self.fetch.group_id);
-        let everything = self.fetch.topics.is_none();
+    async fn fetch_offsets(
+        self,
+        groups: &Groups,
+        image: &Image,
+        uses_topic_ids: bool,
+    ) -> OffsetFetchResponseGroup {
+        let group_id = Str::from(&self.request.group_id);
+        let is_all_topics = self.request.topics.is_none();
         let mut topics = self.topics;
-        let fetched = match groups.request(GroupRequest::FetchOffsets(self.fetch)).await {
+        let fetched = match groups.request(GroupRequest::FetchOffsets(self.request)).await {
             GroupReply::FetchOffsets(Ok(fetched)) => fetched,
             GroupReply::FetchOffsets(Err(error)) => {
                 return OffsetFetchResponseGroup {
                     group_id,
                     topics,
-                    error_code: error.code().number(),
+                    error_code: error.error_code().number(),
                 };
             }
             other => unreachable!("a fetch of offsets was answered with {other:?}"),
         };
 
-        if everything {
-            topics = fetched.iter().filter_map(|topic| shown(image, topic, by_id)).collect();
+        if is_all_topics {
+            topics = fetched
+                .iter()
+                .filter_map(|topic| to_response_topic(image, topic, uses_topic_ids))
+                .collect();
         } else {
-            for (at, found) in self.open.iter().zip(&fetched) {
-                if let Some(topic) = topics.get_mut(*at) {
-                    topic.partitions = found.partitions.iter().map(partition).collect();
+            for (index, fetched_topic) in self.pending_topics.iter().zip(&fetched) {
+                if let Some(topic) = topics.get_mut(*index) {
+                    topic.partitions =
+                        fetched_topic.partitions.iter().map(to_response_partition).collect();
                 }
             }
         }
@@ -177,31 +196,36 @@ impl GroupFetchDraft {
     }
 }
 
-/// Converts a topic for the response to a request for all topics. `None` if the version names topics by id and this one was
-/// deleted.
-fn shown(image: &Image, found: &FetchedTopic, by_id: bool) -> Option<OffsetFetchResponseTopics> {
-    let now = image.topic(&found.topic).map(|topic| topic.id.0);
-    let committed = found.topic_id.map(Uuid::from_bytes);
-    let is_gone = now.is_none() || committed.is_some_and(|id| now != Some(id));
-    if by_id && is_gone {
+/// Converts a topic's committed offsets for the response to a request for all topics. `None` if the version names topics by id, and this topic was deleted or recreated since the commit.
+fn to_response_topic(
+    image: &Image,
+    fetched: &FetchedTopic,
+    uses_topic_ids: bool,
+) -> Option<OffsetFetchResponseTopics> {
+    let current_id = image.topic(&fetched.topic).map(|topic| topic.id.0);
+    let committed_id = fetched.topic_id.map(Uuid::from_bytes);
+    let is_gone = current_id.is_none() || committed_id.is_some_and(|id| current_id != Some(id));
+    if uses_topic_ids && is_gone {
         return None;
     }
 
     Some(OffsetFetchResponseTopics {
-        name: Str::from(&found.topic),
-        topic_id: now.unwrap_or_default(),
-        partitions: found.partitions.iter().map(partition).collect(),
+        name: Str::from(&fetched.topic),
+        topic_id: current_id.unwrap_or_default(),
+        partitions: fetched.partitions.iter().map(to_response_partition).collect(),
     })
 }
 
 /// The response for one partition: its committed offset, none, or `UnstableOffsetCommit`.
-fn partition(found: &FetchedPartition) -> OffsetFetchResponsePartitions {
-    match &found.offset {
-        _ if found.is_unstable => nothing(found.partition, ErrorCode::UnstableOffsetCommit),
-        None => nothing(found.partition, ErrorCode::None),
+fn to_response_partition(fetched: &FetchedPartition) -> OffsetFetchResponsePartitions {
+    match &fetched.offset {
+        _ if fetched.is_unstable => {
+            no_offset_response(fetched.partition, ErrorCode::UnstableOffsetCommit)
+        }
+        None => no_offset_response(fetched.partition, ErrorCode::None),
         Some(CommittedOffset { offset, leader_epoch, metadata, .. }) => {
             OffsetFetchResponsePartitions {
-                partition_index: found.partition,
+                partition_index: fetched.partition,
                 committed_offset: offset.0,
                 committed_leader_epoch: leader_epoch.0,
                 metadata: Some(Str::from(&**metadata)),
@@ -212,9 +236,9 @@ fn partition(found: &FetchedPartition) -> OffsetFetchResponsePartitions {
 }
 
 /// The response for a partition without an offset.
-fn nothing(number: i32, error: ErrorCode) -> OffsetFetchResponsePartitions {
+fn no_offset_response(partition_index: i32, error: ErrorCode) -> OffsetFetchResponsePartitions {
     OffsetFetchResponsePartitions {
-        partition_index: number,
+        partition_index,
         committed_offset: -1,
         metadata: Some(Str::EMPTY),
         error_code: error.number(),
@@ -224,12 +248,11 @@ fn nothing(number: i32, error: ErrorCode) -> OffsetFetchResponsePartitions {
 
 /// The response of versions 1 to 7, which has one group.
 ///
-/// If the group was refused, every partition has the error, too. Kafka leaves the partitions out from version 2 on. But aiokafka
-/// 0.14 only looks at partitions: it would conclude that the group has no offsets, and read everything again.
-fn for_one_group(group: OffsetFetchResponseGroup) -> OffsetFetchResponse {
-    let refused = !is_ok(&group);
+/// If the group has an error, every partition has it, too. Kafka leaves the partitions out from version 2 on. But aiokafka 0.14 only looks at partitions: it would conclude that the group has no offsets, and read everything again.
+fn to_single_group_response(group: OffsetFetchResponseGroup) -> OffsetFetchResponse {
+    let has_group_error = !is_ok(&group);
     // Such clients look for the coordinator again after `NotCoordinator`, but treat `CoordinatorNotAvailable` as fatal.
-    let of_partitions = match ErrorCode::from_wire(group.error_code) {
+    let partition_error = match ErrorCode::from_wire(group.error_code) {
         ErrorCode::CoordinatorNotAvailable => ErrorCode::NotCoordinator.number(),
         error => error.number(),
     };
@@ -238,12 +261,12 @@ fn for_one_group(group: OffsetFetchResponseGroup) -> OffsetFetchResponse {
         partitions: topic
             .partitions
             .into_iter()
-            .map(|found| OffsetFetchResponsePartition {
-                partition_index: found.partition_index,
-                committed_offset: found.committed_offset,
-                committed_leader_epoch: found.committed_leader_epoch,
-                metadata: found.metadata,
-                error_code: if refused { of_partitions } else { found.error_code },
+            .map(|partition| OffsetFetchResponsePartition {
+                partition_index: partition.partition_index,
+                committed_offset: partition.committed_offset,
+                committed_leader_epoch: partition.committed_leader_epoch,
+                metadata: partition.metadata,
+                error_code: if has_group_error { partition_error } else { partition.error_code },
             })
             .collect(),
     });

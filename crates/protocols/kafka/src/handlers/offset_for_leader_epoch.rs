@@ -16,50 +16,55 @@ use wire::messages::offset_for_leader_epoch::{
     OffsetForLeaderPartition, OffsetForLeaderTopicResult,
 };
 
-use crate::answer::Reply;
-use crate::call::Call;
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// Looks up where the requested leader epoch ends in each partition, from which a client can tell whether the log was truncated.
 pub(crate) fn handle(
-    shared: &Arc<Shared>,
-    call: Call,
+    server: &Arc<ServerState>,
+    context: RequestContext,
     request: OffsetForLeaderEpochRequest,
 ) -> Reply {
-    let topics = request.topics.iter().map(|asked| {
-        let topic = shared.broker.topic(TopicRef::Name(&asked.topic));
-        let partitions = asked.partitions.iter().map(|partition| {
-            let end = topic.as_ref().map_err(|error| *error).and_then(|t| look_up(t, partition));
+    let topics = request.topics.iter().map(|requested_topic| {
+        let topic = server.broker.topic(TopicRef::Name(&requested_topic.topic));
+        let partitions = requested_topic.partitions.iter().map(|partition| {
+            let end = topic
+                .as_ref()
+                .map_err(|error| *error)
+                .and_then(|topic| end_offset_for_epoch(topic, partition));
             let (epoch, offset) = match end {
                 Ok(Some((epoch, offset))) => (epoch.0, offset.0),
                 Ok(None) | Err(_) => (LeaderEpoch::NONE.0, -1),
             };
             EpochEndOffset {
-                error_code: end.code().number(),
+                error_code: end.error_code().number(),
                 partition: partition.partition,
                 leader_epoch: epoch,
                 end_offset: offset,
             }
         });
-        OffsetForLeaderTopicResult { topic: asked.topic.clone(), partitions: partitions.collect() }
+        OffsetForLeaderTopicResult {
+            topic: requested_topic.topic.clone(),
+            partitions: partitions.collect(),
+        }
     });
     let response = OffsetForLeaderEpochResponse {
         topics: topics.collect(),
         ..OffsetForLeaderEpochResponse::default()
     };
-    Reply::Now(call.answer(&response))
+    Reply::Now(context.encode_response(&response))
 }
 
-/// The largest epoch up to the requested one, and its end offset. Fails unless this node leads the partition in the client's
-/// current epoch.
-fn look_up(
+/// The largest leader epoch up to the requested one, and its end offset; `None` if there is no such epoch. Fails unless this node leads the partition in the client's current epoch.
+fn end_offset_for_epoch(
     topic: &Topic,
-    asked: &OffsetForLeaderPartition,
+    requested: &OffsetForLeaderPartition,
 ) -> Result<Option<(LeaderEpoch, Offset)>, PartitionError> {
-    let partition = topic.partition(asked.partition)?;
-    let epoch = |number: i32| (number >= 0).then_some(LeaderEpoch(number));
-    check_epoch(&partition, epoch(asked.current_leader_epoch))?;
+    let partition = topic.partition(requested.partition)?;
+    let epoch = |value: i32| (value >= 0).then_some(LeaderEpoch(value));
+    check_epoch(&partition, epoch(requested.current_leader_epoch))?;
     let log = partition.log().map_err(|_| PartitionError::Offline)?;
-    Ok(epoch(asked.leader_epoch).and_then(|epoch| partition.end_of_epoch(&log, epoch)))
+    Ok(epoch(requested.leader_epoch).and_then(|epoch| partition.end_of_epoch(&log, epoch)))
 }

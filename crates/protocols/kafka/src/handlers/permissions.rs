@@ -6,26 +6,42 @@ use broker::access::ResourceKind;
 /// The value if the request did not ask for authorized operations.
 const NOT_REQUESTED: i32 = i32::MIN;
 
+/// Whether a response includes the authorized operations.
+#[derive(Clone, Copy)]
+pub(super) enum AuthorizedOperations {
+    Included,
+    Omitted,
+}
+
+impl AuthorizedOperations {
+    /// Converts an `include_*_authorized_operations` field of a request.
+    pub(super) fn from_flag(is_requested: bool) -> AuthorizedOperations {
+        if is_requested { AuthorizedOperations::Included } else { AuthorizedOperations::Omitted }
+    }
+}
+
 /// All operations on a topic.
-pub(super) fn topic(requested: bool) -> i32 {
-    bits(ResourceKind::Topic, requested)
+pub(super) fn topic(operations: AuthorizedOperations) -> i32 {
+    operation_bits(ResourceKind::Topic, operations)
 }
 
 /// All operations on a group.
-pub(super) fn group(requested: bool) -> i32 {
-    bits(ResourceKind::Group, requested)
+pub(super) fn group(operations: AuthorizedOperations) -> i32 {
+    operation_bits(ResourceKind::Group, operations)
 }
 
 /// All operations on the cluster.
-pub(super) fn cluster(requested: bool) -> i32 {
-    bits(ResourceKind::Cluster, requested)
+pub(super) fn cluster(operations: AuthorizedOperations) -> i32 {
+    operation_bits(ResourceKind::Cluster, operations)
 }
 
-fn bits(kind: ResourceKind, requested: bool) -> i32 {
-    if requested {
-        kind.actions().iter().map(|action| 1 << action.number()).sum()
-    } else {
-        NOT_REQUESTED
+/// The `authorized_operations` bit field (KIP-430) with every operation that applies to this kind of resource.
+fn operation_bits(kind: ResourceKind, operations: AuthorizedOperations) -> i32 {
+    match operations {
+        AuthorizedOperations::Included => {
+            kind.actions().iter().map(|action| 1 << action.number()).sum()
+        }
+        AuthorizedOperations::Omitted => NOT_REQUESTED,
     }
 }
 
@@ -33,9 +49,9 @@ fn bits(kind: ResourceKind, requested: bool) -> i32 {
 mod tests {
     #[test]
     fn the_bits_are_those_of_kafka_4_3() {
-        assert_eq!(super::topic(true), 3576);
-        assert_eq!(super::group(true), 3400);
-        assert_eq!(super::cluster(true), 8096);
-        assert_eq!(super::topic(false), i32::MIN);
+        assert_eq!(super::topic(super::AuthorizedOperations::Included), 3576);
+        assert_eq!(super::group(super::AuthorizedOperations::Included), 3400);
+        assert_eq!(super::cluster(super::AuthorizedOperations::Included), 8096);
+        assert_eq!(super::topic(super::AuthorizedOperations::Omitted), i32::MIN);
     }
 }

@@ -4,8 +4,8 @@ use broker::Broker;
 use broker::access::{Acl, AclFilter, Action, Change, NameFilter, ResourceKind};
 use wire::{ErrorCode, Str};
 
-use crate::call::Call;
-use crate::errors::Fault;
+use crate::errors::ApiError;
+use crate::request_context::RequestContext;
 
 /// In a filter, this number selects every value.
 const ANY: i8 = 1;
@@ -14,39 +14,39 @@ const ANY: i8 = 1;
 const DENY: i8 = 2;
 const ALLOW: i8 = 3;
 
-/// Refuses requests about ACLs on a broker without authorization, as Kafka does without an authorizer. ACLs would only seem to
-/// protect it.
-pub(super) fn check_enforced(broker: &Broker) -> Result<(), Fault> {
+/// Rejects requests about ACLs on a broker without authorization, as Kafka does without an authorizer. ACLs would only seem to protect it.
+pub(super) fn ensure_authorization_enabled(broker: &Broker) -> Result<(), ApiError> {
     let message = "No Authorizer is configured on the broker.";
     if broker.guard().is_open() {
-        Err(Fault::new(ErrorCode::SecurityDisabled, message))
+        Err(ApiError::new(ErrorCode::SecurityDisabled, message))
     } else {
         Ok(())
     }
 }
 
-/// Parses an ACL filter from the fields of a request. `texts` are the resource name, the principal and the host.
-pub(super) fn filter(
+/// Parses an ACL filter from the fields of a request. `strings` are the resource name, the principal and the host. `ANY` and null become `None`, which matches everything.
+pub(super) fn parse_acl_filter(
     [kind, pattern, action, permission]: [i8; 4],
-    texts: [Option<&Str>; 3],
-) -> Result<AclFilter, Fault> {
-    fn parse_field<T>(what: &str, number: i8, found: Option<T>) -> Result<Option<T>, Fault> {
-        match found {
+    strings: [Option<&Str>; 3],
+) -> Result<AclFilter, ApiError> {
+    /// Fails if the wire value could not be parsed, unless it is `ANY`.
+    fn parse_field<T>(field: &str, number: i8, parsed: Option<T>) -> Result<Option<T>, ApiError> {
+        match parsed {
             None if number != ANY => {
-                Err(Fault::invalid_request(format!("The {what} {number} is unknown.")))
+                Err(ApiError::invalid_request(format!("The {field} {number} is unknown.")))
             }
-            found => Ok(found),
+            parsed => Ok(parsed),
         }
     }
 
     let patterns = [NameFilter::Covering, NameFilter::Literal, NameFilter::Prefixed];
-    let [name, principal, host] = texts.map(|text| text.map(ToString::to_string));
+    let [name, principal, host] = strings.map(|text| text.map(ToString::to_string));
     Ok(AclFilter {
         kind: parse_field("resource type", kind, ResourceKind::numbered(kind))?,
         by: parse_field(
             "pattern type",
             pattern,
-            patterns.into_iter().find(|it| *it as i8 == pattern),
+            patterns.into_iter().find(|candidate| *candidate as i8 == pattern),
         )?
         .unwrap_or_default(),
         action: parse_field("operation", action, Action::numbered(action))?,
@@ -62,49 +62,55 @@ pub(super) fn filter(
 }
 
 /// The wire numbers of an ACL's pattern type and permission type.
-pub(super) fn types(acl: &Acl) -> (i8, i8) {
+pub(super) fn pattern_and_permission_types(acl: &Acl) -> (i8, i8) {
     let pattern = if acl.is_prefix { NameFilter::Prefixed } else { NameFilter::Literal };
     (pattern as i8, if acl.allows { ALLOW } else { DENY })
 }
 
-/// The changes for one item of a request, or why it has none.
-pub(super) type Item = Result<Vec<Change>, Fault>;
+/// The changes to the access policy for one entry of a request, or that entry's error.
+pub(super) type ChangeSet = Result<Vec<Change>, ApiError>;
 
-/// Refuses all changes of an item if one of them is not valid.
-pub(super) fn checked(broker: &Broker, changes: Vec<Change>) -> Item {
+/// Returns the changes if the access policy accepts each of them, and otherwise the first error.
+pub(super) fn validate_changes(broker: &Broker, changes: Vec<Change>) -> ChangeSet {
     let policy = broker.guard().policy();
     changes
         .iter()
         .try_for_each(|change| policy.check(change))
-        .map_err(|invalid| Fault::of(&invalid))?;
+        .map_err(|invalid| ApiError::from_error(&invalid))?;
     Ok(changes)
 }
 
-/// Applies the changes of all items to the access policy in one step. Returns the error code and message for each item.
-pub(super) async fn change(
+/// Applies changes of users, ACLs or quotas to the access policy in one step. Returns the error code and message for each change set, which stands for one entry of the request.
+pub(super) async fn apply_change_sets(
     broker: &Broker,
-    call: &Call,
-    items: Vec<Item>,
+    context: &RequestContext,
+    change_sets: Vec<ChangeSet>,
 ) -> Vec<(i16, Option<Str>)> {
     // Drop the request's own audit entries, because the broker writes more exact ones for these changes.
-    if let Some(rights) = &call.rights {
-        rights.forget_changes();
+    if let Some(authorizer) = &context.authorizer {
+        authorizer.skip_audit();
     }
-    let all = items.iter().flatten().flatten().cloned().collect();
-    let mut results =
-        broker.accounts().change_policy(&call.caller(broker), all).await.map(Vec::into_iter);
-    let mut outcome = |changes: Vec<Change>| {
-        let results = results.as_mut().map_err(|error| Fault::of(&*error))?;
-        let item_results: Vec<_> = results.take(changes.len()).collect();
-        item_results
+    let all_changes = change_sets.iter().flatten().flatten().cloned().collect();
+    let mut results = broker
+        .accounts()
+        .change_policy(&context.caller(broker), all_changes)
+        .await
+        .map(Vec::into_iter);
+    let mut take_outcome = |changes: Vec<Change>| {
+        let results = results.as_mut().map_err(|error| ApiError::from_error(&*error))?;
+        let set_results: Vec<_> = results.take(changes.len()).collect();
+        set_results
             .into_iter()
-            .try_for_each(|result| result.map_err(|invalid| Fault::of(&invalid)))
+            .try_for_each(|result| result.map_err(|invalid| ApiError::from_error(&invalid)))
     };
-    items.into_iter().map(|item| Fault::fields(item.and_then(&mut outcome))).collect()
+    change_sets
+        .into_iter()
+        .map(|change_set| ApiError::response_fields(change_set.and_then(&mut take_outcome)))
+        .collect()
 }
 
 /// The type and the name of a principal.
-pub(super) fn split(principal: &str) -> (Str, Str) {
+pub(super) fn split_principal(principal: &str) -> (Str, Str) {
     let (kind, name) = principal.split_once(':').unwrap_or_default();
     (kind.into(), name.into())
 }

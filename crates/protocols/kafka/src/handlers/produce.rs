@@ -11,15 +11,15 @@
 //! A broker that has lost contact with the metadata quorum accepts no records, because other brokers may lead its partitions by
 //! now.
 //!
-//! Internal topics are refused with InvalidTopicException: only the broker writes to them.
+//! Internal topics are rejected with InvalidTopicException: only the broker writes to them.
 //!
-//! [`joining`] makes partitions part of the producer's transaction before its first batch there. [`schemas`] checks the
+//! [`transactions`] makes partitions part of the producer's transaction before its first batch there. [`schemas`] checks the
 //! ids of schemas.
 
-mod joining;
+mod errors;
 mod position;
-mod refusals;
 mod schemas;
+mod transactions;
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -37,32 +37,32 @@ use wire::messages::produce::{
     ProduceResponse, TopicProduceResponse,
 };
 
-use self::joining::{Admissions, TransactionJoin};
-use self::position::{Position, topic_ref};
-use self::refusals::{failed, refused};
-use self::schemas::Refusals;
-use super::new_leaders::NewLeaders;
-use crate::answer::{Answer, Reply};
-use crate::call::Call;
+use self::errors::{append_error_response, error_code_response};
+use self::position::{RequestPosition, topic_ref};
+use self::schemas::SchemaErrors;
+use self::transactions::{Admissions, TransactionEnrollment};
+use super::new_leaders::LeaderHints;
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::{EncodedResponse, Reply};
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// The shortest time between two checks of records that are not stored here yet.
 const RECHECK_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 /// The first version that names the leaders of partitions that have moved (KIP-951).
-const LEADERS_SINCE: i16 = 10;
+const LEADER_HINTS_SINCE: i16 = 10;
 
 /// The batches of one partition, appended and not acknowledged yet.
 struct PendingAck {
-    position: Position,
+    position: RequestPosition,
     acknowledgement: Acknowledgement,
 }
 
 /// A request that waits for acknowledgements.
 struct PendingProduce {
-    shared: Arc<Shared>,
-    call: Call,
+    server: Arc<ServerState>,
+    context: RequestContext,
     response: ProduceResponse,
     pending: SmallVec<[PendingAck; 1]>,
     /// How long followers may take, as the client asked.
@@ -71,78 +71,95 @@ struct PendingProduce {
     timer: Option<Timer>,
 }
 
-/// Appends the batches of a request. If schemas have to be verified, or partitions have to join a transaction, that comes first.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ProduceRequest) -> Reply {
+/// Handles Produce by appending its batches. If schema ids have to be verified with the registry, or partitions have to be added to a transaction (KIP-890), the request is parked for that first.
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: ProduceRequest,
+) -> Reply {
     let acks = match request.acks {
         0 => Acks::None,
         1 => Acks::Leader,
         -1 => Acks::All,
         _ => {
-            let response = refuse(request, ErrorCode::InvalidRequiredAcks);
-            return Reply::Now(call.answer(&response));
+            let response = reject_all_partitions(request, ErrorCode::InvalidRequiredAcks);
+            return Reply::Now(context.encode_response(&response));
         }
     };
 
-    let unverified = schemas::unverified(&shared.broker, call.version, &request);
-    match TransactionJoin::of(shared, &call, &request) {
-        Ok(None) if unverified.is_empty() => {
-            append_all(shared, call, request, acks, &Admissions::default(), &Refusals::default())
-        }
+    let unverified = schemas::unverified_partitions(&server.broker, context.version, &request);
+    match TransactionEnrollment::for_request(server, &context, &request) {
+        Ok(None) if unverified.is_empty() => append_all(
+            server,
+            context,
+            request,
+            acks,
+            &Admissions::default(),
+            &SchemaErrors::default(),
+        ),
         // Later requests of the connection wait, so that batches stay in order.
-        Ok(joining) => {
-            let shared = shared.clone();
+        Ok(enrollment) => {
+            let server = server.clone();
             Reply::later(async move {
-                let refusals =
-                    schemas::verify(&shared.broker, call.version, &request, unverified).await;
-                let admissions = match joining {
-                    Some(joining) => joining.ask(&shared.broker).await,
+                let schema_errors = schemas::verify_schema_ids(
+                    &server.broker,
+                    context.version,
+                    &request,
+                    unverified,
+                )
+                .await;
+                let admissions = match enrollment {
+                    Some(enrollment) => enrollment.call_coordinator(&server.broker).await,
                     None => Admissions::default(),
                 };
-                match append_all(&shared, call, request, acks, &admissions, &refusals) {
-                    Reply::Now(answer) => answer,
+                match append_all(&server, context, request, acks, &admissions, &schema_errors) {
+                    Reply::Now(encoded) => encoded,
                     Reply::Later(parked) => parked.future.await,
-                    Reply::Nothing | Reply::Upgrade(_) => Answer::default(),
+                    Reply::Nothing | Reply::Upgrade(_) => EncodedResponse::default(),
                 }
             })
         }
         Err(_) if acks == Acks::None => Reply::Nothing,
-        Err(error) => Reply::Now(call.answer(&refuse(request, error))),
+        Err(error) => Reply::Now(context.encode_response(&reject_all_partitions(request, error))),
     }
 }
 
-/// Appends the batches of every partition. Parks the request if some of them are not acknowledged yet.
+/// Appends the batches of every partition, and parks the request until they are replicated as `acks` demands. `admissions` are the transaction coordinator's decisions, and `schema_errors` the partitions that have failed schema validation.
 fn append_all(
-    shared: &Arc<Shared>,
-    call: Call,
+    server: &Arc<ServerState>,
+    context: RequestContext,
     request: ProduceRequest,
     acks: Acks,
     admissions: &Admissions,
-    refusals: &Refusals,
+    schema_errors: &SchemaErrors,
 ) -> Reply {
-    let is_cut_off = shared.broker.member().is_cut_off();
-    let sender = call.rights.as_ref().map(|rights| Sender::of(rights.guard(), &rights.caller));
+    let has_lost_quorum = server.broker.member().is_cut_off();
+    let sender = context
+        .authorizer
+        .as_ref()
+        .map(|authorizer| Sender::of(authorizer.guard(), &authorizer.caller));
     let mut appender = Appender {
-        shared,
-        call: &call,
+        server,
+        context: &context,
         sender: sender.unwrap_or_default(),
         acks,
         admissions,
-        refusals,
-        is_cut_off,
+        schema_errors,
+        has_lost_quorum,
         pending: SmallVec::new(),
     };
 
     let mut responses = Vec::with_capacity(request.topic_data.len());
-    for (topic_at, data) in request.topic_data.into_iter().enumerate() {
-        let topic = shared.broker.topic(topic_ref(call.version, data.topic_id, &data.name));
+    for (topic_index, data) in request.topic_data.into_iter().enumerate() {
+        let topic = server.broker.topic(topic_ref(context.version, data.topic_id, &data.name));
         if let Ok(topic) = &topic {
             broker::activity::note_write(&topic.name);
         }
 
         let mut partition_responses = Vec::with_capacity(data.partition_data.len());
-        for (partition_at, part) in data.partition_data.iter().enumerate() {
-            let position = Position { topic: topic_at, partition: partition_at };
-            partition_responses.push(appender.append_partition(&topic, part, position));
+        for (partition_index, partition_data) in data.partition_data.iter().enumerate() {
+            let position = RequestPosition { topic: topic_index, partition: partition_index };
+            partition_responses.push(appender.append_partition(&topic, partition_data, position));
         }
 
         responses.push(TopicProduceResponse {
@@ -154,20 +171,21 @@ fn append_all(
     let pending = appender.pending;
 
     if acks == Acks::None {
-        if is_cut_off {
-            return Reply::Now(Answer::default().last_if_isolated(&shared.broker));
+        // Without a response, only a closed connection can send the client to another node.
+        if has_lost_quorum {
+            return Reply::Now(EncodedResponse::default().close_if_isolated(&server.broker));
         }
         return Reply::Nothing;
     }
 
     let mut response = ProduceResponse { responses, ..ProduceResponse::default() };
     if pending.is_empty() {
-        name_new_leaders(shared, &call, &mut response);
-        let mut answer = call.answer(&response);
-        if is_cut_off {
-            answer = answer.last_if_isolated(&shared.broker);
+        add_leader_hints(server, &context, &mut response);
+        let mut encoded = context.encode_response(&response);
+        if has_lost_quorum {
+            encoded = encoded.close_if_isolated(&server.broker);
         }
-        return Reply::Now(answer);
+        return Reply::Now(encoded);
     }
 
     // The response must not keep the receive buffer alive while it waits.
@@ -176,54 +194,55 @@ fn append_all(
     }
 
     let timeout = Duration::from_millis(request.timeout_ms.max(0).unsigned_abs().into());
-    let shared = shared.clone();
-    let mut waiting = PendingProduce { shared, call, response, pending, timeout, timer: None };
-    Reply::passing(poll_fn(move |context| waiting.poll(context)))
+    let server = server.clone();
+    let mut pending_produce =
+        PendingProduce { server, context, response, pending, timeout, timer: None };
+    Reply::later_pipelined(poll_fn(move |task_context| pending_produce.poll(task_context)))
 }
 
 /// Appends the partitions of one request, and collects the acknowledgements to wait for.
 struct Appender<'a> {
-    shared: &'a Shared,
-    call: &'a Call,
+    server: &'a ServerState,
+    context: &'a RequestContext,
     sender: Sender<'a>,
     acks: Acks,
     admissions: &'a Admissions,
-    refusals: &'a Refusals,
+    schema_errors: &'a SchemaErrors,
     /// The node has lost contact to the metadata quorum.
-    is_cut_off: bool,
+    has_lost_quorum: bool,
     pending: SmallVec<[PendingAck; 1]>,
 }
 
 impl Appender<'_> {
-    /// Appends the batches of one partition, and returns its response. Adds to `pending` unless they are acknowledged at once.
+    /// Appends the batches of one partition, and returns its response. `position` is the partition's place in the request. If the batches are not yet below the high watermark, adds an acknowledgement to wait for to `pending`.
     fn append_partition(
         &mut self,
         topic: &Result<Arc<Topic>, PartitionError>,
-        part: &PartitionProduceData,
-        position: Position,
+        data: &PartitionProduceData,
+        position: RequestPosition,
     ) -> PartitionProduceResponse {
-        if let Some(response) = self.refusals.of(position) {
+        if let Some(response) = self.schema_errors.get(position) {
             return response.clone();
         }
-        let admission = match self.admissions.of(position) {
+        let admission = match self.admissions.get(position) {
             Ok(admission) => admission,
-            Err(error) => return failed(part, error),
+            Err(error) => return error_code_response(data, error),
         };
-        let partition = match self.writable_partition(topic, part.index) {
+        let partition = match self.writable_partition(topic, data.index) {
             Ok(partition) => partition,
-            Err(error) => return failed(part, error.code()),
+            Err(error) => return error_code_response(data, error.error_code()),
         };
 
-        let batches = part.records.as_deref().unwrap_or_default();
+        let batches = data.records.as_deref().unwrap_or_default();
         let appended = match self.append_batches(&partition, batches, admission) {
             Ok(appended) => appended,
-            Err(refusal) => return refused(part, &refusal),
+            Err(append_error) => return append_error_response(data, &append_error),
         };
         if appended.info.has_new_producer {
-            self.shared.new_producers.add(&self.shared.broker, self.call, &partition);
+            self.server.new_producers.add(&self.server.broker, self.context, &partition);
         }
 
-        let response = accepted(part, &appended);
+        let response = success_response(data, &appended);
         if partition.high_watermark() < appended.acknowledged_at {
             let acknowledgement =
                 Acknowledgement::of(partition, appended.acknowledged_at, appended.epoch, self.acks);
@@ -241,13 +260,13 @@ impl Appender<'_> {
         match topic {
             Ok(topic) if topic.internal => Err(PartitionError::Internal),
             // Another node may lead the partition by now.
-            Ok(_) if self.is_cut_off => Err(PartitionError::NotLeader),
+            Ok(_) if self.has_lost_quorum => Err(PartitionError::NotLeader),
             Ok(topic) => topic.partition(index),
             Err(error) => Err(*error),
         }
     }
 
-    /// Appends the batches, unless their producer id is reserved or exceeds the per-user limit on new producers.
+    /// Appends the batches, unless their producer id is reserved for the broker or exceeds the per-user limit on new producers. `admission` is the transaction coordinator's permission for a transactional batch.
     fn append_batches(
         &self,
         partition: &Arc<Partition>,
@@ -255,82 +274,89 @@ impl Appender<'_> {
         admission: Admission,
     ) -> Result<Appended, AppendRefusal> {
         if records::batch::has_reserved_producer(batches) {
-            return Err(reserved_producer());
+            return Err(reserved_producer_error());
         }
 
-        let Shared { broker, new_producers, .. } = self.shared;
-        if let Some(refusal) = new_producers.refusal(broker, self.call, partition, batches) {
-            return Err(refusal);
+        let ServerState { broker, new_producers, .. } = self.server;
+        if let Some(error) = new_producers.limit_error(broker, self.context, partition, batches) {
+            return Err(error);
         }
         append_from(self.sender, partition, batches, self.acks, admission)
     }
 }
 
 impl PendingProduce {
-    /// Waits for one partition after the other, from the last to the first.
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Answer> {
-        while let Some(next) = self.pending.last_mut() {
-            let error = match next.acknowledgement.poll(context) {
-                Poll::Ready(outcome) => outcome.err().map(|error| error.code()),
+    /// Waits until every partition is acknowledged, has failed or has timed out, and then encodes the Produce response. It polls one partition after the other, from the last to the first.
+    fn poll(&mut self, task_context: &mut Context<'_>) -> Poll<EncodedResponse> {
+        while let Some(pending_ack) = self.pending.last_mut() {
+            let error = match pending_ack.acknowledgement.poll(task_context) {
+                Poll::Ready(outcome) => outcome.err().map(|error| error.error_code()),
                 Poll::Pending => {
-                    ready!(poll_timeout(&mut self.timer, self.timeout, next, context));
-                    Some(next.acknowledgement.too_late().code())
+                    ready!(poll_timeout(&mut self.timer, self.timeout, pending_ack, task_context));
+                    Some(pending_ack.acknowledgement.too_late().error_code())
                 }
             };
             if let Some(error) = error {
-                set_error(&mut self.response, next.position, error);
+                set_error(&mut self.response, pending_ack.position, error);
             }
             self.pending.pop();
         }
-        name_new_leaders(&self.shared, &self.call, &mut self.response);
-        Poll::Ready(self.call.answer(&self.response))
+        add_leader_hints(&self.server, &self.context, &mut self.response);
+        Poll::Ready(self.context.encode_response(&self.response))
     }
 }
 
-/// Ready when the followers have exceeded `timeout`. Never ready before the records are stored here, because no client
-/// should be told of a timeout for records that are only late on this node's slow disk.
+/// Ready when the followers have exceeded the request's `timeout`. Never ready before the leader has stored the records, because no client should be told of a timeout for records that are only late on this node's slow disk.
 fn poll_timeout(
     timer: &mut Option<Timer>,
     timeout: Duration,
-    next: &PendingAck,
-    context: &mut Context<'_>,
+    pending_ack: &PendingAck,
+    task_context: &mut Context<'_>,
 ) -> Poll<()> {
-    if !next.acknowledgement.waits_for_followers() {
+    if !pending_ack.acknowledgement.waits_for_followers() {
         return Poll::Pending;
     }
 
     let timer = timer.get_or_insert_with(|| Timer::at(Deadline::after(timeout)));
-    ready!(timer.poll(context));
-    if next.acknowledgement.is_stored_here() {
+    ready!(timer.poll(task_context));
+    if pending_ack.acknowledgement.is_stored_here() {
         return Poll::Ready(());
     }
 
+    // The leader's own disk is late, so check again later.
     timer.set(Deadline::after(timeout.max(RECHECK_INTERVAL_MIN)));
-    if timer.poll(context).is_ready() {
-        context.waker().wake_by_ref();
+    if timer.poll(task_context).is_ready() {
+        task_context.waker().wake_by_ref();
     }
     Poll::Pending
 }
 
 /// Adds the current leader to the response of each partition that has moved (KIP-951).
-fn name_new_leaders(shared: &Shared, call: &Call, response: &mut ProduceResponse) {
-    let mut parts = response.responses.iter().flat_map(|topic| &topic.partition_responses);
-    if call.version < LEADERS_SINCE || parts.all(|part| part.error_code == 0) {
+fn add_leader_hints(
+    server: &ServerState,
+    context: &RequestContext,
+    response: &mut ProduceResponse,
+) {
+    let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+    if context.version < LEADER_HINTS_SINCE || partitions.all(|partition| partition.error_code == 0)
+    {
         return;
     }
 
-    let mut leaders = NewLeaders::new(shared);
+    let mut leaders = LeaderHints::new(server);
     for topic in &mut response.responses {
-        let named = topic_ref(call.version, topic.topic_id, &topic.name);
-        for part in &mut topic.partition_responses {
-            if let Some(leader) = leaders.of(named, part.index, part.error_code) {
-                part.current_leader =
+        let topic_id_or_name = topic_ref(context.version, topic.topic_id, &topic.name);
+        for partition in &mut topic.partition_responses {
+            if let Some(leader) =
+                leaders.hint_for(topic_id_or_name, partition.index, partition.error_code)
+            {
+                partition.current_leader =
                     LeaderIdAndEpoch { leader_id: leader.id, leader_epoch: leader.epoch };
             }
         }
     }
 
-    let nodes = leaders.into_nodes().into_iter().map(|node| NodeEndpoint {
+    let nodes = leaders.into_endpoints().into_iter().map(|node| NodeEndpoint {
         node_id: node.id,
         host: node.host,
         port: node.port,
@@ -340,11 +366,11 @@ fn name_new_leaders(shared: &Shared, call: &Call, response: &mut ProduceResponse
 }
 
 /// Turns the successful response of one partition into an error.
-fn set_error(response: &mut ProduceResponse, at: Position, error: ErrorCode) {
+fn set_error(response: &mut ProduceResponse, position: RequestPosition, error: ErrorCode) {
     let partition = response
         .responses
-        .get_mut(at.topic)
-        .and_then(|topic| topic.partition_responses.get_mut(at.partition));
+        .get_mut(position.topic)
+        .and_then(|topic| topic.partition_responses.get_mut(position.partition));
     if let Some(partition) = partition {
         partition.error_code = error.number();
         partition.base_offset = -1;
@@ -352,9 +378,9 @@ fn set_error(response: &mut ProduceResponse, at: Position, error: ErrorCode) {
     }
 }
 
-fn accepted(part: &PartitionProduceData, appended: &Appended) -> PartitionProduceResponse {
+fn success_response(data: &PartitionProduceData, appended: &Appended) -> PartitionProduceResponse {
     PartitionProduceResponse {
-        index: part.index,
+        index: data.index,
         base_offset: appended.info.first.0,
         log_append_time_ms: appended.info.append_time.map_or(-1, |time| time.0),
         log_start_offset: appended.info.log_start.0,
@@ -362,20 +388,23 @@ fn accepted(part: &PartitionProduceData, appended: &Appended) -> PartitionProduc
     }
 }
 
-/// Answers every partition of the request with the same error.
-fn refuse(request: ProduceRequest, error: ErrorCode) -> ProduceResponse {
+/// Builds a response that has the same error for every partition of the request.
+fn reject_all_partitions(request: ProduceRequest, error: ErrorCode) -> ProduceResponse {
     let responses = request.topic_data.into_iter().map(|topic| TopicProduceResponse {
         name: topic.name,
         topic_id: topic.topic_id,
-        partition_responses: topic.partition_data.iter().map(|part| failed(part, error)).collect(),
+        partition_responses: topic
+            .partition_data
+            .iter()
+            .map(|data| error_code_response(data, error))
+            .collect(),
     });
     ProduceResponse { responses: responses.collect(), ..ProduceResponse::default() }
 }
 
-/// The refusal for a producer id that is reserved for the broker. With such an id, a client could make the partition mistake a
-/// gateway's batch for a duplicate.
+/// The error for a producer id that is reserved for the broker. With such an id, a client could make the partition mistake a gateway's batch for a duplicate.
 #[cold]
-fn reserved_producer() -> AppendRefusal {
+fn reserved_producer_error() -> AppendRefusal {
     let message = "producer ids from 2^61 on belong to the broker".to_owned();
     AppendError::InvalidRecord { message, records: Vec::new() }.into()
 }

@@ -10,11 +10,13 @@ use wire::messages::read_share_group_state_summary::{
 
 super::share_state::handler!(Summarize: ReadShareGroupStateSummaryRequest => ReadShareGroupStateSummaryResponse, ReadStateSummaryResult);
 
-fn asked(queue: QueueState, _: &PartitionData) -> Option<QueueState> {
-    Some(queue)
+/// Copies what this API sets from a partition of the request into the blank `state`. `None` if it is invalid.
+fn parse_partition(state: QueueState, _: &PartitionData) -> Option<QueueState> {
+    Some(state)
 }
 
-fn result(state: &QueueState) -> PartitionResult {
+/// The fields of the response that come from the stored state of a share partition.
+fn to_partition_result(state: &QueueState) -> PartitionResult {
     PartitionResult {
         state_epoch: state.state_epoch,
         leader_epoch: state.leader_epoch.0,

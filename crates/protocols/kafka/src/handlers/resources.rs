@@ -9,8 +9,8 @@ use broker::admin::{AdminError, Mode};
 use broker::{AlterRefusal, AlterRequest, Broker, ConfigResource, NodeId, Refusal};
 use wire::{ErrorCode, Str};
 
-use crate::call::Call;
-use crate::errors::Fault;
+use crate::errors::ApiError;
+use crate::request_context::RequestContext;
 
 /// A topic.
 pub(crate) const TOPIC: i8 = 2;
@@ -23,42 +23,42 @@ pub(super) const CLIENT_METRICS: i8 = 16;
 /// A group.
 pub(crate) const GROUP: i8 = 32;
 
-/// The resource whose settings a request changes.
-pub(super) fn to_alter(
+/// Parses the resource whose configs a request changes. Fails for a resource that cannot be altered through this broker, with Kafka's message.
+pub(super) fn parse_config_resource(
     broker: &Broker,
     resource_type: i8,
     name: &str,
-) -> Result<ConfigResource, Fault> {
+) -> Result<ConfigResource, ApiError> {
     match resource_type {
         TOPIC if name.is_empty() => {
-            Err(Fault::invalid_request("Default topic resources are not allowed."))
+            Err(ApiError::invalid_request("Default topic resources are not allowed."))
         }
         TOPIC => Ok(ConfigResource::Topic(name.to_owned())),
         BROKER if name.is_empty() => Ok(ConfigResource::ClusterDefault),
         BROKER => match name.parse() {
             Ok(id) if id == broker.node().0 => Ok(ConfigResource::Broker(NodeId(id))),
-            Ok(id) => Err(Fault::invalid_request(format!(
+            Ok(id) => Err(ApiError::invalid_request(format!(
                 "Unexpected broker id, expected {}, but received {id}",
                 broker.node()
             ))),
-            Err(_) => Err(Fault::invalid_request(format!(
+            Err(_) => Err(ApiError::invalid_request(format!(
                 "Node id must be an integer, but it is: {name}"
             ))),
         },
-        BROKER_LOGGER => Err(Fault::invalid_request(
+        BROKER_LOGGER => Err(ApiError::invalid_request(
             "Log levels are not changed over the protocol; start the broker with RUST_LOG set.",
         )),
         GROUP if name.is_empty() => {
-            Err(Fault::invalid_request("Default group resources are not allowed."))
+            Err(ApiError::invalid_request("Default group resources are not allowed."))
         }
         GROUP => Ok(ConfigResource::Group(name.to_owned())),
         CLIENT_METRICS => Ok(ConfigResource::ClientMetrics(name.to_owned())),
-        other => Err(Fault::invalid_request(format!("Unknown resource type {other}"))),
+        other => Err(ApiError::invalid_request(format!("Unknown resource type {other}"))),
     }
 }
 
-/// Resources that a request names more than once. All of their changes are refused.
-pub(super) fn duplicates<'a>(
+/// Resources that a request names more than once. All of their changes are rejected.
+pub(super) fn duplicate_resources<'a>(
     resources: impl Iterator<Item = (i8, &'a Str)>,
 ) -> HashSet<(i8, &'a Str)> {
     let mut seen = HashSet::new();
@@ -66,88 +66,93 @@ pub(super) fn duplicates<'a>(
 }
 
 /// The error for a resource that a request names more than once.
-pub(super) fn duplicate_fault() -> Fault {
-    Fault::invalid_request("Each resource must appear at most once.")
+pub(super) fn duplicate_resource_error() -> ApiError {
+    ApiError::invalid_request("Each resource must appear at most once.")
 }
 
-/// Refuses changes that name a key twice, or set one to null.
-pub(super) fn check_keys<'a>(keys: impl Iterator<Item = (&'a Str, bool)>) -> Result<(), Fault> {
+/// Rejects changes that name a config key twice, or set one to null. Each item is a key and whether it has a value.
+pub(super) fn check_config_keys<'a>(
+    keys: impl Iterator<Item = (&'a Str, bool)>,
+) -> Result<(), ApiError> {
     let mut seen = HashSet::new();
-    let mut valueless: Vec<&str> = Vec::new();
+    let mut null_keys: Vec<&str> = Vec::new();
     for (key, has_value) in keys {
         if !seen.insert(key) {
-            return Err(Fault::invalid_request("Error due to duplicate config keys"));
+            return Err(ApiError::invalid_request("Error due to duplicate config keys"));
         }
         if !has_value {
-            valueless.push(key);
+            null_keys.push(key);
         }
     }
 
-    if valueless.is_empty() {
+    if null_keys.is_empty() {
         return Ok(());
     }
-    Err(Fault::invalid_request(format!("Null value not supported for : {}", valueless.join(","))))
+    Err(ApiError::invalid_request(format!(
+        "Null value not supported for : {}",
+        null_keys.join(",")
+    )))
 }
 
 /// The config changes of one request, with an outcome for each resource in the order of the request.
 #[derive(Default)]
 pub(super) struct ConfigAlterations {
-    outcomes: Vec<(i8, Str, Result<(), Fault>)>,
+    outcomes: Vec<(i8, Str, Result<(), ApiError>)>,
     requests: Vec<AlterRequest>,
     /// The index in `outcomes` for each of `requests`.
-    open: Vec<usize>,
+    outcome_indexes: Vec<usize>,
 }
 
 impl ConfigAlterations {
-    /// Adds the changes of a resource, or the reason why they are refused.
+    /// Adds the config changes of a resource, or the error that its validation gave. Valid changes count as successful until `apply` says otherwise.
     pub(super) fn add(
         &mut self,
         resource_type: i8,
         name: &Str,
-        request: Result<AlterRequest, Fault>,
+        request: Result<AlterRequest, ApiError>,
     ) {
         let outcome = match request {
             Ok(request) => {
-                self.open.push(self.outcomes.len());
+                self.outcome_indexes.push(self.outcomes.len());
                 self.requests.push(request);
                 Ok(())
             }
-            Err(fault) => Err(fault),
+            Err(api_error) => Err(api_error),
         };
         self.outcomes.push((resource_type, name.detach(), outcome));
     }
 
-    /// Makes the changes. Returns an outcome for each resource.
+    /// Executes the valid config changes. Returns the type, the name and the outcome of each resource, in the order of the request.
     pub(super) async fn apply(
         mut self,
         broker: &Arc<Broker>,
-        call: &Call,
+        context: &RequestContext,
         mode: Mode,
-    ) -> Vec<(i8, Str, Result<(), Fault>)> {
-        let answers = call.execute(broker, self.requests, mode).await;
-        for (at, answer) in self.open.into_iter().zip(answers) {
-            if let (Some((resource_type, name, outcome)), Err(refusal)) =
-                (self.outcomes.get_mut(at), answer)
+    ) -> Vec<(i8, Str, Result<(), ApiError>)> {
+        let results = context.execute_admin(broker, self.requests, mode).await;
+        for (index, result) in self.outcome_indexes.into_iter().zip(results) {
+            if let (Some((resource_type, name, outcome)), Err(error)) =
+                (self.outcomes.get_mut(index), result)
             {
-                *outcome = Err(fault(*resource_type, name, &refusal));
+                *outcome = Err(to_kafka_error(*resource_type, name, &error));
             }
         }
         self.outcomes
     }
 }
 
-/// Converts a refused config change into the error code and message that Kafka has for it.
-fn fault(resource_type: i8, name: &str, refusal: &AdminError<AlterRefusal>) -> Fault {
-    let mut fault = Fault::of(refusal);
-    match refusal {
+/// Converts a rejected config change into the error code and message that Kafka has for it.
+fn to_kafka_error(resource_type: i8, name: &str, error: &AdminError<AlterRefusal>) -> ApiError {
+    let mut api_error = ApiError::from_error(error);
+    match error {
         AdminError::Refused(AlterRefusal::Declined(Refusal::UnknownTopic { .. })) => {
-            fault.message = format!("The topic '{name}' does not exist.");
+            api_error.message = format!("The topic '{name}' does not exist.");
         }
-        // For settings of brokers Kafka answers InvalidRequest.
+        // For settings of brokers Kafka returns InvalidRequest.
         AdminError::Refused(AlterRefusal::Config(_)) if resource_type == BROKER => {
-            fault.code = ErrorCode::InvalidRequest;
+            api_error.code = ErrorCode::InvalidRequest;
         }
         _ => {}
     }
-    fault
+    api_error
 }

@@ -7,14 +7,18 @@ use broker::security::limits::LOGIN_REQUEST_BYTES_MAX;
 use wire::ErrorCode;
 use wire::messages::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::errors::Fault;
-use crate::session::{LoginState, Peer};
-use crate::shared::Shared;
+use crate::errors::ApiError;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
+use crate::session::{AuthState, PeerState};
 
-/// Runs one step of the SASL exchange, and answers with the broker's next message and the lifetime of the session.
-pub(crate) fn handle(_: &Arc<Shared>, call: Call, request: SaslAuthenticateRequest) -> Reply {
+/// Runs one step of the SASL exchange, and responds with the broker's next message and the lifetime of the session.
+pub(crate) fn handle(
+    _: &Arc<ServerState>,
+    context: RequestContext,
+    request: SaslAuthenticateRequest,
+) -> Reply {
     // A longer message fails as a malformed one.
     let message = if request.auth_bytes.len() <= LOGIN_REQUEST_BYTES_MAX {
         request.auth_bytes.to_vec()
@@ -22,56 +26,58 @@ pub(crate) fn handle(_: &Arc<Shared>, call: Call, request: SaslAuthenticateReque
         Vec::new()
     };
     Reply::later(async move {
-        let stepped = match &call.rights {
-            Some(rights) => step(&rights.peer, &message).await,
-            None => Err(no_login()),
+        let result = match &context.authorizer {
+            Some(authorizer) => process_sasl_message(&authorizer.peer, &message).await,
+            None => Err(no_handshake_error()),
         };
-        let (answer, session_lifetime_ms) = stepped.clone().unwrap_or_default();
-        let (error_code, error_message) = Fault::fields(stepped.map(drop));
-        call.answer(&SaslAuthenticateResponse {
+        let (challenge, session_lifetime_ms) = result.clone().unwrap_or_default();
+        let (error_code, error_message) = ApiError::response_fields(result.map(drop));
+        context.encode_response(&SaslAuthenticateResponse {
             error_code,
             error_message,
-            auth_bytes: answer.into(),
+            auth_bytes: challenge.into(),
             session_lifetime_ms,
         })
     })
 }
 
-/// Passes one SASL message of the client to the running login. Returns the answer, and the lifetime of a completed login in
-/// milliseconds; 0 means no limit.
-pub(crate) async fn step(peer: &Peer, message: &[u8]) -> Result<(String, i64), Fault> {
-    let login = peer.login.lock().take().ok_or_else(no_login)?;
-    let stepped = login.step(message).await;
-    let mut login_state = peer.login_state.lock();
-    let reason = match (stepped, &*login_state) {
-        (Ok((answer, Step::More(login))), _) => {
-            *peer.login.lock() = Some(login);
-            return Ok((answer, 0));
+/// Passes one SASL message of the client to the running exchange, and updates the connection's authentication state. Returns the broker's next message, and the session's lifetime in milliseconds once the exchange is complete; 0 means no limit.
+pub(crate) async fn process_sasl_message(
+    peer: &PeerState,
+    message: &[u8],
+) -> Result<(String, i64), ApiError> {
+    let login = peer.sasl_exchange.lock().take().ok_or_else(no_handshake_error)?;
+    let result = login.step(message).await;
+    let mut login_state = peer.auth_state.lock();
+    let reason = match (result, &*login_state) {
+        (Ok((challenge, Step::More(login))), _) => {
+            *peer.sasl_exchange.lock() = Some(login);
+            return Ok((challenge, 0));
         }
-        (Ok((_, Step::Done(caller))), LoginState::Known(before))
-            if caller.principal() != before.principal() =>
+        (Ok((_, Step::Done(caller))), AuthState::Authenticated(previous))
+            if caller.principal() != previous.principal() =>
         {
             "A connection cannot change its user.".to_owned()
         }
-        (Ok((answer, Step::Done(caller))), _) => {
+        (Ok((challenge, Step::Done(caller))), _) => {
             let now_ms = peer.broker.env().clock.wall_ms();
-            let lifetime_ms = caller
-                .expires_ms()
-                .map_or(0, |at| at.saturating_sub(now_ms).clamp(1, LIFETIME_MS_MAX));
-            *login_state = LoginState::Known(caller);
-            return Ok((answer, lifetime_ms));
+            let lifetime_ms = caller.expires_ms().map_or(0, |expires_ms| {
+                expires_ms.saturating_sub(now_ms).clamp(1, LIFETIME_MS_MAX)
+            });
+            *login_state = AuthState::Authenticated(caller);
+            return Ok((challenge, lifetime_ms));
         }
-        (Err(failed), _) => failed.to_string(),
+        (Err(error), _) => error.to_string(),
     };
-    *login_state = LoginState::Refused;
-    Err(Fault::new(ErrorCode::SaslAuthenticationFailed, reason))
+    *login_state = AuthState::Failed;
+    Err(ApiError::new(ErrorCode::SaslAuthenticationFailed, reason))
 }
 
 /// Timers of some clients overflow above this.
 const LIFETIME_MS_MAX: i64 = i32::MAX as i64;
 
-fn no_login() -> Fault {
-    Fault::new(
+fn no_handshake_error() -> ApiError {
+    ApiError::new(
         ErrorCode::IllegalSaslState,
         "No authentication is under way; SaslHandshake begins one.",
     )

@@ -6,18 +6,29 @@ use std::sync::Arc;
 use wire::messages::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
 use wire::{ErrorCode, Str};
 
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: SaslHandshakeRequest) -> Reply {
-    let guard = shared.broker.guard();
-    let login = guard.begin_login(&shared.listener, &request.mechanism, call.peer.ip());
+/// Begins a SASL exchange with the requested mechanism, and responds with the mechanisms that the listener offers.
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: SaslHandshakeRequest,
+) -> Reply {
+    let guard = server.broker.guard();
+    let login =
+        guard.begin_login(&server.listener_name, &request.mechanism, context.peer_address.ip());
     let error = if login.is_some() { ErrorCode::None } else { ErrorCode::UnsupportedSaslMechanism };
-    if let Some(rights) = &call.rights {
-        *rights.peer.login.lock() = login;
+    if let Some(authorizer) = &context.authorizer {
+        *authorizer.peer.sasl_exchange.lock() = login;
     }
-    let mechanisms =
-        guard.mechanisms(&shared.listener).iter().map(|it| Str::from_static(it.name())).collect();
-    Reply::Now(call.answer(&SaslHandshakeResponse { error_code: error.number(), mechanisms }))
+    let mechanisms = guard
+        .mechanisms(&server.listener_name)
+        .iter()
+        .map(|mechanism| Str::from_static(mechanism.name()))
+        .collect();
+    Reply::Now(
+        context.encode_response(&SaslHandshakeResponse { error_code: error.number(), mechanisms }),
+    )
 }

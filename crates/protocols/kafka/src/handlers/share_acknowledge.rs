@@ -10,32 +10,39 @@ use wire::messages::share_acknowledge::{
     ShareAcknowledgeResponse, ShareAcknowledgeTopicResponse,
 };
 
-use super::brokers::Node;
-use super::new_leaders::NewLeaders;
-use super::share_fields::{Acknowledgements, by_topic, lock_timeout_ms, new_leader, queue_id};
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::errors::Fault;
-use crate::share_sessions::{CLOSING, OPENING};
-use crate::shared::Shared;
+use super::brokers::BrokerEndpoint;
+use super::new_leaders::LeaderHints;
+use super::share_fields::{
+    Acknowledgements, group_by_topic, leader_hint, lock_timeout_ms, share_partition_id,
+};
+use crate::errors::ApiError;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
+use crate::share_sessions::{CLOSING_EPOCH, OPENING_EPOCH};
 
-/// Applies a share consumer's acknowledgements, and answers once they are stored. The closing epoch also ends its session.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ShareAcknowledgeRequest) -> Reply {
+/// Applies a share consumer's acknowledgements, and responds once they are stored. The closing epoch also ends its share session.
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: ShareAcknowledgeRequest,
+) -> Reply {
     let group = request.group_id.as_deref();
     let member = request.member_id.as_deref();
     let session = match request.share_session_epoch {
-        OPENING => {
-            Err(Fault::new(ErrorCode::InvalidShareSessionEpoch, "Only a fetch opens a session."))
+        OPENING_EPOCH => {
+            Err(ApiError::new(ErrorCode::InvalidShareSessionEpoch, "Only a fetch opens a session."))
         }
-        epoch => shared.share_sessions.advance(&shared.broker, group, member, epoch, &call),
+        epoch => server.share_sessions.advance(&server.broker, group, member, epoch, &context),
     };
 
     let mut response = ShareAcknowledgeResponse::default();
     let consumer = match session {
         Ok(consumer) => consumer,
-        Err(fault) => {
-            (response.error_code, response.error_message) = Fault::fields(Err(fault));
-            return Reply::Now(call.answer(&response));
+        Err(api_error) => {
+            (response.error_code, response.error_message) =
+                ApiError::response_fields(Err(api_error));
+            return Reply::Now(context.encode_response(&response));
         }
     };
 
@@ -43,25 +50,27 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ShareAcknowledge
     for topic in &request.topics {
         for partition in &topic.partitions {
             let batches = partition.acknowledgement_batches.iter();
-            let batches =
-                batches.map(|it| (it.first_offset, it.last_offset, &*it.acknowledge_types));
-            acknowledgements.add(queue_id(topic.topic_id, partition.partition_index), batches);
+            let batches = batches
+                .map(|batch| (batch.first_offset, batch.last_offset, &*batch.acknowledge_types));
+            acknowledgements
+                .add(share_partition_id(topic.topic_id, partition.partition_index), batches);
         }
     }
 
-    let stored = acknowledgements.apply(&shared.broker, &call, &consumer, request.is_renew_ack);
-    if request.share_session_epoch == CLOSING {
+    let persisted =
+        acknowledgements.apply(&server.broker, &context, &consumer, request.is_renew_ack);
+    if request.share_session_epoch == CLOSING_EPOCH {
         consumer.close();
     }
 
-    response.acquisition_lock_timeout_ms = lock_timeout_ms(&shared.broker, &consumer);
-    let shared = shared.clone();
+    response.acquisition_lock_timeout_ms = lock_timeout_ms(&server.broker, &consumer);
+    let server = server.clone();
     Reply::later(async move {
-        let outcomes = stored.await;
-        let mut leaders = NewLeaders::new(&shared);
+        let outcomes = persisted.await;
+        let mut leaders = LeaderHints::new(&server);
         let partitions = outcomes.into_iter().map(|(id, outcome)| {
-            let (error_code, error_message) = Fault::fields(outcome);
-            let (leader_id, leader_epoch) = new_leader(&mut leaders, id, error_code);
+            let (error_code, error_message) = ApiError::response_fields(outcome);
+            let (leader_id, leader_epoch) = leader_hint(&mut leaders, id, error_code);
             let current_leader = LeaderIdAndEpoch { leader_id, leader_epoch };
             (
                 id,
@@ -75,10 +84,14 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ShareAcknowledge
         });
 
         let topic = |(topic_id, partitions)| ShareAcknowledgeTopicResponse { topic_id, partitions };
-        response.responses = by_topic(partitions).map(topic).collect();
-        let endpoint =
-            |Node { id, host, port, rack, .. }| NodeEndpoint { node_id: id, host, port, rack };
-        response.node_endpoints = leaders.into_nodes().into_iter().map(endpoint).collect();
-        call.answer(&response)
+        response.responses = group_by_topic(partitions).map(topic).collect();
+        let endpoint = |BrokerEndpoint { id, host, port, rack, .. }| NodeEndpoint {
+            node_id: id,
+            host,
+            port,
+            rack,
+        };
+        response.node_endpoints = leaders.into_endpoints().into_iter().map(endpoint).collect();
+        context.encode_response(&response)
     })
 }

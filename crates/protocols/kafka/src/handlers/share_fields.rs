@@ -10,19 +10,19 @@ use records::delivery::{QueueId, StateError};
 use uuid::Uuid;
 use wire::ErrorCode;
 
-use super::new_leaders::NewLeaders;
-use crate::call::Call;
-use crate::errors::{Fault, HasErrorCode};
+use super::new_leaders::LeaderHints;
+use crate::errors::{ApiError, HasErrorCode};
+use crate::request_context::RequestContext;
 
 /// The first offset, the last offset and the types of an acknowledgement batch.
-type Batch<'a> = (i64, i64, &'a [i8]);
+type AckBatch<'a> = (i64, i64, &'a [i8]);
 
-pub(super) fn queue_id(topic: Uuid, partition: i32) -> QueueId {
+pub(super) fn share_partition_id(topic: Uuid, partition: i32) -> QueueId {
     QueueId { topic: topic.into_bytes(), partition }
 }
 
 /// Groups the partitions of a response, which are in order, by topic.
-pub(super) fn by_topic<T>(
+pub(super) fn group_by_topic<T>(
     partitions: impl IntoIterator<Item = (QueueId, T)>,
 ) -> impl Iterator<Item = (Uuid, Vec<T>)> {
     let mut topics: BTreeMap<Uuid, Vec<T>> = BTreeMap::new();
@@ -33,9 +33,11 @@ pub(super) fn by_topic<T>(
 }
 
 /// The id and the epoch of a partition's new leader, or -1 for both.
-pub(super) fn new_leader(leaders: &mut NewLeaders<'_>, id: QueueId, error: i16) -> (i32, i32) {
+pub(super) fn leader_hint(leaders: &mut LeaderHints<'_>, id: QueueId, error: i16) -> (i32, i32) {
     let topic = TopicRef::Id(TopicId(Uuid::from_bytes(id.topic)));
-    leaders.of(topic, id.partition, error).map_or((-1, -1), |leader| (leader.id, leader.epoch))
+    leaders
+        .hint_for(topic, id.partition, error)
+        .map_or((-1, -1), |leader| (leader.id, leader.epoch))
 }
 
 pub(super) fn lock_timeout_ms(broker: &Broker, consumer: &Consumer) -> i32 {
@@ -45,10 +47,10 @@ pub(super) fn lock_timeout_ms(broker: &Broker, consumer: &Consumer) -> i32 {
 
 /// The acknowledgements of a request, by partition.
 #[derive(Default)]
-pub(super) struct Acknowledgements<'a>(BTreeMap<QueueId, Vec<Batch<'a>>>);
+pub(super) struct Acknowledgements<'a>(BTreeMap<QueueId, Vec<AckBatch<'a>>>);
 
 impl<'a> Acknowledgements<'a> {
-    pub(super) fn add(&mut self, id: QueueId, batches: impl Iterator<Item = Batch<'a>>) {
+    pub(super) fn add(&mut self, id: QueueId, batches: impl Iterator<Item = AckBatch<'a>>) {
         self.0.entry(id).or_default().extend(batches);
     }
 
@@ -56,113 +58,125 @@ impl<'a> Acknowledgements<'a> {
         self.0.values().all(Vec::is_empty)
     }
 
-    pub(super) fn queues(&self) -> impl Iterator<Item = QueueId> {
+    pub(super) fn partitions(&self) -> impl Iterator<Item = QueueId> {
         self.0.keys().copied()
     }
 
-    /// Applies the acknowledgements at once. The returned future waits until they are stored, and has an outcome for each
-    /// partition.
+    /// Applies a share consumer's acknowledgements at once. The returned future waits until they are stored, and has an outcome for each partition. `allows_renew` is the request's `is_renew_ack`.
     pub(super) fn apply(
         self,
         broker: &Broker,
-        call: &Call,
+        context: &RequestContext,
         consumer: &Consumer,
-        may_renew: bool,
-    ) -> impl Future<Output = BTreeMap<QueueId, Result<(), Fault>>> + Send + use<> {
+        allows_renew: bool,
+    ) -> impl Future<Output = BTreeMap<QueueId, Result<(), ApiError>>> + Send + use<> {
         let mut outcomes = BTreeMap::new();
-        let mut waiting = Vec::new();
+        let mut pending_writes = Vec::new();
         for (id, batches) in self.0 {
-            match settlements(&batches, may_renew) {
+            match parse_ack_batches(&batches, allows_renew) {
+                // A rejected record goes to the dead-letter topic, so rejecting needs the permission to write there.
                 Ok(settlements)
-                    if rejects(&settlements)
-                        && is_denied_dead_letter_topic(broker, call, consumer) =>
+                    if has_reject(&settlements)
+                        && is_denied_dead_letter_topic(broker, context, consumer) =>
                 {
                     let reason = "An ACL denies writing to the group's dead-letter topic.";
-                    outcomes
-                        .insert(id, Err(Fault::new(ErrorCode::TopicAuthorizationFailed, reason)));
+                    outcomes.insert(
+                        id,
+                        Err(ApiError::new(ErrorCode::TopicAuthorizationFailed, reason)),
+                    );
                 }
                 Ok(settlements) if !settlements.is_empty() => {
-                    waiting.push((id, consumer.settle(id, &settlements)));
+                    pending_writes.push((id, consumer.settle(id, &settlements)));
                 }
-                other => drop(outcomes.insert(id, other.map(drop).map_err(Fault::invalid_request))),
+                Ok(_) => {
+                    outcomes.insert(id, Ok(()));
+                }
+                Err(reason) => {
+                    outcomes.insert(id, Err(ApiError::invalid_request(reason)));
+                }
             }
         }
 
         async move {
-            for (id, stored) in waiting {
-                outcomes.insert(id, stored.await.map_err(|error| Fault::of(&error)));
+            for (id, write) in pending_writes {
+                outcomes.insert(id, write.await.map_err(|error| ApiError::from_error(&error)));
             }
             outcomes
         }
     }
 }
 
-fn rejects(settlements: &[Settlement]) -> bool {
+fn has_reject(settlements: &[Settlement]) -> bool {
     settlements.iter().any(|(_, verdict)| *verdict == Verdict::Reject)
 }
 
 /// Whether an ACL explicitly denies the caller to write to the dead-letter topic of the consumer's group.
 pub(super) fn is_denied_dead_letter_topic(
     broker: &Broker,
-    call: &Call,
+    context: &RequestContext,
     consumer: &Consumer,
 ) -> bool {
     let settings = broker.member().group_settings(consumer.group());
     let Some(topic) = &settings.queue.dead_letter_topic else { return false };
-    call.rights.as_ref().is_some_and(|rights| {
-        rights.guard().denial(rights.caller.who(), Action::Write, topic).is_some()
+    context.authorizer.as_ref().is_some_and(|authorizer| {
+        authorizer.guard().denial(authorizer.caller.who(), Action::Write, topic).is_some()
     })
 }
 
-/// Converts the acknowledgement batches of one partition into offset ranges with verdicts, and merges equal neighbours. `Err`
-/// says why the batches are invalid.
-fn settlements(batches: &[Batch<'_>], may_renew: bool) -> Result<Vec<Settlement>, &'static str> {
-    let mut all = Vec::<Settlement>::new();
-    let mut at = Offset::ZERO;
-    let mut records = 0;
+/// Converts the acknowledgement batches of one share partition into offset ranges, each with its acknowledge type, and merges adjacent ranges of the same type. `Err` says why the batches are invalid.
+fn parse_ack_batches(
+    batches: &[AckBatch<'_>],
+    allows_renew: bool,
+) -> Result<Vec<Settlement>, &'static str> {
+    let mut ranges = Vec::<Settlement>::new();
+    let mut next_offset = Offset::ZERO;
+    let mut type_count = 0;
     for &(first, last, types) in batches {
-        if first < at.0 || last < first || last == i64::MAX {
+        if first < next_offset.0 || last < first || last == i64::MAX {
             return Err("Acknowledgement batches have to ascend without overlap.");
         }
 
-        at = Offset(first);
-        let len = match i64::try_from(types.len()) {
+        next_offset = Offset(first);
+        // A single type covers the whole batch. Otherwise each type covers one offset.
+        let offsets_per_type = match i64::try_from(types.len()) {
             Ok(1) => last - first + 1,
             Ok(count) if count == last - first + 1 => 1,
             _ => return Err("An acknowledgement batch needs one type, or one for each offset."),
         };
 
-        for kind in types {
-            let verdict = match kind {
+        for ack_type in types {
+            let verdict = match ack_type {
                 // 0 is a gap: the client found no record at the offset.
                 0 | 1 => Verdict::Accept,
                 2 => Verdict::Release,
                 3 => Verdict::Reject,
-                4 if may_renew => Verdict::Renew,
+                4 if allows_renew => Verdict::Renew,
                 _ => return Err("The acknowledgement type is not allowed in this request."),
             };
 
-            records += 1;
-            if records > OPEN_RECORDS_MAX {
+            type_count += 1;
+            if type_count > OPEN_RECORDS_MAX {
                 return Err("The request acknowledges more records than a member can hold.");
             }
 
-            match all.last_mut() {
-                Some((offsets, same)) if offsets.end == at && *same == verdict => {
-                    offsets.end = at + len;
+            match ranges.last_mut() {
+                Some((offsets, last_verdict))
+                    if offsets.end == next_offset && *last_verdict == verdict =>
+                {
+                    offsets.end = next_offset + offsets_per_type;
                 }
-                _ => all.push((at..at + len, verdict)),
+                _ => ranges.push((next_offset..next_offset + offsets_per_type, verdict)),
             }
-            at = at + len;
+            next_offset = next_offset + offsets_per_type;
         }
     }
-    Ok(all)
+    Ok(ranges)
 }
 
 impl HasErrorCode for SettleError {
-    fn code(&self) -> ErrorCode {
+    fn error_code(&self) -> ErrorCode {
         match self {
-            SettleError::Partition(error) => error.code(),
+            SettleError::Partition(error) => error.error_code(),
             SettleError::NotHeld(_) | SettleError::NoRenewal => ErrorCode::InvalidRecordState,
             SettleError::TimedOut => ErrorCode::RequestTimedOut,
         }
@@ -170,7 +184,7 @@ impl HasErrorCode for SettleError {
 }
 
 impl HasErrorCode for StateError {
-    fn code(&self) -> ErrorCode {
+    fn error_code(&self) -> ErrorCode {
         match self {
             StateError::NotCoordinator => ErrorCode::NotCoordinator,
             StateError::Loading => ErrorCode::CoordinatorLoadInProgress,

@@ -9,44 +9,49 @@ use wire::messages::share_group_describe::{
     TopicPartitions,
 };
 
-use super::group_fields::text;
-use super::managed_fields::{describe, described, named_topics, texts};
-use crate::answer::Reply;
-use crate::call::Call;
+use super::group_fields::to_wire_str;
+use super::managed_fields::{describe_groups, described_group, partitions_by_topic, to_wire_strs};
+use super::permissions::AuthorizedOperations;
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// Describes each requested share group, with its assignor and its members.
 pub(crate) fn handle(
-    shared: &Arc<Shared>,
-    call: Call,
+    server: &Arc<ServerState>,
+    context: RequestContext,
     request: ShareGroupDescribeRequest,
 ) -> Reply {
-    let outcomes = describe(&shared.broker, Kind::Share, &request.group_ids);
-    let image = shared.broker.image();
-    let operations = request.include_authorized_operations;
+    let outcomes = describe_groups(&server.broker, Kind::Share, &request.group_ids);
+    let image = server.broker.image();
+    let operations = AuthorizedOperations::from_flag(request.include_authorized_operations);
     Reply::later(async move {
         let groups = outcomes.await.into_iter().map(|(group_id, outcome)| {
-            described!(group_id, outcome, operations, |group| {
-                assignor_name: text(group.assignor),
-                members: group.members.iter().map(|member| show(&image, member)).collect(),
+            described_group!(group_id, outcome, operations, |group| {
+                assignor_name: to_wire_str(group.assignor),
+                members: group.members.iter().map(|member| to_response_member(&image, member)).collect(),
             })
         });
-        call.answer(&ShareGroupDescribeResponse { throttle_time_ms: 0, groups: groups.collect() })
+        context.encode_response(&ShareGroupDescribeResponse {
+            throttle_time_ms: 0,
+            groups: groups.collect(),
+        })
     })
 }
 
-fn show(image: &Image, member: &MemberDescription) -> Member {
-    let topics = named_topics(image, &member.assigned).map(|(topic_id, topic_name, partitions)| {
-        TopicPartitions { topic_id, topic_name, partitions }
-    });
+fn to_response_member(image: &Image, member: &MemberDescription) -> Member {
+    let topics =
+        partitions_by_topic(image, &member.assigned).map(|(topic_id, topic_name, partitions)| {
+            TopicPartitions { topic_id, topic_name, partitions }
+        });
     Member {
-        member_id: text(&member.id),
-        rack_id: member.profile.rack_id.as_deref().map(text),
+        member_id: to_wire_str(&member.id),
+        rack_id: member.profile.rack_id.as_deref().map(to_wire_str),
         member_epoch: member.epoch,
-        client_id: text(&member.profile.client_id),
-        client_host: text(&member.profile.client_host),
-        subscribed_topic_names: texts(&member.profile.subscription.names),
+        client_id: to_wire_str(&member.profile.client_id),
+        client_host: to_wire_str(&member.profile.client_host),
+        subscribed_topic_names: to_wire_strs(&member.profile.subscription.names),
         assignment: Assignment { topic_partitions: topics.collect() },
     }
 }

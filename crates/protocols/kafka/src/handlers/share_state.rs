@@ -5,64 +5,67 @@ use std::collections::HashSet;
 use broker::Broker;
 use records::delivery::{QueueState, StateError, StateOperation, StateOutcome};
 
-/// Defines `handle`. The file has two functions: `asked` translates a partition of the request, or returns `None`
-/// if it is invalid, and `result` translates the state for the response.
+/// Defines `handle`. The file has two functions: `parse_partition` translates a partition of the request, or returns `None` if it is invalid, and `to_partition_result` translates the state for the response.
 macro_rules! handler {
     ($operation:ident: $request:ident => $response:ident, $topic:ident) => {
-        /// Carries out the operation on the state of each requested share partition, and answers in the order of the request.
+        /// Runs the operation on the state of each requested share partition, and responds in the order of the request.
         pub(crate) fn handle(
-            shared: &std::sync::Arc<crate::shared::Shared>,
-            call: crate::call::Call,
+            server: &std::sync::Arc<crate::server_state::ServerState>,
+            context: crate::request_context::RequestContext,
             request: $request,
-        ) -> crate::answer::Reply {
-            use crate::errors::Fault;
-            use crate::handlers::{share_fields::queue_id, share_state::carry_out};
+        ) -> crate::reply::Reply {
+            use crate::errors::ApiError;
+            use crate::handlers::{
+                share_fields::share_partition_id, share_state::run_state_operation,
+            };
             use records::delivery::StateOperation;
 
-            let (broker, group) = (shared.broker.clone(), request.group_id.detach());
+            let (broker, group) = (server.broker.clone(), request.group_id.detach());
             let topics = request.topics;
-            let mut queues = Vec::new();
+            let mut states = Vec::new();
             for topic in &topics {
                 for data in &topic.partitions {
-                    queues.push(asked(
-                        QueueState::of(queue_id(topic.topic_id, data.partition)),
+                    states.push(parse_partition(
+                        QueueState::of(share_partition_id(topic.topic_id, data.partition)),
                         data,
                     ));
                 }
             }
-            crate::answer::Reply::later(async move {
-                let outcomes = carry_out(&broker, &group, StateOperation::$operation, queues).await;
+            crate::reply::Reply::later(async move {
+                let outcomes =
+                    run_state_operation(&broker, &group, StateOperation::$operation, states).await;
                 let mut outcomes = outcomes.into_iter();
                 let results = topics.iter().map(|topic| {
                     let partitions =
                         topic.partitions.iter().zip(&mut outcomes).map(|(data, outcome)| {
-                            let mut answer = outcome.as_ref().map(result).unwrap_or_default();
-                            answer.partition = data.partition;
-                            (answer.error_code, answer.error_message) =
-                                Fault::fields(outcome.map(drop).map_err(|error| Fault::of(&error)));
-                            answer
+                            let mut result =
+                                outcome.as_ref().map(to_partition_result).unwrap_or_default();
+                            result.partition = data.partition;
+                            (result.error_code, result.error_message) = ApiError::response_fields(
+                                outcome.map(drop).map_err(|error| ApiError::from_error(&error)),
+                            );
+                            result
                         });
                     $topic { topic_id: topic.topic_id, partitions: partitions.collect() }
                 });
-                call.answer(&$response { results: results.collect() })
+                context.encode_response(&$response { results: results.collect() })
             })
         }
     };
 }
 pub(super) use handler;
 
-/// Runs `operation` on the queues at this node's share coordinator. Refuses all of them if one is invalid (`None`) or named
-/// twice, because repeats would multiply the size of the response.
-pub(super) async fn carry_out(
+/// Runs `operation` on the share partitions at this node's share coordinator. Rejects all of them if one is invalid (`None`) or named twice, because repeats would multiply the size of the response.
+pub(super) async fn run_state_operation(
     broker: &Broker,
     group: &str,
     operation: StateOperation,
-    queues: Vec<Option<QueueState>>,
+    partitions: Vec<Option<QueueState>>,
 ) -> Vec<StateOutcome> {
-    let count = queues.len();
+    let count = partitions.len();
     let mut seen = HashSet::new();
     let valid: Vec<_> =
-        queues.into_iter().flatten().filter(|queue| seen.insert(queue.id)).collect();
+        partitions.into_iter().flatten().filter(|state| seen.insert(state.id)).collect();
     if valid.len() < count {
         return vec![Err(StateError::Invalid); count];
     }

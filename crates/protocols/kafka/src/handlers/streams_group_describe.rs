@@ -11,12 +11,15 @@ use wire::messages::streams_group_describe::{
     StreamsGroupDescribeResponse, Subtopology, TaskIds, TaskOffset, TopicInfo, Topology,
 };
 
-use super::group_fields::text;
-use super::managed_fields::{describe, described, tasks, texts};
-use crate::answer::Reply;
-use crate::call::Call;
+use super::group_fields::to_wire_str;
+use super::managed_fields::{
+    describe_groups, described_group, split_active_and_standby, to_wire_strs,
+};
+use super::permissions::AuthorizedOperations;
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// Values of `topology_description_status`.
 const NOT_REQUESTED: i8 = 0;
@@ -24,82 +27,92 @@ const NOT_STORED: i8 = 1;
 
 /// Describes each requested streams group, with its topology and its members.
 pub(crate) fn handle(
-    shared: &Arc<Shared>,
-    call: Call,
+    server: &Arc<ServerState>,
+    context: RequestContext,
     request: StreamsGroupDescribeRequest,
 ) -> Reply {
-    let outcomes = describe(&shared.broker, Kind::Streams, &request.group_ids);
-    let operations = request.include_authorized_operations;
+    let outcomes = describe_groups(&server.broker, Kind::Streams, &request.group_ids);
+    let operations = AuthorizedOperations::from_flag(request.include_authorized_operations);
     let status = if request.include_topology_description { NOT_STORED } else { NOT_REQUESTED };
     Reply::later(async move {
         let groups = outcomes.await.into_iter().map(|(group_id, outcome)| {
-            described!(group_id, outcome, operations, |group| {
-                topology: Some(topology(&group.topology)),
-                members: group.members.iter().map(member).collect(),
+            described_group!(group_id, outcome, operations, |group| {
+                topology: Some(to_response_topology(&group.topology)),
+                members: group.members.iter().map(to_response_member).collect(),
                 topology_description_status: status,
-                assignor_name: Some(text(group.assignor)),
+                assignor_name: Some(to_wire_str(group.assignor)),
             })
         });
-        call.answer(&StreamsGroupDescribeResponse { throttle_time_ms: 0, groups: groups.collect() })
+        context.encode_response(&StreamsGroupDescribeResponse {
+            throttle_time_ms: 0,
+            groups: groups.collect(),
+        })
     })
 }
 
 /// Converts the coordinator's topology of a group for the response.
-fn topology(topology: &managed::Topology) -> Topology {
+fn to_response_topology(topology: &managed::Topology) -> Topology {
     let topic = |topic: &InternalTopic| TopicInfo {
-        name: text(&topic.name),
+        name: to_wire_str(&topic.name),
         partitions: topic.partitions,
         replication_factor: topic.replication_factor,
-        topic_configs: pairs(&topic.configs),
+        topic_configs: to_key_values(&topic.configs),
     };
-    let subtopologies = topology.subtopologies.iter().map(|sub| Subtopology {
-        subtopology_id: text(&sub.id),
-        source_topics: texts(&sub.sources),
-        repartition_sink_topics: texts(&sub.repartition_sinks),
-        state_changelog_topics: sub.changelogs.iter().map(topic).collect(),
-        repartition_source_topics: sub.repartition_sources.iter().map(topic).collect(),
+    let subtopologies = topology.subtopologies.iter().map(|subtopology| Subtopology {
+        subtopology_id: to_wire_str(&subtopology.id),
+        source_topics: to_wire_strs(&subtopology.sources),
+        repartition_sink_topics: to_wire_strs(&subtopology.repartition_sinks),
+        state_changelog_topics: subtopology.changelogs.iter().map(topic).collect(),
+        repartition_source_topics: subtopology.repartition_sources.iter().map(topic).collect(),
     });
     Topology { epoch: topology.epoch, subtopologies: Some(subtopologies.collect()) }
 }
 
 /// Converts a member's description for the response.
-fn member(member: &MemberDescription) -> Member {
+fn to_response_member(member: &MemberDescription) -> Member {
     let profile = &member.profile;
     let process = &member.profile.process;
     let endpoint = process.endpoint.as_ref();
     Member {
-        member_id: text(&member.id),
+        member_id: to_wire_str(&member.id),
         member_epoch: member.epoch,
-        instance_id: profile.instance_id.as_deref().map(text),
-        rack_id: profile.rack_id.as_deref().map(text),
-        client_id: text(&profile.client_id),
-        client_host: text(&profile.client_host),
+        instance_id: profile.instance_id.as_deref().map(to_wire_str),
+        rack_id: profile.rack_id.as_deref().map(to_wire_str),
+        client_id: to_wire_str(&profile.client_id),
+        client_host: to_wire_str(&profile.client_host),
         topology_epoch: process.topology_epoch,
-        process_id: text(&process.id),
-        user_endpoint: endpoint.map(|at| Endpoint { host: text(&at.host), port: at.port }),
-        client_tags: pairs(&process.tags),
-        task_offsets: offsets(&member.task_offsets),
-        task_end_offsets: offsets(&member.task_end_offsets),
-        assignment: assignment(&member.assigned),
-        target_assignment: assignment(&member.target),
+        process_id: to_wire_str(&process.id),
+        user_endpoint: endpoint
+            .map(|address| Endpoint { host: to_wire_str(&address.host), port: address.port }),
+        client_tags: to_key_values(&process.tags),
+        task_offsets: to_task_offsets(&member.task_offsets),
+        task_end_offsets: to_task_offsets(&member.task_end_offsets),
+        assignment: to_response_assignment(&member.assigned),
+        target_assignment: to_response_assignment(&member.target),
         is_classic: false,
     }
 }
 
-fn pairs(pairs: &BTreeMap<Arc<str>, Arc<str>>) -> Vec<KeyValue> {
-    pairs.iter().map(|(key, value)| KeyValue { key: text(key), value: text(value) }).collect()
+fn to_key_values(pairs: &BTreeMap<Arc<str>, Arc<str>>) -> Vec<KeyValue> {
+    pairs
+        .iter()
+        .map(|(key, value)| KeyValue { key: to_wire_str(key), value: to_wire_str(value) })
+        .collect()
 }
 
-fn offsets(offsets: &TaskOffsets) -> Vec<TaskOffset> {
-    let shown = offsets.iter().filter_map(|(task, offset)| {
-        let subtopology_id = text(task.source.subtopology()?);
+fn to_task_offsets(offsets: &TaskOffsets) -> Vec<TaskOffset> {
+    let task_offsets = offsets.iter().filter_map(|(task, offset)| {
+        let subtopology_id = to_wire_str(task.source.subtopology()?);
         Some(TaskOffset { subtopology_id, partition: task.partition, offset: *offset })
     });
-    shown.collect()
+    task_offsets.collect()
 }
 
-fn assignment(units: &Units) -> Assignment {
+fn to_response_assignment(units: &Units) -> Assignment {
     let (active_tasks, standby_tasks) =
-        tasks(units, |subtopology_id, partitions| TaskIds { subtopology_id, partitions });
+        split_active_and_standby(units, |subtopology_id, partitions| TaskIds {
+            subtopology_id,
+            partitions,
+        });
     Assignment { active_tasks, standby_tasks, warmup_tasks: Vec::new() }
 }

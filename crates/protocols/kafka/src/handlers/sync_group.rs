@@ -9,52 +9,58 @@ use broker::groups::{Assignment, GroupReply, GroupRequest, SyncRequest};
 use wire::ErrorCode;
 use wire::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 
-use super::group_fields::{bytes, name, opaque, text};
-use crate::answer::Reply;
-use crate::call::Call;
+use super::group_fields::{to_owned_bytes, to_owned_name, to_wire_bytes, to_wire_str};
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// First version that names the protocol.
 const PROTOCOL_SINCE: i16 = 5;
 
-/// Passes a member's sync, with any assignments, to the coordinator of its classic group, and answers with its own assignment.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: SyncGroupRequest) -> Reply {
-    let is_named = request.protocol_type.is_some() && request.protocol_name.is_some();
-    if call.version >= PROTOCOL_SINCE && !is_named {
-        return Reply::Now(call.answer(&refused(ErrorCode::InconsistentGroupProtocol)));
+/// Passes SyncGroup, with the leader's assignments if it has any, to the coordinator of a classic group. Responds with this member's assignment.
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: SyncGroupRequest,
+) -> Reply {
+    let names_protocol = request.protocol_type.is_some() && request.protocol_name.is_some();
+    if context.version >= PROTOCOL_SINCE && !names_protocol {
+        return Reply::Now(
+            context.encode_response(&error_response(ErrorCode::InconsistentGroupProtocol)),
+        );
     }
 
     let assignments = request.assignments.iter().map(|entry| Assignment {
         member_id: entry.member_id.to_string(),
-        assignment: opaque(&entry.assignment),
+        assignment: to_owned_bytes(&entry.assignment),
     });
     let sync = SyncRequest {
         group_id: request.group_id.to_string(),
         member_id: request.member_id.to_string(),
         generation: request.generation_id,
         assignments: assignments.collect(),
-        instance_id: name(request.group_instance_id),
-        protocol_type: name(request.protocol_type),
-        protocol_name: name(request.protocol_name),
+        instance_id: to_owned_name(request.group_instance_id),
+        protocol_type: to_owned_name(request.protocol_type),
+        protocol_name: to_owned_name(request.protocol_name),
     };
 
-    let groups = shared.broker.groups().clone();
+    let groups = server.broker.groups().clone();
     Reply::later(async move {
         let response = match groups.request(GroupRequest::Sync(sync)).await {
             GroupReply::Sync(Ok(synced)) => SyncGroupResponse {
-                protocol_type: synced.protocol_type.as_deref().map(text),
-                protocol_name: synced.protocol_name.as_deref().map(text),
-                assignment: bytes(&synced.assignment),
+                protocol_type: synced.protocol_type.as_deref().map(to_wire_str),
+                protocol_name: synced.protocol_name.as_deref().map(to_wire_str),
+                assignment: to_wire_bytes(&synced.assignment),
                 ..SyncGroupResponse::default()
             },
-            GroupReply::Sync(Err(error)) => refused(error.code()),
+            GroupReply::Sync(Err(error)) => error_response(error.error_code()),
             other => unreachable!("a sync was answered with {other:?}"),
         };
-        call.answer(&response)
+        context.encode_response(&response)
     })
 }
 
-fn refused(error: ErrorCode) -> SyncGroupResponse {
+fn error_response(error: ErrorCode) -> SyncGroupResponse {
     SyncGroupResponse { error_code: error.number(), ..SyncGroupResponse::default() }
 }

@@ -3,21 +3,31 @@
 use broker::transactions::TopicPartition;
 use wire::{ErrorCode, Str};
 
-/// Replaces `ProducerFenced` with the older error for a client that does not know it (KIP-588).
-pub(super) fn fenced_if_supported(error: ErrorCode, knows_fenced: bool) -> ErrorCode {
+/// The transaction protocol in which clients add partitions to a transaction themselves.
+pub(super) const TRANSACTION_V0: i8 = 0;
+
+/// The transaction protocol in which brokers add partitions, and each transaction bumps the epoch (KIP-890).
+pub(super) const TRANSACTION_V2: i8 = 2;
+
+/// Replaces `ProducerFenced` with the older error if the request's `version` is too old to know it (KIP-588).
+pub(super) fn downgrade_producer_fenced(
+    error: ErrorCode,
+    version: i16,
+    fenced_since: i16,
+) -> ErrorCode {
     match error {
-        ErrorCode::ProducerFenced if !knows_fenced => ErrorCode::InvalidProducerEpoch,
+        ErrorCode::ProducerFenced if version < fenced_since => ErrorCode::InvalidProducerEpoch,
         error => error,
     }
 }
 
-/// Partitions in the order of their topics, with each topic once.
-pub(super) fn by_topic(partitions: &[TopicPartition]) -> Vec<(Str, Vec<i32>)> {
+/// Groups consecutive partitions of the same topic.
+pub(super) fn group_by_topic(partitions: &[TopicPartition]) -> Vec<(Str, Vec<i32>)> {
     let mut topics: Vec<(Str, Vec<i32>)> = Vec::new();
-    for (topic, number) in partitions {
+    for (topic, index) in partitions {
         match topics.last_mut().filter(|(name, _)| **name == **topic) {
-            Some((_, numbers)) => numbers.push(*number),
-            None => topics.push(((&**topic).into(), vec![*number])),
+            Some((_, indexes)) => indexes.push(*index),
+            None => topics.push(((&**topic).into(), vec![*index])),
         }
     }
     topics

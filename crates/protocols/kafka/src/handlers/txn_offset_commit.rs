@@ -17,38 +17,43 @@ use wire::messages::txn_offset_commit::{
     TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
 };
 
-use super::group_fields::{check_names, name};
-use super::offset_commit::CommitDraft;
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::shared::Shared;
+use super::group_fields::{check_id_lengths, to_owned_name};
+use super::offset_commit::CommitResponseBuilder;
+use super::transaction_fields::{TRANSACTION_V0, TRANSACTION_V2};
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// The first version that adds the group to the transaction.
-const ADDS_SINCE: i16 = 5;
+const IMPLICIT_ADD_SINCE: i16 = 5;
 
 /// The first version with topic ids and `StaleMemberEpoch`.
-const IDS_SINCE: i16 = 6;
+const TOPIC_IDS_SINCE: i16 = 6;
 
 /// The first version whose clients can handle `CoordinatorLoadInProgress`.
-const LOADING_SINCE: i16 = 2;
+const LOAD_IN_PROGRESS_SINCE: i16 = 2;
 
-/// Commits a group's offsets as part of a transaction. Partitions that are refused beforehand are not passed on.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: TxnOffsetCommitRequest) -> Reply {
-    let image = shared.broker.image();
-    let mut draft = CommitDraft::default();
+/// Commits a group's offsets as part of a transaction. Unknown partitions get their error here and are not passed on to the coordinator.
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: TxnOffsetCommitRequest,
+) -> Reply {
+    let image = server.broker.image();
+    let mut builder = CommitResponseBuilder::default();
     let mut topics = Vec::with_capacity(request.topics.len());
-    let too_long = check_names(&request.group_id, &request.member_id, None).err();
+    let id_error = check_id_lengths(&request.group_id, &request.member_id, None).err();
     for topic in request.topics {
-        topics.extend(draft.add_topic(
+        topics.extend(builder.add_topic(
             &image,
-            call.version >= IDS_SINCE,
-            &translated(topic),
-            too_long,
+            context.version >= TOPIC_IDS_SINCE,
+            &to_offset_commit_topic(topic),
+            id_error,
         ));
     }
 
     if topics.is_empty() {
-        return Reply::Now(call.answer(&response(&call, draft)));
+        return Reply::Now(context.encode_response(&to_txn_response(&context, builder)));
     }
 
     let producer = Producer {
@@ -58,32 +63,36 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: TxnOffsetCommitR
     let participant = Participant {
         transactional_id: request.transactional_id.to_string(),
         producer,
-        version: if call.version >= ADDS_SINCE { 2 } else { 0 },
+        version: if context.version >= IMPLICIT_ADD_SINCE {
+            TRANSACTION_V2
+        } else {
+            TRANSACTION_V0
+        },
     };
     let commit = CommitOffsets {
         group_id: request.group_id.to_string(),
         member_id: request.member_id.to_string(),
-        instance_id: name(request.group_instance_id),
+        instance_id: to_owned_name(request.group_instance_id),
         generation: request.generation_id_or_member_epoch,
         retention_ms: None,
-        knows_member_epochs: call.version >= IDS_SINCE,
+        knows_member_epochs: context.version >= TOPIC_IDS_SINCE,
         transaction: Some((producer.id, producer.epoch)),
         topics,
     };
 
-    let broker = shared.broker.clone();
+    let broker = server.broker.clone();
     Reply::later(async move {
         match broker.transactions().commit_in_transaction(&participant, commit).await {
-            Ok(GroupReply::CommitOffsets(results)) => draft.settle(&results),
+            Ok(GroupReply::CommitOffsets(results)) => builder.set_results(&results),
             Ok(other) => unreachable!("a commit was answered with {other:?}"),
-            Err(refused) => draft.refuse(code(refused, call.version)),
+            Err(error) => builder.fail_pending(to_commit_error(error, context.version)),
         }
-        call.answer(&response(&call, draft))
+        context.encode_response(&to_txn_response(&context, builder))
     })
 }
 
 /// Converts a topic to the form of OffsetCommit, so that both handlers can share their code.
-fn translated(topic: TxnOffsetCommitRequestTopic) -> OffsetCommitRequestTopic {
+fn to_offset_commit_topic(topic: TxnOffsetCommitRequestTopic) -> OffsetCommitRequestTopic {
     let partitions = topic.partitions.into_iter().map(|partition| OffsetCommitRequestPartition {
         partition_index: partition.partition_index,
         committed_offset: partition.committed_offset,
@@ -97,10 +106,12 @@ fn translated(topic: TxnOffsetCommitRequestTopic) -> OffsetCommitRequestTopic {
     }
 }
 
-/// The error for a group that is not part of the transaction.
-fn code(refused: NotInTransaction, version: i16) -> ErrorCode {
-    match refused {
-        NotInTransaction::Concurrent if version >= ADDS_SINCE => ErrorCode::ConcurrentTransactions,
+/// The TxnOffsetCommit error for a group whose offsets could not be made part of the transaction.
+fn to_commit_error(error: NotInTransaction, version: i16) -> ErrorCode {
+    match error {
+        NotInTransaction::Concurrent if version >= IMPLICIT_ADD_SINCE => {
+            ErrorCode::ConcurrentTransactions
+        }
         // Older clients retry this one.
         NotInTransaction::Concurrent | NotInTransaction::Unavailable => {
             ErrorCode::CoordinatorLoadInProgress
@@ -113,27 +124,31 @@ fn code(refused: NotInTransaction, version: i16) -> ErrorCode {
     }
 }
 
-/// Converts the OffsetCommit response in `draft` to a TxnOffsetCommit response, with errors that the client's version knows.
-fn response(call: &Call, draft: CommitDraft) -> TxnOffsetCommitResponse {
+/// Converts the OffsetCommit response in `builder` to a TxnOffsetCommit response, with errors that the client's version knows.
+fn to_txn_response(
+    context: &RequestContext,
+    builder: CommitResponseBuilder,
+) -> TxnOffsetCommitResponse {
     let loading = ErrorCode::CoordinatorLoadInProgress.number();
     let error_for_version = |error_code| {
-        if error_code == loading && call.version < LOADING_SINCE {
+        if error_code == loading && context.version < LOAD_IN_PROGRESS_SINCE {
             ErrorCode::CoordinatorNotAvailable.number()
         } else {
             error_code
         }
     };
-    let topics = draft.response().topics.into_iter().map(|topic| TxnOffsetCommitResponseTopic {
-        name: topic.name,
-        topic_id: topic.topic_id,
-        partitions: topic
-            .partitions
-            .iter()
-            .map(|partition| TxnOffsetCommitResponsePartition {
-                partition_index: partition.partition_index,
-                error_code: error_for_version(partition.error_code),
-            })
-            .collect(),
-    });
+    let topics =
+        builder.into_response().topics.into_iter().map(|topic| TxnOffsetCommitResponseTopic {
+            name: topic.name,
+            topic_id: topic.topic_id,
+            partitions: topic
+                .partitions
+                .iter()
+                .map(|partition| TxnOffsetCommitResponsePartition {
+                    partition_index: partition.partition_index,
+                    error_code: error_for_version(partition.error_code),
+                })
+                .collect(),
+        });
     TxnOffsetCommitResponse { topics: topics.collect(), ..TxnOffsetCommitResponse::default() }
 }

@@ -6,20 +6,24 @@ use broker::NodeId;
 use broker::admin::{Mode, UnregisterBroker};
 use wire::messages::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::errors::{HasErrorCode, text};
-use crate::shared::Shared;
+use crate::errors::{HasErrorCode, to_error_message};
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// Asks the controller to remove a broker's registration.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: UnregisterBrokerRequest) -> Reply {
-    let broker = shared.broker.clone();
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: UnregisterBrokerRequest,
+) -> Reply {
+    let broker = server.broker.clone();
     Reply::later(async move {
         let removal = UnregisterBroker(NodeId(request.broker_id));
-        let outcome = call.execute_one(&broker, removal, Mode::Apply).await;
-        call.answer(&UnregisterBrokerResponse {
-            error_code: outcome.code().number(),
-            error_message: outcome.as_ref().err().and_then(text),
+        let outcome = context.execute_one_admin(&broker, removal, Mode::Apply).await;
+        context.encode_response(&UnregisterBrokerResponse {
+            error_code: outcome.error_code().number(),
+            error_message: outcome.as_ref().err().and_then(to_error_message),
             ..UnregisterBrokerResponse::default()
         })
     })

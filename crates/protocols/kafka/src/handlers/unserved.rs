@@ -7,12 +7,12 @@ use broker::{Broker, Feature};
 use bytes::Bytes;
 use wire::{ApiKey, ErrorCode, Request, messages};
 
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::dispatch::decode;
+use crate::dispatch::decode_request;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
 
-/// Whether the API belongs to a feature at level 0.
-pub(crate) fn is_switched_off(broker: &Broker, key: ApiKey) -> bool {
+/// Whether the API belongs to a feature whose finalized level is 0 (KIP-584).
+pub(crate) fn is_feature_disabled(broker: &Broker, key: ApiKey) -> bool {
     let feature = match key {
         ApiKey::ConsumerGroupHeartbeat => Feature::Group,
         ApiKey::ShareGroupHeartbeat | ApiKey::ShareFetch | ApiKey::ShareAcknowledge => {
@@ -24,35 +24,42 @@ pub(crate) fn is_switched_off(broker: &Broker, key: ApiKey) -> bool {
     broker.member().feature(feature) == 0
 }
 
-/// The refusal of a request. `Err` says why the connection has to end instead.
-pub(crate) fn refuse(key: ApiKey, call: &Call, body: Bytes) -> Result<Reply, String> {
+/// Responds with `UnsupportedVersion` to a request for an API that is not implemented or is disabled. `Err` says why the connection has to close instead: for a malformed request, or for an API that only Kafka's own nodes use.
+pub(crate) fn reject_unsupported(
+    key: ApiKey,
+    context: &RequestContext,
+    body: Bytes,
+) -> Result<Reply, String> {
     let error_code = ErrorCode::UnsupportedVersion.number();
-    macro_rules! whole {
+    macro_rules! unsupported {
         ($request:ident) => {
-            answer(call, body, |_: messages::$request, response| response.error_code = error_code)
+            respond_with_default(context, body, |_: messages::$request, response| {
+                response.error_code = error_code
+            })
         };
     }
     match key {
-        ApiKey::GetTelemetrySubscriptions => whole!(GetTelemetrySubscriptionsRequest),
-        ApiKey::PushTelemetry => whole!(PushTelemetryRequest),
-        ApiKey::UnregisterController => whole!(UnregisterControllerRequest),
-        ApiKey::AddRaftVoter => whole!(AddRaftVoterRequest),
-        ApiKey::RemoveRaftVoter => whole!(RemoveRaftVoterRequest),
-        ApiKey::ConsumerGroupHeartbeat => whole!(ConsumerGroupHeartbeatRequest),
-        ApiKey::ShareGroupHeartbeat => whole!(ShareGroupHeartbeatRequest),
-        ApiKey::ShareFetch => whole!(ShareFetchRequest),
-        ApiKey::ShareAcknowledge => whole!(ShareAcknowledgeRequest),
-        ApiKey::StreamsGroupHeartbeat => whole!(StreamsGroupHeartbeatRequest),
+        ApiKey::GetTelemetrySubscriptions => unsupported!(GetTelemetrySubscriptionsRequest),
+        ApiKey::PushTelemetry => unsupported!(PushTelemetryRequest),
+        ApiKey::UnregisterController => unsupported!(UnregisterControllerRequest),
+        ApiKey::AddRaftVoter => unsupported!(AddRaftVoterRequest),
+        ApiKey::RemoveRaftVoter => unsupported!(RemoveRaftVoterRequest),
+        ApiKey::ConsumerGroupHeartbeat => unsupported!(ConsumerGroupHeartbeatRequest),
+        ApiKey::ShareGroupHeartbeat => unsupported!(ShareGroupHeartbeatRequest),
+        ApiKey::ShareFetch => unsupported!(ShareFetchRequest),
+        ApiKey::ShareAcknowledge => unsupported!(ShareAcknowledgeRequest),
+        ApiKey::StreamsGroupHeartbeat => unsupported!(StreamsGroupHeartbeatRequest),
         other => Err(format!("{other:?} is not served")),
     }
 }
 
-fn answer<R: Request>(
-    call: &Call,
+/// Decodes a request, and responds with a default response that `fill` has changed.
+fn respond_with_default<R: Request>(
+    context: &RequestContext,
     body: Bytes,
     fill: impl FnOnce(R, &mut R::Response),
 ) -> Result<Reply, String> {
     let mut response = R::Response::default();
-    fill(decode(call, body)?, &mut response);
-    Ok(Reply::Now(call.answer(&response)))
+    fill(decode_request(context, body)?, &mut response);
+    Ok(Reply::Now(context.encode_response(&response)))
 }

@@ -13,10 +13,10 @@ use wire::messages::update_features::{
     UpdatableFeatureResult, UpdateFeaturesRequest, UpdateFeaturesResponse,
 };
 
-use crate::answer::Reply;
-use crate::call::Call;
-use crate::errors::Fault;
-use crate::shared::Shared;
+use crate::errors::ApiError;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
 /// Upgrade types.
 const UPGRADE: i8 = 1;
@@ -24,10 +24,14 @@ const SAFE_DOWNGRADE: i8 = 2;
 const UNSAFE_DOWNGRADE: i8 = 3;
 
 /// Updates the levels of all requested features, or of none. Only a successful response lists them.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: UpdateFeaturesRequest) -> Reply {
-    let broker = shared.broker.clone();
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: UpdateFeaturesRequest,
+) -> Reply {
+    let broker = server.broker.clone();
     Reply::later(async move {
-        let outcome = update(&broker, &call, &request).await;
+        let outcome = update_features(&broker, &context, &request).await;
         let updated = if outcome.is_ok() { request.feature_updates } else { Vec::new() };
         let results = updated
             .into_iter()
@@ -38,8 +42,8 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: UpdateFeaturesRe
             })
             .collect();
 
-        let (error_code, error_message) = Fault::fields(outcome);
-        call.answer(&UpdateFeaturesResponse {
+        let (error_code, error_message) = ApiError::response_fields(outcome);
+        context.encode_response(&UpdateFeaturesResponse {
             error_code,
             error_message,
             results,
@@ -49,18 +53,18 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: UpdateFeaturesRe
 }
 
 /// Validates all feature updates, then applies those that change a level, unless the request only validates.
-async fn update(
+async fn update_features(
     broker: &Arc<Broker>,
-    call: &Call,
+    context: &RequestContext,
     request: &UpdateFeaturesRequest,
-) -> Result<(), Fault> {
+) -> Result<(), ApiError> {
     let image = broker.image();
     let mut seen = HashSet::new();
     let mut levels = BTreeMap::new();
     for update in &request.feature_updates {
         let name = &*update.feature;
         let level = update.max_version_level;
-        let checked = match update.upgrade_type {
+        let validation = match update.upgrade_type {
             _ if !seen.insert(name) => Err("The request names it twice.".to_owned()),
             UPGRADE => Feature::check_update(&image, name, level, update.allow_downgrade),
             SAFE_DOWNGRADE | UNSAFE_DOWNGRADE => {
@@ -70,9 +74,9 @@ async fn update(
             other => Err(format!("There is no upgrade type {other}.")),
         };
 
-        let changes_level = checked.map_err(|reason| {
+        let changes_level = validation.map_err(|reason| {
             let message = format!("Nothing was updated: {name:.100} cannot be {level}. {reason}");
-            Fault::new(ErrorCode::InvalidUpdateVersion, message)
+            ApiError::new(ErrorCode::InvalidUpdateVersion, message)
         })?;
         if changes_level {
             levels.insert(name.to_owned(), level);
@@ -80,5 +84,8 @@ async fn update(
     }
 
     let mode = Mode::of_flag(request.validate_only);
-    call.execute_one(broker, UpdateFeatures(levels), mode).await.map_err(|error| Fault::of(&error))
+    context
+        .execute_one_admin(broker, UpdateFeatures(levels), mode)
+        .await
+        .map_err(|error| ApiError::from_error(&error))
 }

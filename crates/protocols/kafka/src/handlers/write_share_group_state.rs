@@ -10,16 +10,18 @@ use wire::messages::write_share_group_state::{
 
 super::share_state::handler!(Write: WriteShareGroupStateRequest => WriteShareGroupStateResponse, WriteStateResult);
 
-fn asked(queue: QueueState, data: &PartitionData) -> Option<QueueState> {
+/// Copies what this API sets from a partition of the request into the blank `state`. `None` if it is invalid.
+fn parse_partition(state: QueueState, data: &PartitionData) -> Option<QueueState> {
     let ranges = data.state_batches.iter().map(StateBatch::fields).map(StateRange::from_fields);
     Some(QueueState {
         state_epoch: data.state_epoch,
         leader_epoch: data.leader_epoch.into(),
         ranges: ranges.collect::<Option<_>>()?,
-        ..queue.starting_at(data.start_offset)
+        ..state.starting_at(data.start_offset)
     })
 }
 
-fn result(_: &QueueState) -> PartitionResult {
+/// The fields of the response that come from the stored state of a share partition.
+fn to_partition_result(_: &QueueState) -> PartitionResult {
     PartitionResult::default()
 }

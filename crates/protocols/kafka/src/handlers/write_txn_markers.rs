@@ -14,23 +14,30 @@ use wire::messages::write_txn_markers::{
     WritableTxnMarkerTopicResult, WriteTxnMarkersRequest, WriteTxnMarkersResponse,
 };
 
-use crate::answer::Reply;
-use crate::call::Call;
 use crate::errors::HasErrorCode;
-use crate::shared::Shared;
+use crate::reply::Reply;
+use crate::request_context::RequestContext;
+use crate::server_state::ServerState;
 
-/// Writes each commit or abort marker to its partitions, and answers with each partition's result, grouped by topic.
-pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: WriteTxnMarkersRequest) -> Reply {
-    let broker = shared.broker.clone();
-    let markers: Vec<(Marker, Vec<TopicPartition>)> =
-        request.markers.iter().map(|marker| (translated(marker), partitions(marker))).collect();
+/// Writes each commit or abort marker to its partitions, and responds with each partition's result, grouped by topic.
+pub(crate) fn handle(
+    server: &Arc<ServerState>,
+    context: RequestContext,
+    request: WriteTxnMarkersRequest,
+) -> Reply {
+    let broker = server.broker.clone();
+    let markers: Vec<(Marker, Vec<TopicPartition>)> = request
+        .markers
+        .iter()
+        .map(|marker| (to_marker(marker), marker_partitions(marker)))
+        .collect();
     Reply::later(async move {
         let mut results = Vec::with_capacity(markers.len());
         for (marker, partitions) in markers {
             let outcomes = broker.transactions().write_markers(&marker, &partitions).await;
             let mut topics: Vec<WritableTxnMarkerTopicResult> = Vec::new();
             for ((topic, partition_index), outcome) in partitions.iter().zip(outcomes) {
-                let error_code = outcome.code().number();
+                let error_code = outcome.error_code().number();
                 let result = WritableTxnMarkerPartitionResult {
                     partition_index: *partition_index,
                     error_code,
@@ -45,11 +52,11 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: WriteTxnMarkersR
             }
             results.push(WritableTxnMarkerResult { producer_id: marker.producer_id.0, topics });
         }
-        call.answer(&WriteTxnMarkersResponse { markers: results })
+        context.encode_response(&WriteTxnMarkersResponse { markers: results })
     })
 }
 
-fn translated(marker: &WritableTxnMarker) -> Marker {
+fn to_marker(marker: &WritableTxnMarker) -> Marker {
     Marker {
         producer_id: ProducerId(marker.producer_id),
         epoch: ProducerEpoch(marker.producer_epoch),
@@ -59,11 +66,11 @@ fn translated(marker: &WritableTxnMarker) -> Marker {
     }
 }
 
-fn partitions(marker: &WritableTxnMarker) -> Vec<TopicPartition> {
+fn marker_partitions(marker: &WritableTxnMarker) -> Vec<TopicPartition> {
     let topics = marker.topics.iter();
     topics
         .flat_map(|topic| {
-            topic.partition_indexes.iter().map(|number| ((&*topic.name).into(), *number))
+            topic.partition_indexes.iter().map(|index| ((&*topic.name).into(), *index))
         })
         .collect()
 }

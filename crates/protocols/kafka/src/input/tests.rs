@@ -10,14 +10,14 @@ use bytes::Bytes;
 use env::net::Stream;
 use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
 
-use super::{BadLength, Input, growth};
+use super::{BadLength, ReceiveBuffer, growth_bytes};
 
 const FRAME_MAX: usize = 4 << 20;
 
 /// An input, and both ends of the stream that it reads.
 struct Wire {
     budget: Budget,
-    input: Input,
+    input: ReceiveBuffer,
     stream: Stream,
     peer: DuplexStream,
 }
@@ -26,7 +26,7 @@ impl Wire {
     fn new(budget: usize) -> Wire {
         let budget = Budget::new(budget, FRAME_MAX);
         let (ours, peer) = duplex(64 << 20);
-        let input = Input::new(budget.grant(), FRAME_MAX);
+        let input = ReceiveBuffer::new(budget.grant(), FRAME_MAX);
         Wire { budget, input, stream: Stream::Simulated(ours), peer }
     }
 
@@ -79,7 +79,7 @@ async fn frames_may_be_cut_anywhere() {
                 frames.extend(wire.frames().unwrap());
             }
             assert_eq!(frames, bodies, "cut at {first} and {second}");
-            assert!(!wire.input.is_partial());
+            assert!(!wire.input.has_partial_frame());
             assert_eq!(wire.input.allocated, 0, "cut at {first} and {second}");
         }
     }
@@ -178,7 +178,7 @@ async fn a_busy_peer_is_read_in_larger_pieces_while_memory_is_plenty() {
     for _ in 0..20 {
         assert_eq!(reads_of(&mut wire, &frame, 1).await, 1);
     }
-    assert!(wire.input.read_bytes < FREE_INPUT_BYTES, "{}", wire.input.read_bytes);
+    assert!(wire.input.target_read_bytes < FREE_INPUT_BYTES, "{}", wire.input.target_read_bytes);
 
     // The same while other connections hold more than half of the budget.
     let mut wire = Wire::new(64 << 20);
@@ -212,7 +212,7 @@ async fn frames_that_fill_the_budget_come_through_one_by_one() {
     let budget = Budget::new(FRAME_MAX, FRAME_MAX);
     let mut wires: Vec<Wire> = (0..8)
         .map(|_| {
-            let input = Input::new(budget.grant(), FRAME_MAX);
+            let input = ReceiveBuffer::new(budget.grant(), FRAME_MAX);
             Wire { input, budget: budget.clone(), ..Wire::new(0) }
         })
         .collect();
@@ -253,8 +253,8 @@ async fn the_end_is_told() {
 
 #[test]
 fn growth_is_for_the_frame_and_in_proportion() {
-    assert_eq!(growth(0, 0), 16 * 1024);
-    assert_eq!(growth(10_000, 1_000_000), 40_000);
-    assert_eq!(growth(1 << 20, 100 << 20), 4 << 20);
-    assert_eq!(growth(10 << 20, 17), 17);
+    assert_eq!(growth_bytes(0, 0), 16 * 1024);
+    assert_eq!(growth_bytes(10_000, 1_000_000), 40_000);
+    assert_eq!(growth_bytes(1 << 20, 100 << 20), 4 << 20);
+    assert_eq!(growth_bytes(10 << 20, 17), 17);
 }

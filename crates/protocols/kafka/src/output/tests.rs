@@ -10,10 +10,10 @@ use bytes::Bytes;
 use env::net::Stream;
 use tokio::io::{AsyncReadExt, duplex};
 
-use super::{FilePiece, Output, PIECE_BYTES, Piece, SLICES_MAX, TURN_BYTES_MAX};
+use super::{BYTES_PER_POLL_MAX, CHUNK_OVERHEAD_BYTES, Chunk, FileChunk, SLICES_MAX, SendQueue};
 
-fn bytes(bytes: &[u8]) -> Piece {
-    Piece::Bytes(Bytes::copy_from_slice(bytes))
+fn bytes(bytes: &[u8]) -> Chunk {
+    Chunk::Bytes(Bytes::copy_from_slice(bytes))
 }
 
 /// A region whose bytes count up.
@@ -21,15 +21,15 @@ fn file(len: u8) -> Region {
     Region::of((0..len).collect())
 }
 
-fn region(file: &Region, position: u64, len: usize) -> Piece {
+fn region(file: &Region, position: u64, len: usize) -> Chunk {
     let mut region = file.clone();
     region.position = position;
     region.len = len;
-    Piece::File(FilePiece::new(region))
+    Chunk::File(FileChunk::new(region))
 }
 
 /// Sends through a pipe that takes few bytes at a time. Returns the received bytes.
-async fn through(output: &mut Output, pipe: usize) -> Vec<u8> {
+async fn through(output: &mut SendQueue, pipe: usize) -> Vec<u8> {
     let (ours, mut theirs) = duplex(pipe);
     let send = async move {
         let mut stream = Stream::Simulated(ours);
@@ -51,7 +51,7 @@ async fn through(output: &mut Output, pipe: usize) -> Vec<u8> {
 async fn pieces_leave_in_order_whatever_the_peer_takes() {
     let file = file(200);
     for pipe in [1, 2, 3, 7, 64, 4096] {
-        let mut output = Output::default();
+        let mut output = SendQueue::default();
         let mut expected = Vec::new();
         for round in 0..100_u8 {
             output.push(bytes(&[round; 3]));
@@ -64,39 +64,39 @@ async fn pieces_leave_in_order_whatever_the_peer_takes() {
 
         assert_eq!(through(&mut output, pipe).await, expected, "through a pipe of {pipe} bytes");
         assert!(output.is_empty());
-        assert_eq!(output.cost(), 0);
+        assert_eq!(output.memory_bytes(), 0);
     }
 }
 
 #[test]
 fn a_buffer_counts_whole_until_all_of_it_was_sent() {
-    let mut output = Output::default();
+    let mut output = SendQueue::default();
     output.push(bytes(&[1; 1000]));
     output.push(bytes(&[]));
     output.push(bytes(&[2; 10]));
-    assert_eq!(output.cost(), 1010 + 2 * PIECE_BYTES);
+    assert_eq!(output.memory_bytes(), 1010 + 2 * CHUNK_OVERHEAD_BYTES);
 
     output.advance(999);
-    assert_eq!(output.cost(), 1010 + 2 * PIECE_BYTES);
+    assert_eq!(output.memory_bytes(), 1010 + 2 * CHUNK_OVERHEAD_BYTES);
     output.advance(1);
-    assert_eq!(output.cost(), 10 + PIECE_BYTES);
+    assert_eq!(output.memory_bytes(), 10 + CHUNK_OVERHEAD_BYTES);
 
     output.advance(10);
-    assert_eq!(output.cost(), 0);
+    assert_eq!(output.memory_bytes(), 0);
     assert!(output.is_empty());
 }
 
 #[test]
 fn a_region_costs_its_handle() {
-    let mut output = Output::default();
+    let mut output = SendQueue::default();
     output.push(region(&file(10), 0, 10));
     output.push(region(&file(10), 0, 0));
-    assert_eq!(output.cost(), PIECE_BYTES);
+    assert_eq!(output.memory_bytes(), CHUNK_OVERHEAD_BYTES);
 }
 
 #[tokio::test]
 async fn a_file_that_is_too_short_ends_the_connection() {
-    let mut output = Output::default();
+    let mut output = SendQueue::default();
     output.push(region(&file(10), 10, 10));
     let (ours, _theirs) = duplex(64);
     let mut stream = Stream::Simulated(ours);
@@ -116,9 +116,9 @@ async fn a_connection_that_never_waits_comes_again() {
         }
     }
 
-    let mut output = Output::default();
+    let mut output = SendQueue::default();
     for _ in 0..SLICES_MAX * 4 {
-        output.push(bytes(&[7; TURN_BYTES_MAX / SLICES_MAX]));
+        output.push(bytes(&[7; BYTES_PER_POLL_MAX / SLICES_MAX]));
     }
 
     let (ours, _theirs) = duplex(64 << 20);
@@ -138,12 +138,12 @@ async fn a_connection_that_never_waits_comes_again() {
         assert_eq!(woken.0.load(Ordering::Relaxed), flushed.is_pending());
         turns.push(sent);
     }
-    assert_eq!(turns, [TURN_BYTES_MAX; 4]);
+    assert_eq!(turns, [BYTES_PER_POLL_MAX; 4]);
 }
 
 #[tokio::test]
 async fn a_peer_that_is_gone_is_an_error() {
-    let mut output = Output::default();
+    let mut output = SendQueue::default();
     output.push(bytes(&[1]));
     let (ours, theirs) = duplex(64);
     drop(theirs);

@@ -4,61 +4,64 @@ use broker::access::Action::{Alter, AlterConfigs, CreateTokens, Describe, Descri
 use broker::access::{Resource, ResourceKind};
 use broker::questions;
 
-use super::{for_operation, refuse, showing, unless, unless_dry};
-use crate::handlers::alter_user_scram_credentials::users;
-use crate::handlers::create_delegation_token::owner;
+use super::{
+    add_error_entries, audited_by_operation, filter_response, reject_if_denied,
+    skip_audit_if_dry_run,
+};
+use crate::handlers::alter_user_scram_credentials::user_names;
+use crate::handlers::create_delegation_token::token_owner;
 
 rows! {
-    EnvelopeRequest(it, may) => whole!(match &it.request_data {
+    EnvelopeRequest(request, authorizer) => check_request!(match &request.request_data {
         message if message.starts_with(broker::ADMINISTERED) => Ok(()),
-        message if questions::changes_nothing(message) => may.cluster(Describe),
-        message if questions::is_question(message) => may.cluster(Alter),
-        _ => may.act_as_node(),
+        message if questions::changes_nothing(message) => authorizer.check_cluster(Describe),
+        message if questions::is_question(message) => authorizer.check_cluster(Alter),
+        _ => authorizer.check_is_node(),
     });
-    DescribeClusterRequest(_, _) => showing(Ok(None), |may, response: &mut Self::Response| {
-        may.narrow(&mut response.cluster_authorized_operations, Resource::CLUSTER);
+    DescribeClusterRequest(_, _) => filter_response(Ok(None), |authorizer, response: &mut Self::Response| {
+        authorizer.retain_authorized_operations(&mut response.cluster_authorized_operations, Resource::CLUSTER);
     });
-    DescribeQuorumRequest(_, may) => whole!(may.cluster(Describe));
-    DescribeLogDirsRequest(_, may) => whole!(may.cluster(Describe));
-    ListPartitionReassignmentsRequest(_, may) => whole!(may.cluster(Describe));
-    ListConfigResourcesRequest(_, may) => whole!(may.cluster(DescribeConfigs));
-    AlterPartitionReassignmentsRequest(_, may) => for_operation(whole!(may.cluster(Alter)), may);
-    UnregisterBrokerRequest(_, may) => for_operation(whole!(may.cluster(Alter)), may);
-    UpdateFeaturesRequest(_, may) => for_operation(whole!(may.cluster(Alter)), may);
-    AlterReplicaLogDirsRequest(it, may) => unless(may.cluster(Alter), |response: &mut Self::Response, code| {
-        refuse(
+    DescribeQuorumRequest(_, authorizer) => check_request!(authorizer.check_cluster(Describe));
+    DescribeLogDirsRequest(_, authorizer) => check_request!(authorizer.check_cluster(Describe));
+    ListPartitionReassignmentsRequest(_, authorizer) => check_request!(authorizer.check_cluster(Describe));
+    ListConfigResourcesRequest(_, authorizer) => check_request!(authorizer.check_cluster(DescribeConfigs));
+    AlterPartitionReassignmentsRequest(_, authorizer) => audited_by_operation(check_request!(authorizer.check_cluster(Alter)), authorizer);
+    UnregisterBrokerRequest(_, authorizer) => audited_by_operation(check_request!(authorizer.check_cluster(Alter)), authorizer);
+    UpdateFeaturesRequest(_, authorizer) => audited_by_operation(check_request!(authorizer.check_cluster(Alter)), authorizer);
+    AlterReplicaLogDirsRequest(request, authorizer) => reject_if_denied(authorizer.check_cluster(Alter), |response: &mut Self::Response, code| {
+        add_error_entries(
             &mut response.results,
-            it.dirs.iter().flat_map(|dir| &dir.topics),
+            request.dirs.iter().flat_map(|dir| &dir.topics),
             code,
-            refusal!([topic_name = name], partitions => partitions.partition_index),
+            error_entry!([topic_name = name], partitions => partitions.partition_index),
         );
     });
-    ElectLeadersRequest(it, may) => for_operation(match may.version {
-        ..1 => all!(
-            may.cluster(Alter),
-            it.topic_partitions.as_deref().unwrap_or_default() => replica_election_results,
-            refusal!([topic], partitions => partition_result.partition_id)
+    ElectLeadersRequest(request, authorizer) => audited_by_operation(match authorizer.version {
+        ..1 => check_all_items!(
+            authorizer.check_cluster(Alter),
+            request.topic_partitions.as_deref().unwrap_or_default() => replica_election_results,
+            error_entry!([topic], partitions => partition_result.partition_id)
         ),
-        1.. => whole!(may.cluster(Alter)),
-    }, may);
+        1.. => check_request!(authorizer.check_cluster(Alter)),
+    }, authorizer);
 
     SaslHandshakeRequest(_, _) => Ok(None);
     SaslAuthenticateRequest(_, _) => Ok(None);
-    DescribeUserScramCredentialsRequest(_, may) => whole!(may.cluster(Describe));
-    AlterUserScramCredentialsRequest(it, may) => all!(may.cluster(Alter), users(it) => results, refusal!(named user));
-    DescribeAclsRequest(_, may) => whole!(may.cluster(Describe));
-    CreateAclsRequest(it, may) => all!(may.cluster(Alter), it.creations => results, refusal!([]));
-    DeleteAclsRequest(it, may) => all!(may.cluster(Alter), it.filters => filter_results, refusal!([]));
-    DescribeClientQuotasRequest(_, may) => whole!(may.cluster(DescribeConfigs));
-    AlterClientQuotasRequest(it, may) => {
-        let verdict = all!(may.cluster(AlterConfigs), it.entries => entries, |asked, entry, code| {
-            (entry.entity, entry.error_code) = (asked.entity.clone(), code);
+    DescribeUserScramCredentialsRequest(_, authorizer) => check_request!(authorizer.check_cluster(Describe));
+    AlterUserScramCredentialsRequest(request, authorizer) => check_all_items!(authorizer.check_cluster(Alter), user_names(request) => results, error_entry!(named user));
+    DescribeAclsRequest(_, authorizer) => check_request!(authorizer.check_cluster(Describe));
+    CreateAclsRequest(request, authorizer) => check_all_items!(authorizer.check_cluster(Alter), request.creations => results, error_entry!([]));
+    DeleteAclsRequest(request, authorizer) => check_all_items!(authorizer.check_cluster(Alter), request.filters => filter_results, error_entry!([]));
+    DescribeClientQuotasRequest(_, authorizer) => check_request!(authorizer.check_cluster(DescribeConfigs));
+    AlterClientQuotasRequest(request, authorizer) => {
+        let authorization = check_all_items!(authorizer.check_cluster(AlterConfigs), request.entries => entries, |requested, entry, code| {
+            (entry.entity, entry.error_code) = (requested.entity.clone(), code);
         });
-        unless_dry(verdict, it.validate_only, may)
+        skip_audit_if_dry_run(authorization, request.validate_only, authorizer)
     };
-    CreateDelegationTokenRequest(it, may) => whole!(match owner(it, &may.caller) {
-        owner if owner == may.caller.principal() => Ok(()),
-        owner => may.on(CreateTokens, Resource { kind: ResourceKind::User, name: &owner }),
+    CreateDelegationTokenRequest(request, authorizer) => check_request!(match token_owner(request, &authorizer.caller) {
+        owner if owner == authorizer.caller.principal() => Ok(()),
+        owner => authorizer.check(CreateTokens, Resource { kind: ResourceKind::User, name: &owner }),
     });
     // A token names who may use these three, and the broker checks that.
     RenewDelegationTokenRequest(_, _) => Ok(None);

@@ -5,69 +5,69 @@ use wire::messages::describe_share_group_offsets::DescribeShareGroupOffsetsRespo
 use wire::messages::share_acknowledge::ShareAcknowledgeTopicResponse;
 use wire::messages::share_fetch::ShareFetchableTopicResponse;
 
-use super::topics::text;
-use super::{append, showing, take_denied};
+use super::topics::name_or_empty;
+use super::{append_to_response, filter_response, take_denied};
 
 rows! {
     // These two handlers run even if no topic is left, because the session's epoch has to advance.
-    ShareFetchRequest(it, may) => {
-        whole!(may.group(Read, text(&it.group_id)))?;
-        it.max_bytes = may.fetch_bytes(it.max_bytes);
-        let mut refused = take_denied::<_, ShareFetchableTopicResponse>(
-            &mut it.topics,
-            |topic| may.topic_or_id(Read, "", topic.topic_id),
-            refusal!([topic_id], partitions.partition_index => partitions.partition_index),
+    ShareFetchRequest(request, authorizer) => {
+        check_request!(authorizer.check_group(Read, name_or_empty(&request.group_id)))?;
+        request.max_bytes = authorizer.cap_fetch_bytes(request.max_bytes);
+        let mut denied = take_denied::<_, ShareFetchableTopicResponse>(
+            &mut request.topics,
+            |topic| authorizer.check_topic_or_id(Read, "", topic.topic_id),
+            error_entry!([topic_id], partitions.partition_index => partitions.partition_index),
         );
-        for partition in refused.iter_mut().flat_map(|topic| &mut topic.partitions) {
+        for partition in denied.iter_mut().flat_map(|topic| &mut topic.partitions) {
             partition.acknowledge_error_code = partition.error_code;
         }
-        append(|response: &mut Self::Response| &mut response.responses, refused)
+        append_to_response(|response: &mut Self::Response| &mut response.responses, denied)
     };
-    ShareAcknowledgeRequest(it, may) => {
-        whole!(may.group(Read, text(&it.group_id)))?;
-        let refused = take_denied::<_, ShareAcknowledgeTopicResponse>(
-            &mut it.topics,
-            |topic| may.topic_or_id(Read, "", topic.topic_id),
-            refusal!([topic_id], partitions.partition_index => partitions.partition_index),
+    ShareAcknowledgeRequest(request, authorizer) => {
+        check_request!(authorizer.check_group(Read, name_or_empty(&request.group_id)))?;
+        let denied = take_denied::<_, ShareAcknowledgeTopicResponse>(
+            &mut request.topics,
+            |topic| authorizer.check_topic_or_id(Read, "", topic.topic_id),
+            error_entry!([topic_id], partitions.partition_index => partitions.partition_index),
         );
-        append(|response: &mut Self::Response| &mut response.responses, refused)
+        append_to_response(|response: &mut Self::Response| &mut response.responses, denied)
     };
-    DescribeShareGroupOffsetsRequest(it, may) => {
-        let verdict = each!(it.groups => groups, |group| may.group(Describe, &group.group_id), refusal!([group_id]));
-        let refused = Vec::from_iter(it.groups.iter_mut().map(|group| {
+    DescribeShareGroupOffsetsRequest(request, authorizer) => {
+        let authorization = check_each_item!(request.groups => groups, |group| authorizer.check_group(Describe, &group.group_id), error_entry!([group_id]));
+        let denied = Vec::from_iter(request.groups.iter_mut().map(|group| {
             take_denied::<_, DescribeShareGroupOffsetsResponseTopic>(
                 group.topics.as_mut().unwrap_or(&mut Vec::new()),
-                |topic| may.topic(Describe, &topic.topic_name),
-                refusal!([topic_name], partitions => partitions.partition_index { start_offset: -1 }),
+                |topic| authorizer.check_topic(Describe, &topic.topic_name),
+                error_entry!([topic_name], partitions => partitions.partition_index { start_offset: -1 }),
             )
         }));
-        showing(verdict, move |may, response| for (group, refused) in response.groups.iter_mut().zip(&refused) {
-            group.topics.retain(|topic| may.see(&topic.topic_name));
-            group.topics.extend_from_slice(refused);
+        filter_response(authorization, move |authorizer, response| for (group, denied) in response.groups.iter_mut().zip(&denied) {
+            group.topics.retain(|topic| authorizer.can_describe_topic(&topic.topic_name));
+            group.topics.extend_from_slice(denied);
         })
     };
-    AlterShareGroupOffsetsRequest(it, may) => whole!(may.group(Read, &it.group_id)).and_then(|_| each!(
-        it.topics => responses,
-        |topic| may.topic(Read, &topic.topic_name),
-        refusal!([topic_name], partitions.partition_index => partitions.partition_index)
+    AlterShareGroupOffsetsRequest(request, authorizer) => check_request!(authorizer.check_group(Read, &request.group_id)).and_then(|_| check_each_item!(
+        request.topics => responses,
+        |topic| authorizer.check_topic(Read, &topic.topic_name),
+        error_entry!([topic_name], partitions.partition_index => partitions.partition_index)
     ));
-    DeleteShareGroupOffsetsRequest(it, may) => whole!(may.group(Delete, &it.group_id)).and_then(|_| {
-        each!(it.topics => responses, |topic| may.topic(Read, &topic.topic_name), refusal!([topic_name]))
+    DeleteShareGroupOffsetsRequest(request, authorizer) => check_request!(authorizer.check_group(Delete, &request.group_id)).and_then(|_| {
+        check_each_item!(request.topics => responses, |topic| authorizer.check_topic(Read, &topic.topic_name), error_entry!([topic_name]))
     });
 }
 
 /// Only nodes read and write the state.
-macro_rules! state {
+macro_rules! share_state_rows {
     ($($request:ident),+) => {rows! {$(
-        $request(it, may) => all!(
-            may.act_as_node(),
-            it.topics => results,
-            refusal!([topic_id], partitions.partition => partitions.partition)
+        $request(request, authorizer) => check_all_items!(
+            authorizer.check_is_node(),
+            request.topics => results,
+            error_entry!([topic_id], partitions.partition => partitions.partition)
         );
     )+}};
 }
 
-state!(
+share_state_rows!(
     InitializeShareGroupStateRequest,
     ReadShareGroupStateRequest,
     ReadShareGroupStateSummaryRequest,

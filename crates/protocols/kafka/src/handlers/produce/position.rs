@@ -4,11 +4,11 @@ use broker::{TopicId, TopicRef};
 use uuid::Uuid;
 
 /// The first version that names topics by id.
-const IDS_SINCE: i16 = 13;
+const TOPIC_IDS_SINCE: i16 = 13;
 
 /// Where a partition is in the request, and so in the response.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Position {
+pub(super) struct RequestPosition {
     /// The index among the topics of the request.
     pub(super) topic: usize,
     /// The index among the partitions that the request has for that topic.
@@ -17,5 +17,5 @@ pub(super) struct Position {
 
 /// Refers to a topic by id or by name, as a request of this version does.
 pub(super) fn topic_ref(version: i16, id: Uuid, name: &str) -> TopicRef<'_> {
-    if version >= IDS_SINCE { TopicRef::Id(TopicId(id)) } else { TopicRef::Name(name) }
+    if version >= TOPIC_IDS_SINCE { TopicRef::Id(TopicId(id)) } else { TopicRef::Name(name) }
 }

@@ -5,63 +5,71 @@ use broker::{AppendRefusal, Broker};
 use wire::ErrorCode;
 use wire::messages::produce::{PartitionProduceResponse, ProduceRequest};
 
-use super::position::{Position, topic_ref};
-use super::refusals::{failed, refused};
+use super::errors::{append_error_response, error_code_response};
+use super::position::{RequestPosition, topic_ref};
 
 /// The responses for the partitions whose batches must not be appended, sorted by position.
 #[derive(Default)]
-pub(super) struct Refusals(Vec<(Position, PartitionProduceResponse)>);
+pub(super) struct SchemaErrors(Vec<(RequestPosition, PartitionProduceResponse)>);
 
-impl Refusals {
-    /// The response for the partition at `position`, if its batches are refused.
-    pub(super) fn of(&self, position: Position) -> Option<&PartitionProduceResponse> {
-        let index = self.0.binary_search_by_key(&position, |(at, _)| *at).ok()?;
+impl SchemaErrors {
+    /// The response for the partition at `position`, if its batches have failed validation.
+    pub(super) fn get(&self, position: RequestPosition) -> Option<&PartitionProduceResponse> {
+        let index =
+            self.0.binary_search_by_key(&position, |(entry_position, _)| *entry_position).ok()?;
         self.0.get(index).map(|(_, response)| response)
     }
 }
 
-/// The partitions with schema ids that the registry has to be asked about.
-pub(super) fn unverified(broker: &Broker, version: i16, request: &ProduceRequest) -> Vec<Position> {
+/// The positions in the request of partitions whose topic requires schemas, and whose batches have schema ids that are not cached as valid. The schema registry has to be asked about those.
+pub(super) fn unverified_partitions(
+    broker: &Broker,
+    version: i16,
+    request: &ProduceRequest,
+) -> Vec<RequestPosition> {
     let replicas = broker.replicas();
     let mut positions = Vec::new();
     if !replicas.topics.may_demand_schemas() {
         return positions;
     }
 
-    for (topic_at, data) in request.topic_data.iter().enumerate() {
+    for (topic_index, data) in request.topic_data.iter().enumerate() {
         let Ok(topic) = broker.topic(topic_ref(version, data.topic_id, &data.name)) else {
             continue;
         };
-        for (partition_at, part) in data.partition_data.iter().enumerate() {
-            if !replicas.schema_gate.knows(&topic, part.records.as_deref().unwrap_or_default()) {
-                positions.push(Position { topic: topic_at, partition: partition_at });
+        for (partition_index, partition_data) in data.partition_data.iter().enumerate() {
+            if !replicas
+                .schema_gate
+                .knows(&topic, partition_data.records.as_deref().unwrap_or_default())
+            {
+                positions.push(RequestPosition { topic: topic_index, partition: partition_index });
             }
         }
     }
     positions
 }
 
-/// Asks the registry about each partition. If it does not answer, the remaining partitions do not wait for it again.
-pub(super) async fn verify(
+/// Verifies the schema ids of the `unverified` partitions with the schema registry, and returns responses for those that must not be appended. Once the registry has failed to respond, the remaining partitions use only the cache.
+pub(super) async fn verify_schema_ids(
     broker: &Broker,
     version: i16,
     request: &ProduceRequest,
-    unverified: Vec<Position>,
-) -> Refusals {
-    let mut refusals = Vec::new();
+    unverified: Vec<RequestPosition>,
+) -> SchemaErrors {
+    let mut errors = Vec::new();
     let mut is_registry_down = false;
-    for at in unverified {
-        let Some(data) = request.topic_data.get(at.topic) else { continue };
-        let Some(part) = data.partition_data.get(at.partition) else { continue };
+    for position in unverified {
+        let Some(data) = request.topic_data.get(position.topic) else { continue };
+        let Some(partition_data) = data.partition_data.get(position.partition) else { continue };
         let Ok(topic) = broker.topic(topic_ref(version, data.topic_id, &data.name)) else {
             continue;
         };
 
-        let gate = &broker.replicas().schema_gate;
-        let batches = part.records.as_deref().unwrap_or_default();
+        let validator = &broker.replicas().schema_gate;
+        let batches = partition_data.records.as_deref().unwrap_or_default();
         let outcome = if !is_registry_down {
-            gate.check(&topic, batches).await
-        } else if gate.knows(&topic, batches) {
+            validator.check(&topic, batches).await
+        } else if validator.knows(&topic, batches) {
             Ok(())
         } else {
             Err(SchemaRefusal::Unknown)
@@ -70,14 +78,20 @@ pub(super) async fn verify(
         match outcome {
             Ok(()) => {}
             Err(SchemaRefusal::Refused(error)) => {
-                refusals.push((at, refused(part, &AppendRefusal::from(error))));
+                errors.push((
+                    position,
+                    append_error_response(partition_data, &AppendRefusal::from(error)),
+                ));
             }
             Err(SchemaRefusal::Unknown) => {
                 is_registry_down = true;
                 // Clients retry this without looking for another leader.
-                refusals.push((at, failed(part, ErrorCode::NotEnoughReplicas)));
+                errors.push((
+                    position,
+                    error_code_response(partition_data, ErrorCode::NotEnoughReplicas),
+                ));
             }
         }
     }
-    Refusals(refusals)
+    SchemaErrors(errors)
 }

@@ -12,7 +12,7 @@ pub(crate) enum CloseCause {
     /// A request could not be decoded or answered, so later replies would be out of order.
     Malformed(String),
     /// A request had a version that is no longer served. [`broker::refusals`] has logged it.
-    Outdated,
+    OutdatedVersion,
     /// There was no request for `connections.max.idle.ms`.
     Idle,
     /// A partial frame did not progress.
@@ -26,5 +26,5 @@ pub(crate) enum CloseCause {
     /// The cluster has fenced the node while requests waited, so their client may have moved on.
     Fenced,
     /// Another node has turned the connection into a link or a replication stream.
-    Upgraded(Box<crate::answer::NodeProtocol>),
+    Upgraded(Box<crate::reply::NodeProtocol>),
 }
