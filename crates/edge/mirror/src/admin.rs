@@ -1,6 +1,6 @@
-//! Answers each [`MirrorRequest`].
+//! Handles each [`MirrorRequest`].
 //!
-//! A mirror writes topics, offsets and ACLs with a node's rights, and logs in with the operator's file. So only a super user changes one.
+//! A mirror writes topics, offsets and ACLs with a node's permissions, and authenticates with the operator's file. So only a super user changes one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,16 +13,16 @@ use gateway::admin::{self, AdminRequest, json};
 use gateway::{Agent, Kind, Result, no_such, unavailable};
 use metadata::mirrors::{Choice, Mirror, MirrorChange, MirroredPartition, Phase, Reversal, Stage};
 
+use crate::copy_back::{COPY_BACK_GROUP, Claim};
 use crate::following::checklist::{self, Check};
-use crate::following::scope::Scope;
-use crate::following::{rules, schemas};
+use crate::following::scope::AclScope;
+use crate::following::{acls, schemas};
 use crate::limits::{DOUBT, RETRY_PAUSE, SOURCE_WAIT};
-use crate::mirrors::Mirrors;
+use crate::mirrors::MirrorService;
 use crate::patterns;
-use crate::planted::is_off;
+use crate::planted::is_disabled_for_test;
 use crate::request::{MirrorRequest, PromotedTopic, Promotion};
-use crate::returning::{COPY_BACK_GROUP, Claim};
-use crate::source::{Source, check_name, level_of};
+use crate::source::{Source, check_name, fetch_isolation_level};
 use crate::status::{Status, restore_advice};
 
 impl AdminRequest for MirrorRequest {
@@ -30,41 +30,52 @@ impl AdminRequest for MirrorRequest {
 
     /// Performs a request about mirrors for `agent`, and returns the outcome as JSON.
     async fn handle(self, agent: Agent) -> Vec<u8> {
-        let mirrors = MirrorAdmin::new(agent);
+        let admin = MirrorAdmin::new(agent);
         match self {
-            MirrorRequest::Status(name) => json(&mirrors.list(name.as_deref()).await),
-            MirrorRequest::Promoted(cluster_id) => json(&mirrors.promoted(&cluster_id)),
-            MirrorRequest::QueueTopics => json(&Ok(mirrors.queue_topics())),
-            MirrorRequest::Of(topic) => json(&Ok(mirrors.mirror_of(&topic))),
-            MirrorRequest::Checklist(name) => json(&mirrors.checklist(&name).await),
-            MirrorRequest::Promotion(name) => json(&mirrors.promotion(&name)),
-            MirrorRequest::Claim(claim) => json(&mirrors.claim(&claim).await),
+            MirrorRequest::Status(name) => json(&admin.list(name.as_deref()).await),
+            MirrorRequest::Promoted(cluster_id) => json(&admin.reversal_info(&cluster_id)),
+            MirrorRequest::QueueTopics => json(&Ok(admin.queue_topics())),
+            MirrorRequest::Of(topic) => json(&Ok(admin.mirror_of(&topic))),
+            MirrorRequest::Checklist(name) => json(&admin.checklist(&name).await),
+            MirrorRequest::Promotion(name) => json(&admin.describe_promotion(&name)),
+            MirrorRequest::Claim(claim) => json(&admin.claim(&claim).await),
             MirrorRequest::Create(name, source, choice) => json(
-                &mirrors.change("CreateMirror", &name, mirrors.create(&name, source, choice)).await,
+                &admin
+                    .apply_change(
+                        "CreateMirror",
+                        &name,
+                        admin.prepare_create(&name, source, choice),
+                    )
+                    .await,
             ),
             MirrorRequest::Choose(name, choice) => {
-                let choosing = async { checked(choice).map(MirrorChange::Choose) };
-                json(&mirrors.change("ChangeMirror", &name, choosing).await)
+                let change = async { validate_selection(choice).map(MirrorChange::Choose) };
+                json(&admin.apply_change("ChangeMirror", &name, change).await)
             }
-            MirrorRequest::Pause(name) => json(&mirrors.pause(&name).await),
+            MirrorRequest::Pause(name) => json(&admin.pause(&name).await),
             MirrorRequest::Resume(name, accepts_gaps) => {
-                json(&mirrors.resume(&name, accepts_gaps).await)
+                let gaps = if accepts_gaps { Gaps::Skip } else { Gaps::Stop };
+                json(&admin.resume(&name, gaps).await)
             }
+            // With `--force`, the partitions open for writes without catching up with the source.
             MirrorRequest::Promote(name, true) => json(
-                &mirrors
-                    .change("ForcePromotion", &name, async {
+                &admin
+                    .apply_change("ForcePromotion", &name, async {
                         Ok(MirrorChange::Enter(Stage::Opening))
                     })
                     .await,
             ),
-            MirrorRequest::Promote(name, false) => {
-                json(&mirrors.change("PromoteMirror", &name, mirrors.promote(&name)).await)
-            }
-            MirrorRequest::Delete(name) => {
-                json(&mirrors.change("DeleteMirror", &name, async { mirrors.delete(&name) }).await)
-            }
-            MirrorRequest::Reverse(name, source, is_meant) => {
-                json(&mirrors.reverse(&name, source, is_meant).await)
+            MirrorRequest::Promote(name, false) => json(
+                &admin.apply_change("PromoteMirror", &name, admin.prepare_promote(&name)).await,
+            ),
+            MirrorRequest::Delete(name) => json(
+                &admin
+                    .apply_change("DeleteMirror", &name, async { admin.prepare_delete(&name) })
+                    .await,
+            ),
+            MirrorRequest::Reverse(name, source, is_confirmed) => {
+                let mode = if is_confirmed { ReverseMode::Apply } else { ReverseMode::DryRun };
+                json(&admin.reverse(&name, source, mode).await)
             }
         }
     }
@@ -73,18 +84,34 @@ impl AdminRequest for MirrorRequest {
 /// Performs the requests about mirrors for one caller, and checks its permissions.
 pub(crate) struct MirrorAdmin {
     agent: Agent,
-    mirrors: Arc<Mirrors>,
+    mirrors: Arc<MirrorService>,
 }
 
-fn checked(choice: Choice) -> Result<Choice> {
-    patterns::check(&choice).map(|()| choice).map_err(|it| Kind::Invalid.because(it))
+/// What the stopped partitions of a resumed mirror do about records that the source has deleted before they were copied.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Gaps {
+    Skip,
+    Stop,
 }
 
-fn unusable(source: &str, reason: &str) -> gateway::Error {
+/// Whether a reversal is applied, or only reports what it would do.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ReverseMode {
+    Apply,
+    DryRun,
+}
+
+fn validate_selection(choice: Choice) -> Result<Choice> {
+    patterns::validate_selection(&choice)
+        .map(|()| choice)
+        .map_err(|reason| Kind::Invalid.because(reason))
+}
+
+fn unusable_source_error(source: &str, reason: &str) -> gateway::Error {
     Kind::Failed.because(format_args!("The source '{source:.64}' cannot be used: {reason}"))
 }
 
-fn refuse_restore(mirror: &Mirror) -> Result<()> {
+fn ensure_not_restoring(mirror: &Mirror) -> Result<()> {
     restore_advice(mirror).map_or(Ok(()), |advice| Err(Kind::Conflict.because(advice)))
 }
 
@@ -93,18 +120,18 @@ impl MirrorAdmin {
         MirrorAdmin { mirrors: agent.gateway().part(), agent }
     }
 
-    fn require_rights(&self) -> Result<()> {
+    fn require_super_user(&self) -> Result<()> {
         self.agent.require_for_cluster(Action::Alter)?;
         self.agent.require_super_user(
             "A mirror writes topics, offsets and ACLs, so only a super user can change one.",
         )
     }
 
-    fn sees(&self, topic: &str) -> bool {
+    fn can_describe_topic(&self, topic: &str) -> bool {
         self.agent.may(Action::Describe, Resource::topic(topic))
     }
 
-    fn find(&self, name: &str) -> Result<Mirror> {
+    fn find_mirror(&self, name: &str) -> Result<Mirror> {
         self.mirrors.node().image().mirror(name).cloned().ok_or_else(|| no_such("mirror", name))
     }
 
@@ -113,106 +140,127 @@ impl MirrorAdmin {
     /// Problems and reasons name topics, groups and files, so only callers who may read the cluster's settings see them.
     pub(crate) async fn list(&self, name: Option<&str>) -> Result<Vec<Status>> {
         self.agent.require(Action::Describe, Resource::CLUSTER)?;
-        name.map(|it| self.find(it)).transpose()?;
+        name.map(|name| self.find_mirror(name)).transpose()?;
         let image = self.mirrors.node().image();
-        let mut all = Vec::new();
+        let mut statuses = Vec::new();
         for name in Vec::from_iter(
-            image.mirrors().map(|it| it.0).filter(|it| name.is_none_or(|name| name == *it)),
+            image
+                .mirrors()
+                .map(|(name, _)| name)
+                .filter(|candidate| name.is_none_or(|name| name == *candidate)),
         ) {
-            all.extend(self.mirrors.status(&image, name).await);
+            statuses.extend(self.mirrors.status(&image, name).await);
         }
 
-        for status in &mut all {
-            status.partitions.retain(|it| self.sees(&it.topic));
+        for status in &mut statuses {
+            status.partitions.retain(|partition| self.can_describe_topic(&partition.topic));
             if !self.agent.may(Action::DescribeConfigs, Resource::CLUSTER) {
                 status.problems.clear();
-                status.partitions.iter_mut().for_each(|it| it.reason = None);
+                status.partitions.iter_mut().for_each(|partition| partition.reason = None);
             }
         }
-        Ok(all)
+        Ok(statuses)
     }
 
-    /// Checks the caller's permissions, awaits `change` and submits it, and writes the outcome to the audit log as `what`. Returns the
-    /// mirror's new status. If the mirror stops following schemas, makes their subjects writable again.
-    async fn change(
+    /// Changes the mirror `name` for a super user: awaits the future that builds the change, submits it to the controller, and writes the outcome to the audit log as `operation`. Returns the mirror's new status.
+    ///
+    /// A mirror keeps the schema subjects that it copies read-only. If the change ends that copying, they become writable again.
+    async fn apply_change(
         &self,
-        what: &str,
+        operation: &str,
         name: &str,
         change: impl Future<Output = Result<MirrorChange>>,
     ) -> Result<Option<Status>> {
-        self.require_rights()?;
-        let changing = async {
+        self.require_super_user()?;
+        let applying = async {
             let change = Box::pin(change).await?;
             if !matches!(change, MirrorChange::Create(..)) {
-                self.find(name)?;
+                self.find_mirror(name)?;
             }
 
-            let locks_subjects =
-                || self.find(name).is_ok_and(|it| it.choice.schemas && it.stage != Stage::Promoted);
+            let locks_subjects = || {
+                self.find_mirror(name)
+                    .is_ok_and(|mirror| mirror.choice.schemas && mirror.stage != Stage::Promoted)
+            };
             let had_locked = locks_subjects();
             let intent = Intent::applying(self.agent.caller().login());
-            self.mirrors.change_as(&intent, name, change).await?;
+            self.mirrors.submit_change_as(&intent, name, change).await?;
             if had_locked && !locks_subjects() {
-                schemas::open(self.mirrors.own.connect().await?).await.map_err(unavailable)?;
+                schemas::unlock_subjects(self.mirrors.local_clients.connect().await?)
+                    .await
+                    .map_err(unavailable)?;
             }
             Ok(())
         };
-        self.agent.audit(what, &format!("{name:.64}"), changing.await)?;
+        self.agent.audit(operation, &format!("{name:.64}"), applying.await)?;
         Ok(self.mirrors.status(&self.mirrors.node().image(), name).await)
     }
 
-    /// Connects to the source with this name within `SOURCE_WAIT`. Refuses a Walser that is too old, and this cluster itself.
+    /// Connects to the source cluster with this name within `SOURCE_WAIT`. Rejects a Walser that is too old, and this cluster itself.
     #[env::boxed]
-    async fn connect(&self, source: &str) -> Result<Source> {
+    async fn connect_source(&self, source: &str) -> Result<Source> {
         let connecting = async {
-            let source = self.mirrors.connect(source).await?;
+            let source = self.mirrors.connect_source(source).await?;
             // Only the check matters here: a Walser that is too old has no isolation level that returns all its records.
-            let _isolation_level =
-                level_of(&source.cluster.any().await.map_err(|error| error.to_string())?)?;
+            let _isolation_level = fetch_isolation_level(
+                &source.cluster.any().await.map_err(|error| error.to_string())?,
+            )?;
             Ok(source)
         };
         let connected = timeout(SOURCE_WAIT, connecting)
             .await
             .unwrap_or_else(|| Err("it does not answer".to_owned()));
-        let source = connected.map_err(|reason| unusable(source, &reason))?;
+        let source = connected.map_err(|reason| unusable_source_error(source, &reason))?;
         Kind::Invalid.unless(
-            source.id() != self.mirrors.node().image().cluster_id(),
+            source.cluster_id() != self.mirrors.node().image().cluster_id(),
             "The source has the id of this cluster.",
         )?;
         Ok(source)
     }
 
-    /// Checks the names, the patterns and the source of a new mirror, and returns the change that creates it.
-    async fn create(&self, name: &str, source: String, choice: Choice) -> Result<MirrorChange> {
-        check_name(name).and(check_name(&source)).map_err(|it| Kind::Invalid.because(it))?;
-        let choice = checked(choice)?;
-        let connected = self.connect(&source).await?;
-        connected.check(&choice).await.map_err(|reason| unusable(&source, &reason))?;
+    /// Checks the names, the topic and group patterns and the source cluster of a new mirror, and returns the change that creates it.
+    async fn prepare_create(
+        &self,
+        name: &str,
+        source: String,
+        choice: Choice,
+    ) -> Result<MirrorChange> {
+        check_name(name)
+            .and(check_name(&source))
+            .map_err(|reason| Kind::Invalid.because(reason))?;
+        let choice = validate_selection(choice)?;
+        let connected = self.connect_source(&source).await?;
+        connected
+            .check_capabilities(&choice)
+            .await
+            .map_err(|reason| unusable_source_error(&source, &reason))?;
 
-        let cluster_id = connected.id();
+        let cluster_id = connected.cluster_id();
         let mirror =
             Mirror { source, cluster_id, choice, stage: Stage::Copying, acls: BTreeSet::new() };
         Ok(MirrorChange::Create(Box::new(mirror), Vec::new()))
     }
 
     pub(crate) async fn pause(&self, name: &str) -> Result<Option<Status>> {
-        self.change("PauseMirror", name, async { Ok(MirrorChange::Enter(Stage::Paused)) }).await
+        self.apply_change("PauseMirror", name, async { Ok(MirrorChange::Enter(Stage::Paused)) })
+            .await
     }
 
-    pub(crate) async fn resume(&self, name: &str, accepts_gaps: bool) -> Result<Option<Status>> {
-        self.change("ResumeMirror", name, self.resumption(name, accepts_gaps)).await
+    pub(crate) async fn resume(&self, name: &str, gaps: Gaps) -> Result<Option<Status>> {
+        self.apply_change("ResumeMirror", name, self.prepare_resume(name, gaps)).await
     }
 
-    /// Builds the change that resumes a mirror. It adopts the source's current cluster id, or keeps the known one if the source does not
-    /// answer.
-    async fn resumption(&self, name: &str, accepts_gaps: bool) -> Result<MirrorChange> {
-        let mirror = self.find(name)?;
-        refuse_restore(&mirror)?;
-        let found = self.connect(&mirror.source).await.map(|source| source.id());
-        let cluster_id = found.ok().filter(|id| !id.is_empty()).unwrap_or(mirror.cluster_id);
+    /// Builds the change that resumes a mirror. It adopts the source's current cluster id, or keeps the stored one if the source does not respond.
+    async fn prepare_resume(&self, name: &str, gaps: Gaps) -> Result<MirrorChange> {
+        let accepts_gaps = gaps == Gaps::Skip;
+        let mirror = self.find_mirror(name)?;
+        ensure_not_restoring(&mirror)?;
+        let current_id =
+            self.connect_source(&mirror.source).await.map(|source| source.cluster_id());
+        let cluster_id = current_id.ok().filter(|id| !id.is_empty()).unwrap_or(mirror.cluster_id);
         // Only a stopped partition may skip a gap, and `status` shows the gap before the partition stops. So wait for the stop.
-        let until = Deadline::after(if accepts_gaps { 2 * DOUBT } else { Duration::ZERO });
-        while !until.has_passed() && self.has_waiting_partition(name).await {
+        let deadline = Deadline::after(if accepts_gaps { 2 * DOUBT } else { Duration::ZERO });
+        while !deadline.has_passed() && self.has_waiting_partition(name).await {
             sleep(RETRY_PAUSE).await;
         }
         Ok(MirrorChange::Resume { cluster_id, accepts_gaps })
@@ -220,26 +268,29 @@ impl MirrorAdmin {
 
     async fn has_waiting_partition(&self, name: &str) -> bool {
         let status = self.mirrors.status(&self.mirrors.node().image(), name).await;
-        status.is_some_and(|it| it.partitions.iter().any(|it| it.state == "waiting"))
+        status.is_some_and(|status| {
+            status.partitions.iter().any(|partition| partition.state == "waiting")
+        })
     }
 
-    /// Lists what a promotion would leave behind. The list names what only the source has, so it needs the permissions of a change.
+    /// Lists what promoting a mirror, which makes its topics writable, would leave behind at the source. The list names what only the source has, so it needs the permissions of a change.
     async fn checklist(&self, name: &str) -> Result<Vec<Check>> {
-        self.require_rights()?;
-        let mirror = self.find(name)?;
+        self.require_super_user()?;
+        let mirror = self.find_mirror(name)?;
+        // A restore from a backup has no source cluster, and in these stages it is too late to cancel.
         if mirror.is_restore() || matches!(mirror.stage, Stage::Opening | Stage::Promoted) {
             return Ok(Vec::new());
         }
-        Ok(checklist::make(&self.mirrors, name, &mirror).await)
+        Ok(checklist::build_checklist(&self.mirrors, name, &mirror).await)
     }
 
     /// Describes where a promoted mirror stopped copying in each partition. Fails if the mirror is not promoted.
     ///
-    /// It also requires what `copy-back` needs later: to see all groups, and the settings of the topics.
-    fn promotion(&self, name: &str) -> Result<Promotion> {
+    /// It also requires the permissions that `walser mirror copy-back` needs later: to see all groups, and the configs of the topics.
+    fn describe_promotion(&self, name: &str) -> Result<Promotion> {
         self.agent.require(Action::DescribeConfigs, Resource::CLUSTER)?;
         self.agent.require(Action::Describe, Resource::CLUSTER)?;
-        let mirror = self.find(name)?;
+        let mirror = self.find_mirror(name)?;
         Kind::Conflict.unless(
             mirror.stage == Stage::Promoted && !mirror.is_restore(),
             "Only a promoted mirror can be copied back. This one is not promoted, or is a restore from a backup.",
@@ -250,15 +301,20 @@ impl MirrorAdmin {
         for topic in image.topics_of_mirror(name) {
             self.agent.require(Action::Describe, Resource::topic(&topic.name))?;
             self.agent.require(Action::DescribeConfigs, Resource::topic(&topic.name))?;
-            // A partition that was added after the promotion has no seal.
-            let ends =
-                topic.partitions.iter().map(|it| match it.mirror.as_ref().map(|it| &it.phase) {
+            // The seal is where copying ended. A partition that was added after the promotion has none.
+            let ends = topic.partitions.iter().map(|partition| {
+                match partition.mirror.as_ref().map(|state| &state.phase) {
                     Some(Phase::Open(seal)) => seal.end,
                     _ => 0,
-                });
+                }
+            });
             topics.push(PromotedTopic {
                 name: topic.name.to_string(),
-                source_id: topic.mirror.as_ref().map(|it| it.source_id).unwrap_or_default(),
+                source_id: topic
+                    .mirror
+                    .as_ref()
+                    .map(|mirrored| mirrored.source_id)
+                    .unwrap_or_default(),
                 ends: ends.collect(),
             });
         }
@@ -267,47 +323,52 @@ impl MirrorAdmin {
 
     /// Takes, renews or ends the lease of a `copy-back` run. That needs the same permission as a commit of the run's offsets.
     async fn claim(&self, claim: &Claim) -> Result<bool> {
-        self.promotion(&claim.name)?;
+        self.describe_promotion(&claim.name)?;
         self.agent
             .require(Action::Read, Resource::group(&format!("{COPY_BACK_GROUP}{}", claim.name)))?;
         claim.submit(self.agent.gateway().remote().node()).await
     }
 
-    /// Builds the change that begins a promotion. Fails if a partition has stopped, or if the expected source cannot be reached.
-    async fn promote(&self, name: &str) -> Result<MirrorChange> {
-        let mirror = self.find(name)?;
-        refuse_restore(&mirror)?;
+    /// Builds the change that begins a promotion, after which the mirror's topics take writes. Fails if a partition has stopped copying, or if the expected source cluster cannot be reached.
+    async fn prepare_promote(&self, name: &str) -> Result<MirrorChange> {
+        let mirror = self.find_mirror(name)?;
+        ensure_not_restoring(&mirror)?;
+        // In these stages the source is no longer needed.
         if !matches!(mirror.stage, Stage::Opening | Stage::Promoted) {
             let image = self.mirrors.node().image();
             Kind::Conflict.unless(
-                !image.mirrored(name).any(|it| matches!(it.1.phase, Phase::Stopped(_))),
+                !image.mirrored(name).any(|(_, state)| matches!(state.phase, Phase::Stopped(_))),
                 "Partitions have stopped; see 'walser mirror status'. Resume them, delete their topics here, or give --force.",
             )?;
 
-            let without = |error: gateway::Error| {
+            let source_required = |error: gateway::Error| {
                 unavailable(format_args!("{} Only --force works without it.", error.message))
             };
-            self.connect(&mirror.source)
+            self.connect_source(&mirror.source)
                 .await
-                .map_err(without)?
-                .expect(&mirror.cluster_id)
+                .map_err(source_required)?
+                .ensure_cluster_id(&mirror.cluster_id)
                 .map_err(unavailable)?;
         }
         Ok(MirrorChange::Enter(Stage::Promoting))
     }
 
-    fn delete(&self, name: &str) -> Result<MirrorChange> {
-        Kind::Conflict
-            .unless(self.find(name)?.stage != Stage::Opening, "The promotion has to end first.")?;
+    fn prepare_delete(&self, name: &str) -> Result<MirrorChange> {
+        Kind::Conflict.unless(
+            self.find_mirror(name)?.stage != Stage::Opening,
+            "The promotion has to end first.",
+        )?;
         if self.mirrors.node().image().topics_of_mirror(name).next().is_some() {
-            refuse_restore(&self.find(name)?)?;
+            ensure_not_restoring(&self.find_mirror(name)?)?;
         }
         Ok(MirrorChange::Delete)
     }
 
     fn mirror_of(&self, topic: &str) -> Option<String> {
         let image = self.mirrors.node().image();
-        let topic = image.topic(topic).filter(|it| it.is_read_only() && self.sees(&it.name))?;
+        let topic = image
+            .topic(topic)
+            .filter(|topic| topic.is_read_only() && self.can_describe_topic(&topic.name))?;
         Some(topic.mirror.as_ref()?.mirror.clone())
     }
 
@@ -317,30 +378,31 @@ impl MirrorAdmin {
         let topics = image
             .topology()
             .queues()
-            .filter(|it| it.owns_topic && !it.rules.is_stream())
-            .filter_map(|it| image.topic_by_id(it.topic));
-        topics.filter(|it| self.sees(&it.name)).map(|it| it.name.to_string()).collect()
+            .filter(|queue| queue.owns_topic && !queue.rules.is_stream())
+            .filter_map(|queue| image.topic_by_id(queue.topic));
+        topics
+            .filter(|topic| self.can_describe_topic(&topic.name))
+            .map(|topic| topic.name.to_string())
+            .collect()
     }
 
-    /// Collects what the former source `cluster_id` needs in order to reverse its promoted mirrors: their merged patterns, the ACLs that
-    /// they have copied, and their topics.
-    fn promoted(&self, cluster_id: &str) -> Result<(Choice, BTreeSet<Acl>, Vec<Reversal>)> {
+    /// Collects what the former source cluster `cluster_id` needs to become a mirror of this one, from the mirrors of it that were promoted here: their merged patterns, the ACLs that they have copied, and where copying ended in their topics.
+    fn reversal_info(&self, cluster_id: &str) -> Result<(Choice, BTreeSet<Acl>, Vec<Reversal>)> {
         self.agent.require(Action::DescribeConfigs, Resource::CLUSTER)?;
         let image = self.mirrors.node().image();
         let mut choice = Choice::default();
         let mut acls = BTreeSet::new();
         let mut topics = Vec::new();
-        for (name, mirror) in image
-            .mirrors()
-            .filter(|it| it.1.cluster_id == cluster_id && it.1.stage == Stage::Promoted)
-        {
+        for (name, mirror) in image.mirrors().filter(|(_, mirror)| {
+            mirror.cluster_id == cluster_id && mirror.stage == Stage::Promoted
+        }) {
             choice.topics.extend_from_slice(&mirror.choice.topics);
             // Keep only the exclusions that all mirrors share. So a topic that one mirror left to another is mirrored back too, and so is
             // a group that moved early.
             if topics.is_empty() {
                 choice.excluded.clone_from(&mirror.choice.excluded);
             } else {
-                choice.excluded.retain(|it| mirror.choice.excluded.contains(it));
+                choice.excluded.retain(|pattern| mirror.choice.excluded.contains(pattern));
             }
 
             choice.groups.extend_from_slice(&mirror.choice.groups);
@@ -354,22 +416,27 @@ impl MirrorAdmin {
             choice.acls = choice.acls || mirror.choice.acls;
             choice.schemas = choice.schemas || mirror.choice.schemas;
             topics.extend(
-                image.topics_of_mirror(name).filter(|it| self.sees(&it.name)).filter_map(|topic| {
-                    // A negative `synced_ms` is a mark about this copy, and not about the log of the former source.
-                    let unmarked = |it: &MirroredPartition| MirroredPartition {
-                        synced_ms: it.synced_ms.max(0),
-                        ..it.clone()
-                    };
-                    let partitions = topic
-                        .mirrored()
-                        .map(|(led, it)| (unmarked(it), led.leader_epoch))
-                        .collect();
-                    Some(Reversal {
-                        topic: broker::TopicId(topic.mirror.as_ref()?.source_id),
-                        promoted_id: topic.id.0,
-                        partitions,
-                    })
-                }),
+                image
+                    .topics_of_mirror(name)
+                    .filter(|topic| self.can_describe_topic(&topic.name))
+                    .filter_map(|topic| {
+                        // A negative `synced_ms` encodes flags about this copy, which say nothing about the log of the former source.
+                        let without_flags = |state: &MirroredPartition| MirroredPartition {
+                            synced_ms: state.synced_ms.max(0),
+                            ..state.clone()
+                        };
+                        let partitions = topic
+                            .mirrored()
+                            .map(|(partition, state)| {
+                                (without_flags(state), partition.leader_epoch)
+                            })
+                            .collect();
+                        Some(Reversal {
+                            topic: broker::TopicId(topic.mirror.as_ref()?.source_id),
+                            promoted_id: topic.id.0,
+                            partitions,
+                        })
+                    }),
             );
         }
 
@@ -380,26 +447,26 @@ impl MirrorAdmin {
         Ok((choice, acls, topics))
     }
 
-    /// Makes this cluster, the former source, a mirror of the promoted cluster `source`. Without `is_meant`, this is a dry run.
+    /// Fails back after a promotion: makes this cluster, the former source, a mirror of the promoted cluster `source`.
     ///
-    /// Returns each topic and partition with the offset from which its records here are quarantined.
+    /// Records here that the other cluster never copied have to leave the log, and are quarantined. Returns each topic and partition with the offset at which they begin.
     #[env::boxed]
     async fn reverse(
         &self,
         name: &str,
         source: String,
-        is_meant: bool,
+        mode: ReverseMode,
     ) -> Result<Vec<(String, i32, i64)>> {
-        self.require_rights()?;
-        check_name(name).map_err(|it| Kind::Invalid.because(it))?;
+        self.require_super_user()?;
+        check_name(name).map_err(|reason| Kind::Invalid.because(reason))?;
         Kind::Conflict.unless(
-            self.find(name).is_err(),
+            self.find_mirror(name).is_err(),
             format_args!("There is a mirror '{name}' already. If it is promoted, remove it with 'walser mirror delete'."),
         )?;
 
-        let other = self.connect(&source).await?;
+        let promoted_cluster = self.connect_source(&source).await?;
         let image = self.mirrors.node().image();
-        let connection = other.cluster.any().await?;
+        let connection = promoted_cluster.cluster.any().await?;
         Kind::Invalid.unless(
             connection.versions().feature(wire::WALSER).is_some(),
             "Run this at the former source, with a file that names the promoted cluster. Both have to be Walser.",
@@ -410,45 +477,50 @@ impl MirrorAdmin {
             admin::read(&connection.ask_node(request.encode(), SOURCE_WAIT).await?)?;
 
         // Track the ACLs that the other cluster has copied, so that they are removed here once they are removed there.
-        acls.retain(|it| choice.acls && rules::is_copied(it));
+        acls.retain(|acl| choice.acls && acls::is_mirrored_kind(acl));
         // A topic that is gone here is copied anew.
-        reversals.retain(|it| image.topic_by_id(it.topic).is_some() && !is_off("reversal"));
-        let mut cuts = Vec::new();
-        for (topic, reversal) in
-            reversals.iter().filter_map(|it| Some((image.topic_by_id(it.topic)?, it)))
+        reversals.retain(|reversal| {
+            image.topic_by_id(reversal.topic).is_some() && !is_disabled_for_test("reversal")
+        });
+        let mut truncation_offsets = Vec::new();
+        for (topic, reversal) in reversals
+            .iter()
+            .filter_map(|reversal| Some((image.topic_by_id(reversal.topic)?, reversal)))
         {
-            image.check_reversal(topic, reversal).map_err(|it| Kind::Conflict.because(it))?;
-            cuts.extend((0..).zip(&reversal.partitions).filter_map(|(number, (it, _))| {
-                match it.phase {
-                    Phase::Open(seal) => Some((topic.name.to_string(), number, seal.end)),
+            image
+                .check_reversal(topic, reversal)
+                .map_err(|reason| Kind::Conflict.because(reason))?;
+            truncation_offsets.extend((0..).zip(&reversal.partitions).filter_map(
+                |(partition_index, (state, _))| match state.phase {
+                    Phase::Open(seal) => Some((topic.name.to_string(), partition_index, seal.end)),
                     _ => None,
-                }
-            }));
+                },
+            ));
         }
 
-        if is_meant {
+        if mode == ReverseMode::Apply {
             let mut mirror = Mirror {
                 source,
-                cluster_id: other.id(),
-                choice: checked(choice)?,
+                cluster_id: promoted_cluster.cluster_id(),
+                choice: validate_selection(choice)?,
                 stage: Stage::Copying,
                 acls: BTreeSet::new(),
             };
 
             // An ACL that also covers topics that are not mirrored stays this cluster's own.
             let config = self.mirrors.node().config();
-            let mut scope = Scope::new(&image, &config.mqtt, &mirror);
+            let mut scope = AclScope::new(&image, &config.mqtt, &mirror);
             for topic in reversals.iter().filter_map(|reversal| image.topic_by_id(reversal.topic)) {
                 scope.add_reversed_topic(&topic.name);
             }
             let tracked = scope.confine(&acls).intersection(&acls).cloned().collect();
             mirror.acls = tracked;
 
-            self.change("ReverseMirror", name, async {
+            self.apply_change("ReverseMirror", name, async {
                 Ok(MirrorChange::Create(Box::new(mirror), reversals))
             })
             .await?;
         }
-        Ok(cuts)
+        Ok(truncation_offsets)
     }
 }

@@ -8,27 +8,29 @@ use insight::request::InsightRequest;
 use metadata::mirrors::Mirror;
 
 use crate::limits::SOURCE_WAIT;
-use crate::mirrors::Mirrors;
+use crate::mirrors::MirrorService;
 use crate::patterns;
 
-/// Asks a node of the source which topics have sent copies to the mirror's topics, and records that here.
-pub(crate) async fn follow(
-    mirrors: &Mirrors,
+/// Asks a Walser source which topics have sent copies of their records, such as dead letters and retries, to the mirrored topics. Records that here, so that the deny ACLs of the original topic also cover those copies in this cluster.
+pub(crate) async fn sync_copy_sources(
+    mirrors: &MirrorService,
     mirror: &Mirror,
     connection: &Connection,
 ) -> Result<(), String> {
+    // Kafka keeps no such record.
     if connection.versions().feature(wire::WALSER).is_none() {
         return Ok(());
     }
 
-    let answer = connection.ask_node(InsightRequest::Copies.encode(), SOURCE_WAIT).await;
-    let copies: Copies = match admin::read(&answer.map_err(|error| error.to_string())?) {
+    let response = connection.ask_node(InsightRequest::Copies.encode(), SOURCE_WAIT).await;
+    let copies: Copies = match admin::read(&response.map_err(|error| error.to_string())?) {
+        // An older Walser does not know the request.
         Err(error) if error.is(gateway::Kind::Unsupported) => return Ok(()),
         outcome => outcome.map_err(|error| error.message)?,
     };
 
     for (target, sources) in copies {
-        if patterns::has_topic(&mirror.choice, &target) {
+        if patterns::selects_topic(&mirror.choice, &target) {
             for source in sources {
                 let protected = mirrors.node().protect_copies(&source, &target).await;
                 protected.map_err(|error| error.to_string())?;

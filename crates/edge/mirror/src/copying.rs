@@ -1,14 +1,13 @@
 //! Copies the records of the partitions that this node leads.
 //!
-//! A [`Lane`] is either idle here, or in one task: a [`steps`] task prepares or ends it, and a [`fetch`] task asks one node of the source
-//! for all its ready lanes. So a lane needs no lock, and a slow node of the source holds up only its own partitions.
+//! A [`PartitionWorker`] is either idle here, or in one task: a [`steps`] task prepares or ends it, and a [`send_fetch`] task fetches from one node of the source for all its ready workers. So a worker needs no lock, and a slow node of the source holds up only its own partitions.
 
 mod compare;
 mod deletions;
 mod fetch;
-mod lane;
-mod link;
+mod source_clients;
 mod steps;
+mod worker;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -19,245 +18,261 @@ use env::JoinSet;
 use env::clock::sleep;
 use metadata::mirrors::{Mirror, Stage};
 
-use self::lane::{Key, Lane, Need};
-use self::link::Link;
+use self::source_clients::SourceClients;
+use self::worker::{NextAction, PartitionKey, PartitionWorker};
 use crate::limits::{ASKED_AT_ONCE, RETRY_PAUSE, STEPS_AT_ONCE};
-use crate::mirrors::Mirrors;
+use crate::mirrors::MirrorService;
 use crate::source::Source;
 
-/// How often to poll lanes that wait for their followers (`SOON`), and all other lanes (`LATER`).
-const SOON: Duration = Duration::from_millis(2);
-const LATER: Duration = Duration::from_millis(100);
+/// How often to poll the workers that wait for their followers, and all other workers.
+const FOLLOWER_POLL_INTERVAL: Duration = Duration::from_millis(2);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often to reconnect to a source with failures, which reads its file again.
-const RECONNECT: Duration = Duration::from_secs(30);
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// What a finished task returns.
 enum TaskResult {
     Connected(Box<Result<Source, String>>),
-    Prepared(Box<Lane>),
-    Stepped(Vec<Lane>),
-    /// The node of the source, its lanes, and the number of bytes that it has sent.
-    Fetched(i32, Vec<Lane>, u64),
+    Prepared(Box<PartitionWorker>),
+    StepsSubmitted(Vec<PartitionWorker>),
+    /// The node of the source, its workers, and the number of bytes that it has sent.
+    Fetched(i32, Vec<PartitionWorker>, u64),
 }
 
 /// The state of the task that copies one mirror on this node.
-struct Copier {
-    mirrors: Arc<Mirrors>,
+struct CopyScheduler {
+    mirrors: Arc<MirrorService>,
     name: String,
-    link: Option<Arc<Link>>,
-    /// The monotonic time from which a new link may be made.
-    connects_at: Duration,
-    idle: HashMap<Key, Lane>,
-    busy: HashSet<Key>,
-    /// The nodes of the source that are being asked.
-    asked: HashSet<i32>,
-    preparing: usize,
-    is_stepping: bool,
+    source_clients: Option<Arc<SourceClients>>,
+    /// The monotonic time from which a new connection to the source may be made.
+    next_connect_at: Duration,
+    idle_workers: HashMap<PartitionKey, PartitionWorker>,
+    busy_partitions: HashSet<PartitionKey>,
+    /// The nodes of the source that have a fetch in flight.
+    nodes_with_fetch: HashSet<i32>,
+    preparing_count: usize,
+    is_submitting_steps: bool,
     tasks: JoinSet<TaskResult>,
     /// The monotonic time until which the fetches so far have used up the rate.
     throttled_until: Duration,
 }
 
-/// Copies the partitions of one mirror that this node leads, until the mirror is deleted.
-pub(crate) async fn run(mirrors: Arc<Mirrors>, name: String) {
-    let mut applied = mirrors.node().applied.subscribe();
+/// Copies the partitions of one mirror that this node leads, until the mirror is deleted. It schedules one worker for each partition, and wakes when a task ends, the metadata changes or a worker is due.
+pub(crate) async fn run_copy_loop(mirrors: Arc<MirrorService>, name: String) {
+    let mut metadata_updates = mirrors.node().applied.subscribe();
     let tasks = JoinSet::supervised(&mirrors.node().env.supervisor);
-    let mut copier = Copier {
+    let mut scheduler = CopyScheduler {
         mirrors,
         name,
-        link: None,
-        connects_at: Default::default(),
-        idle: Default::default(),
-        busy: Default::default(),
-        asked: Default::default(),
-        preparing: 0,
-        is_stepping: false,
+        source_clients: None,
+        next_connect_at: Default::default(),
+        idle_workers: Default::default(),
+        busy_partitions: Default::default(),
+        nodes_with_fetch: Default::default(),
+        preparing_count: 0,
+        is_submitting_steps: false,
         tasks,
         throttled_until: Default::default(),
     };
 
-    let mut has_changed = true;
+    let mut needs_refresh = true;
     loop {
-        let image = copier.mirrors.node().image();
-        let Some(mirror) = image.mirror(&copier.name) else { return };
-        if std::mem::take(&mut has_changed) {
-            copier.follow_leadership(&image);
+        let image = scheduler.mirrors.node().image();
+        let Some(mirror) = image.mirror(&scheduler.name) else { return };
+        if std::mem::take(&mut needs_refresh) {
+            scheduler.refresh_workers(&image);
         }
 
-        let pause = copier.dispatch(&image, mirror);
+        let pause = scheduler.dispatch(&image, mirror);
         tokio::select! {
-            Some(done) = copier.tasks.join_next() => {
-                for done in std::iter::once(done).chain(Vec::from_iter(std::iter::from_fn(|| copier.tasks.try_join_next()))) {
-                    // Only a panic loses a lane, and the process then stops.
-                    has_changed |= done.is_ok_and(|done| copier.take_back(done, mirror));
+            Some(first) = scheduler.tasks.join_next() => {
+                let others = Vec::from_iter(std::iter::from_fn(|| scheduler.tasks.try_join_next()));
+                for joined in std::iter::once(first).chain(others) {
+                    // Only a panic loses a worker, and the process then stops.
+                    needs_refresh |= joined.is_ok_and(|result| scheduler.handle_task_result(result, mirror));
                 }
             }
-            Ok(()) = applied.changed() => has_changed = true,
-            () = sleep(pause), if !copier.idle.is_empty() => {}
+            Ok(()) = metadata_updates.changed() => needs_refresh = true,
+            () = sleep(pause), if !scheduler.idle_workers.is_empty() => {}
         }
     }
 }
 
-impl Copier {
+impl CopyScheduler {
     fn now(&self) -> Duration {
         self.mirrors.node().env.clock.monotonic()
     }
 
-    /// Creates a lane (the copy state of one partition) for each read-only partition that this node leads, and drops the other lanes.
-    fn follow_leadership(&mut self, image: &Image) {
-        let mut known = std::mem::take(&mut self.idle);
+    /// Makes sure that there is a worker, which holds the state of copying, for each mirrored partition that this node leads and that is not promoted yet. Replaces workers of an old leader epoch, and drops all others.
+    fn refresh_workers(&mut self, image: &Image) {
+        let mut previous = std::mem::take(&mut self.idle_workers);
         for topic in image.topics_of_mirror(&self.name) {
-            let Ok(here) = self.mirrors.remote.replicas.topic(TopicRef::Id(topic.id)) else {
+            let Ok(local_topic) =
+                self.mirrors.internal_client.replicas.topic(TopicRef::Id(topic.id))
+            else {
                 continue;
             };
-            for (led, _) in topic.mirrored().filter(|it| it.1.is_read_only()) {
-                let key = (led.topic, led.partition);
-                let Ok(partition) = here.partition(led.partition) else { continue };
-                if self.busy.contains(&key) {
+            for (partition_id, _) in topic.mirrored().filter(|(_, state)| state.is_read_only()) {
+                let key = (partition_id.topic, partition_id.partition);
+                let Ok(partition) = local_topic.partition(partition_id.partition) else { continue };
+                // Its worker is in a task, and is checked when it comes back.
+                if self.busy_partitions.contains(&key) {
                     continue;
                 }
 
-                let lane = match known.remove(&key) {
-                    Some(lane) if lane.is_current() => lane,
-                    earlier => Lane::new(self.mirrors.clone(), partition, earlier),
+                let worker = match previous.remove(&key) {
+                    Some(worker) if worker.is_current() => worker,
+                    stale => PartitionWorker::new(self.mirrors.clone(), partition, stale),
                 };
-                self.idle.insert(key, lane);
+                self.idle_workers.insert(key, worker);
             }
         }
-        self.mirrors.progress.lock().retain(|key, _| !known.contains_key(key));
+        // What is left in `previous` are the partitions that this node no longer copies.
+        self.mirrors.progress.lock().retain(|key, _| !previous.contains_key(key));
     }
 
-    /// Starts a task for each idle lane that can make progress now: connecting, metadata steps, comparisons and fetches. Returns how long
-    /// to wait before the next call.
+    /// Starts tasks for the idle partition workers that can make progress now: connecting to the source, submitting state changes to the controller, comparing logs, and fetching. Returns how long to wait before the next call.
     fn dispatch(&mut self, image: &Arc<Image>, mirror: &Mirror) -> Duration {
         let now = self.now();
-        let mut pause = LATER;
+        let mut pause = IDLE_POLL_INTERVAL;
         let mut steps = Vec::new();
-        let mut unready = Vec::new();
-        let mut fetches = BTreeMap::<i32, Vec<Key>>::new();
-        let mut lacks_link = false;
-        for (key, lane) in &mut self.idle {
-            lane.look_at(image);
-            match lane.need(mirror.stage, now) {
-                Need::Nothing => {}
-                Need::Followers => pause = SOON,
-                Need::Fetch(node) if self.asked.contains(&node) => {}
-                Need::Fetch(_) if now < self.throttled_until => {
+        let mut to_prepare = Vec::new();
+        let mut fetches = BTreeMap::<i32, Vec<PartitionKey>>::new();
+        let mut needs_connection = false;
+        for (key, worker) in &mut self.idle_workers {
+            worker.refresh(image);
+            match worker.next_action(mirror.stage, now) {
+                NextAction::Wait => {}
+                NextAction::AwaitFollowers => pause = FOLLOWER_POLL_INTERVAL,
+                NextAction::Fetch(node) if self.nodes_with_fetch.contains(&node) => {}
+                NextAction::Fetch(_) if now < self.throttled_until => {
                     pause = pause.min(self.throttled_until - now);
                 }
-                Need::Fetch(node) => fetches.entry(node).or_default().push(*key),
-                Need::Comparison | Need::DeletionCheck if self.link.is_none() => lacks_link = true,
-                Need::Step(step) => steps.push((*key, step)),
-                need => {
-                    lacks_link |= need == Need::Comparison && lane.progress.problem.is_some();
-                    unready.push((lane.paused_until, *key, need));
+                NextAction::Fetch(node) => fetches.entry(node).or_default().push(*key),
+                NextAction::VerifyAgainstSource | NextAction::CheckDeletions
+                    if self.source_clients.is_none() =>
+                {
+                    needs_connection = true;
+                }
+                NextAction::SubmitStep(step) => steps.push((*key, step)),
+                action => {
+                    // A comparison that has failed may succeed with new connections, which read the source's file again.
+                    needs_connection |= action == NextAction::VerifyAgainstSource
+                        && worker.progress.problem.is_some();
+                    to_prepare.push((worker.paused_until, *key, action));
                 }
             }
         }
 
+        // These stages need no source.
         if matches!(mirror.stage, Stage::Paused | Stage::Opening | Stage::Promoted) {
-            self.link = None;
-            self.connects_at = self.connects_at.min(now + RETRY_PAUSE);
-        } else if lacks_link && now >= self.connects_at {
+            self.source_clients = None;
+            self.next_connect_at = self.next_connect_at.min(now + RETRY_PAUSE);
+        } else if needs_connection && now >= self.next_connect_at {
             let mirrors = self.mirrors.clone();
             let source = mirror.source.clone();
-            self.connects_at = now + RECONNECT;
+            self.next_connect_at = now + RECONNECT_INTERVAL;
             self.tasks.spawn(async move {
-                TaskResult::Connected(Box::new(mirrors.connect(&source).await))
+                TaskResult::Connected(Box::new(mirrors.connect_source(&source).await))
             });
         }
 
-        if !self.is_stepping && !steps.is_empty() {
-            let wanted = steps
+        if !self.is_submitting_steps && !steps.is_empty() {
+            let batch = steps
                 .into_iter()
                 .take(STEPS_AT_ONCE)
-                .filter_map(|(key, step)| Some((self.lend(key)?, step)));
-            let wanted = Vec::from_iter(wanted);
+                .filter_map(|(key, step)| Some((self.take_worker(key)?, step)));
+            let batch = Vec::from_iter(batch);
             let mirrors = self.mirrors.clone();
-            self.is_stepping = true;
-            self.tasks
-                .spawn(async move { TaskResult::Stepped(steps::take(&mirrors, wanted).await) });
+            self.is_submitting_steps = true;
+            self.tasks.spawn(async move {
+                TaskResult::StepsSubmitted(steps::submit_worker_steps(&mirrors, batch).await)
+            });
         }
 
-        // Serve the lanes that have waited longest, so that lanes which keep failing slowly do not starve the others.
-        unready.sort_unstable_by_key(|it| it.0);
-        for (_, key, need) in unready.into_iter().take(ASKED_AT_ONCE.saturating_sub(self.preparing))
+        // Serve the workers that have waited longest, so that those which keep failing slowly do not starve the others.
+        to_prepare.sort_unstable_by_key(|(paused_until, ..)| *paused_until);
+        for (_, key, action) in
+            to_prepare.into_iter().take(ASKED_AT_ONCE.saturating_sub(self.preparing_count))
         {
-            let link = self.link.clone();
+            let clients = self.source_clients.clone();
             let cluster_id = mirror.cluster_id.clone();
             let rate = mirror.choice.rate;
-            let Some(mut lane) = self.lend(key) else { continue };
-            self.preparing += 1;
+            let Some(mut worker) = self.take_worker(key) else { continue };
+            self.preparing_count += 1;
             self.tasks.spawn(async move {
-                steps::prepare(&mut lane, need, link.as_deref(), &cluster_id, rate).await;
-                TaskResult::Prepared(Box::new(lane))
+                steps::run_slow_action(&mut worker, action, clients.as_deref(), &cluster_id, rate)
+                    .await;
+                TaskResult::Prepared(Box::new(worker))
             });
         }
 
         for (node, keys) in fetches {
-            let lanes = Vec::from_iter(keys.into_iter().filter_map(|it| self.lend(it)));
+            let workers = Vec::from_iter(keys.into_iter().filter_map(|key| self.take_worker(key)));
             let rate = mirror.choice.rate;
             let name = self.name.clone();
-            self.asked.insert(node);
+            self.nodes_with_fetch.insert(node);
             self.tasks.spawn(async move {
-                let (lanes, bytes) = fetch::run(&name, node, lanes, rate).await;
-                TaskResult::Fetched(node, lanes, bytes)
+                let (workers, bytes) = fetch::fetch_and_append(&name, node, workers, rate).await;
+                TaskResult::Fetched(node, workers, bytes)
             });
         }
         pause
     }
 
-    /// Takes an idle lane for a task, and marks it as busy until `take_back`.
-    fn lend(&mut self, key: Key) -> Option<Lane> {
-        self.busy.insert(key);
-        self.idle.remove(&key)
+    /// Takes an idle worker for a task, and marks its partition as busy until `handle_task_result`.
+    fn take_worker(&mut self, key: PartitionKey) -> Option<PartitionWorker> {
+        self.busy_partitions.insert(key);
+        self.idle_workers.remove(&key)
     }
 
-    /// Applies the result of a finished task, and makes its lanes idle again. Returns whether one of them has lost its leader epoch.
-    fn take_back(&mut self, done: TaskResult, mirror: &Mirror) -> bool {
-        let lanes = match done {
+    /// Applies the result of a finished task, and makes its partition workers idle again. Returns whether one of them belongs to a leader epoch that has ended.
+    fn handle_task_result(&mut self, result: TaskResult, mirror: &Mirror) -> bool {
+        let workers = match result {
             TaskResult::Connected(connected) => {
                 match *connected {
                     Ok(source) => {
-                        self.link = Some(Arc::new(Link {
-                            fetching: source.cluster.with_own_connections(),
+                        self.source_clients = Some(Arc::new(SourceClients {
+                            fetch_client: source.cluster.with_own_connections(),
                             source,
                         }));
                     }
                     Err(problem) => {
-                        self.connects_at = self.now() + RETRY_PAUSE;
-                        self.idle
+                        self.next_connect_at = self.now() + RETRY_PAUSE;
+                        self.idle_workers
                             .values_mut()
-                            .filter(|it| it.route.is_none())
-                            .for_each(|it| it.fail(&problem));
+                            .filter(|worker| worker.cursor.is_none())
+                            .for_each(|worker| worker.fail(&problem));
                     }
                 }
                 Vec::new()
             }
-            TaskResult::Stepped(lanes) => {
-                self.is_stepping = false;
-                lanes
+            TaskResult::StepsSubmitted(workers) => {
+                self.is_submitting_steps = false;
+                workers
             }
-            TaskResult::Prepared(lane) => {
-                self.preparing -= 1;
-                vec![*lane]
+            TaskResult::Prepared(worker) => {
+                self.preparing_count -= 1;
+                vec![*worker]
             }
-            TaskResult::Fetched(node, lanes, bytes) => {
-                self.asked.remove(&node);
+            TaskResult::Fetched(node, workers, bytes) => {
+                self.nodes_with_fetch.remove(&node);
+                // Delay the next fetches by the time that these bytes take at the mirror's rate limit.
                 if let Some(rate) = mirror.choice.rate {
-                    let cost = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate.max(1));
-                    self.throttled_until = self.throttled_until.max(self.now()) + cost;
+                    let transfer_time =
+                        Duration::from_micros(bytes.saturating_mul(1_000_000) / rate.max(1));
+                    self.throttled_until = self.throttled_until.max(self.now()) + transfer_time;
                 }
-                lanes
+                workers
             }
         };
 
-        let has_changed = lanes.iter().any(|it| !it.is_current());
-        for lane in lanes {
-            lane.publish();
-            self.busy.remove(&lane.key());
-            self.idle.insert(lane.key(), lane);
+        let has_stale_worker = workers.iter().any(|worker| !worker.is_current());
+        for worker in workers {
+            worker.publish_progress();
+            self.busy_partitions.remove(&worker.key());
+            self.idle_workers.insert(worker.key(), worker);
         }
-        has_changed
+        has_stale_worker
     }
 }

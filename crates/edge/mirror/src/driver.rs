@@ -5,31 +5,32 @@ use std::sync::Arc;
 
 use env::JoinSet;
 
-use crate::mirrors::Mirrors;
+use crate::mirrors::MirrorService;
 use crate::{copying, following};
 
-/// Starts a copying task and a following task for each mirror in the metadata, and aborts them when the mirror is deleted.
-pub(crate) async fn run(mirrors: Arc<Mirrors>) {
-    let mut applied = mirrors.node().applied.subscribe();
+/// Runs two tasks for each mirror in the metadata, and aborts them when the mirror is deleted: one copies records, and the other syncs topics, groups, ACLs and schemas.
+pub(crate) async fn run_mirrors(mirrors: Arc<MirrorService>) {
+    let mut metadata_updates = mirrors.node().applied.subscribe();
     let mut running = HashMap::new();
     loop {
         let image = mirrors.node().image();
-        // A mirror can be deleted and created again between two looks.
-        let wanted =
-            Vec::from_iter(image.mirrors().map(|(name, it)| (name.to_owned(), it.source.clone())));
-        running.retain(|key, _| wanted.contains(key));
+        // The source is part of the key, as a mirror can be deleted and created again between two metadata images.
+        let desired = Vec::from_iter(
+            image.mirrors().map(|(name, mirror)| (name.to_owned(), mirror.source.clone())),
+        );
+        running.retain(|key, _| desired.contains(key));
         mirrors.problems.lock().retain(|(name, _), _| image.mirror(name).is_some());
 
-        for key in wanted {
+        for key in desired {
             running.entry(key).or_insert_with_key(|(name, _)| {
                 let mut tasks = JoinSet::supervised(&mirrors.node().env.supervisor);
-                tasks.spawn(copying::run(mirrors.clone(), name.clone()));
-                tasks.spawn(following::run(mirrors.clone(), name.clone()));
+                tasks.spawn(copying::run_copy_loop(mirrors.clone(), name.clone()));
+                tasks.spawn(following::run_sync_loops(mirrors.clone(), name.clone()));
                 tasks
             });
         }
 
-        if applied.changed().await.is_err() {
+        if metadata_updates.changed().await.is_err() {
             return;
         }
     }

@@ -1,14 +1,14 @@
-//! What the controller's node does for a mirror: it follows the source's topics, groups, ACLs and schemas, and ends a promotion.
+//! What the controller's node does for a mirror: it syncs the source's topics, groups, ACLs and schemas, and ends a promotion.
 
+pub(crate) mod acls;
 pub(crate) mod checklist;
 pub(crate) mod groups;
 mod promotion;
 mod revocations;
-mod round;
-pub(crate) mod rules;
 pub(crate) mod schemas;
 pub(crate) mod scope;
 pub(crate) mod settings;
+mod sync_context;
 mod topics;
 
 use std::sync::Arc;
@@ -18,45 +18,49 @@ use env::clock::{Deadline, sleep, timeout};
 use futures_util::future::join_all;
 use metadata::mirrors::{Mirror, Stage};
 
-use self::round::{ErrorAsText, Round};
+use self::sync_context::{ErrorAsText, SyncContext, SyncKind};
 use crate::limits::{ROUND_PAUSE, SLOW_ROUND_PAUSE};
-use crate::mirrors::{Mirrors, Part};
+use crate::mirrors::{MirrorService, SyncTask};
 use crate::patterns;
 use crate::source::Source;
 
 /// How often a promotion is looked at.
-const PROMOTION_PAUSE: Duration = Duration::from_millis(200);
+const PROMOTION_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-pub(crate) async fn run(mirrors: Arc<Mirrors>, name: String) {
-    join_all([Part::Quick, Part::Rules, Part::Slow].map(|it| repeat(&mirrors, &name, it))).await;
+pub(crate) async fn run_sync_loops(mirrors: Arc<MirrorService>, name: String) {
+    join_all(
+        [SyncTask::TopicsAndGroups, SyncTask::Acls, SyncTask::ConfigsAndSchemas]
+            .map(|task| run_sync_loop(&mirrors, &name, task)),
+    )
+    .await;
 }
 
-/// Runs one part of the controller's work for a mirror in a loop, and publishes its problems. Idles unless this node is the controller,
-/// and ends when the mirror is deleted.
-async fn repeat(mirrors: &Mirrors, name: &str, part: Part) {
+/// Repeats one `task` that syncs metadata from a mirror's source cluster, and publishes its problems for operators. Idles unless this node is the controller, and ends when the mirror is deleted.
+async fn run_sync_loop(mirrors: &MirrorService, name: &str, task: SyncTask) {
     let mut source = None;
     let mut cache = groups::GroupCache::default();
     let mut reconnects_at = Deadline::after(SLOW_ROUND_PAUSE);
     loop {
         let image = mirrors.node().image();
-        let began = Deadline::after(Duration::ZERO);
+        let started = Deadline::after(Duration::ZERO);
         let Some(mirror) = image.mirror(name) else { return };
         let is_controller = mirrors.node().quorum_status().leader == Some(mirrors.node().id);
 
-        // A round with a source that hangs must not outlast a forced promotion.
-        let changed = changed(mirrors, name, mirror, is_controller);
+        // A sync with a source that hangs must not outlast a forced promotion.
+        let mirror_changed = wait_for_change(mirrors, name, mirror, is_controller);
         let working = async {
-            let problems = match (
-                is_controller && (part != Part::Rules || mirror.choice.acls),
-                mirror.stage,
-                part,
-            ) {
-                (true, Stage::Opening, Part::Quick) => {
-                    promotion::finish(mirrors, name, mirror).await.err().into_iter().collect()
+            let is_enabled = is_controller && (task != SyncTask::Acls || mirror.choice.acls);
+            let problems = match (is_enabled, mirror.stage, task) {
+                (true, Stage::Opening, SyncTask::TopicsAndGroups) => {
+                    promotion::finish_promotion(mirrors, name, mirror)
+                        .await
+                        .err()
+                        .into_iter()
+                        .collect()
                 }
                 (true, Stage::Copying | Stage::Promoting, _)
-                | (true, Stage::Promoted, Part::Slow) => {
-                    work(mirrors, name, mirror, part, &mut source, &mut cache).await
+                | (true, Stage::Promoted, SyncTask::ConfigsAndSchemas) => {
+                    sync_once(mirrors, name, mirror, task, &mut source, &mut cache).await
                 }
                 _ => {
                     source = None;
@@ -71,123 +75,140 @@ async fn repeat(mirrors: &Mirrors, name: &str, part: Part) {
                 reconnects_at = Deadline::after(SLOW_ROUND_PAUSE);
             }
 
-            // The quick part names all that a promotion waits for.
-            let is_shown = part == Part::Quick || mirror.stage != Stage::Promoting;
-            mirrors.note_problems(name, part, if is_shown { problems } else { Vec::new() });
-            sleep(match (mirror.stage, part) {
-                (Stage::Promoting | Stage::Opening, Part::Quick) => {
-                    PROMOTION_PAUSE.max(began.elapsed())
+            // During a promotion, the task for topics and groups names all that it waits for.
+            let is_reported = task == SyncTask::TopicsAndGroups || mirror.stage != Stage::Promoting;
+            mirrors.set_problems(name, task, if is_reported { problems } else { Vec::new() });
+            sleep(match (mirror.stage, task) {
+                (Stage::Promoting | Stage::Opening, SyncTask::TopicsAndGroups) => {
+                    PROMOTION_POLL_INTERVAL.max(started.elapsed())
                 }
-                (_, Part::Quick | Part::Rules) => ROUND_PAUSE.max(began.elapsed()),
-                (_, Part::Slow) => SLOW_ROUND_PAUSE.max(began.elapsed() * 4),
+                (_, SyncTask::TopicsAndGroups | SyncTask::Acls) => {
+                    ROUND_PAUSE.max(started.elapsed())
+                }
+                (_, SyncTask::ConfigsAndSchemas) => SLOW_ROUND_PAUSE.max(started.elapsed() * 4),
             })
             .await;
         };
 
         tokio::select! {
             () = working => {}
-            () = changed => mirrors.note_problems(name, part, Vec::new()),
+            () = mirror_changed => mirrors.set_problems(name, task, Vec::new()),
         }
     }
 }
 
-/// Waits until the mirror's stage, patterns or source id differ from `known`, or until this node becomes or stops being the controller.
-async fn changed(mirrors: &Mirrors, name: &str, known: &Mirror, was_controller: bool) {
+/// Waits until the mirror's stage, patterns or source id differ from `previous`, or until this node becomes or stops being the controller.
+async fn wait_for_change(
+    mirrors: &MirrorService,
+    name: &str,
+    previous: &Mirror,
+    was_controller: bool,
+) {
     let node = mirrors.node();
-    let mut applied = mirrors.node().applied.subscribe();
-    let is_same = |it: &Mirror| {
-        (it.stage, &it.choice, &it.cluster_id) == (known.stage, &known.choice, &known.cluster_id)
+    let mut metadata_updates = mirrors.node().applied.subscribe();
+    let is_same = |current: &Mirror| {
+        (current.stage, &current.choice, &current.cluster_id)
+            == (previous.stage, &previous.choice, &previous.cluster_id)
     };
 
     while node.image().mirror(name).is_some_and(is_same)
         && (node.quorum_status().leader == Some(node.id)) == was_controller
     {
-        if let Some(Err(_)) = timeout(SLOW_ROUND_PAUSE, applied.changed()).await {
+        if let Some(Err(_)) = timeout(SLOW_ROUND_PAUSE, metadata_updates.changed()).await {
+            // No more metadata will come, so nothing can change.
             return std::future::pending().await;
         }
     }
 }
 
-/// Runs one round of a part of the controller's work, and returns its problems. `kept` caches the client of the source between rounds.
+/// Runs one `task` that syncs metadata from a mirror's source cluster once, and returns its problems for operators. `cached_source` keeps the client of the source between runs.
 #[env::boxed]
-async fn work(
-    mirrors: &Mirrors,
+async fn sync_once(
+    mirrors: &MirrorService,
     name: &str,
     mirror: &Mirror,
-    part: Part,
-    kept: &mut Option<Source>,
+    task: SyncTask,
+    cached_source: &mut Option<Source>,
     cache: &mut groups::GroupCache,
 ) -> Vec<String> {
     let connecting = async {
-        let source = match kept.take() {
+        let source = match cached_source.take() {
             Some(source) => source,
-            None => mirrors.connect(&mirror.source).await?,
+            None => mirrors.connect_source(&mirror.source).await?,
         };
-        source.cluster.refresh().await.text()?;
-        source.expect(&mirror.cluster_id)?;
-        Ok((source, mirrors.own.connect().await.map_err(|it| it.message)?))
+        source.cluster.refresh().await.err_to_string()?;
+        source.ensure_cluster_id(&mirror.cluster_id)?;
+        Ok((source, mirrors.local_clients.connect().await.map_err(|error| error.message)?))
     };
-    let round = match connecting.await {
-        Ok((source, own)) => Round { mirrors, name, mirror, source: kept.insert(source), own },
+    let sync = match connecting.await {
+        Ok((source, local)) => SyncContext {
+            mirrors,
+            mirror_name: name,
+            mirror,
+            source: cached_source.insert(source),
+            local_cluster: local,
+        },
         // After a promotion, the source may be shut down.
         Err(_) if mirror.stage == Stage::Promoted => return Vec::new(),
         Err(problem) => {
             // A forced promotion would keep these offsets.
-            let moved = match mirrors.own.connect().await {
-                Ok(own) => groups::moved(&own, cache).await,
+            let groups_ahead = match mirrors.local_clients.connect().await {
+                Ok(local) => groups::groups_ahead_of_source(&local, cache).await,
                 Err(_) => Vec::new(),
             };
-            return std::iter::once(problem).chain(moved).collect();
+            return std::iter::once(problem).chain(groups_ahead).collect();
         }
     };
 
-    match (mirror.stage, part) {
-        (Stage::Promoted, _) => promotion::late_records(&round).await,
-        (_, Part::Quick) => {
-            let mut problems = topics::follow(&round).await;
+    match (mirror.stage, task) {
+        (Stage::Promoted, _) => promotion::describe_late_records(&sync).await,
+        (_, SyncTask::TopicsAndGroups) => {
+            let mut problems = topics::sync_topics(&sync).await;
             if mirror.stage == Stage::Promoting {
-                problems.extend(promotion::keep_copying(&round).await.err());
+                problems.extend(promotion::resume_outdated_partitions(&sync).await.err());
             }
-            let is_whole = problems.is_empty();
-            if mirror.stage == Stage::Promoting && is_whole && promotion::is_sealed(&round) {
-                return promotion::release(&round, cache).await;
+            let is_complete = problems.is_empty();
+            // Every partition has all records of the source, so the promotion can do its final sync.
+            if mirror.stage == Stage::Promoting && is_complete && promotion::are_all_sealed(&sync) {
+                return promotion::final_sync_and_release(&sync, cache).await;
             }
-            let is_last = false;
-            problems.extend(groups::follow(&round, cache, is_last).await.problems);
+            problems.extend(
+                groups::sync_group_offsets(&sync, cache, SyncKind::Periodic).await.problems,
+            );
             problems
         }
-        (_, Part::Rules) => rules::follow(&round, false).await.unwrap_or_else(|it| vec![it]),
-        (_, Part::Slow) => {
-            let mut problems = unmatched(&round).await;
-            problems.extend(settings::follow(&round).await);
-            problems.extend(schemas::follow(&round).await.err());
+        (_, SyncTask::Acls) => {
+            acls::sync_acls(&sync, SyncKind::Periodic).await.unwrap_or_else(|problem| vec![problem])
+        }
+        (_, SyncTask::ConfigsAndSchemas) => {
+            let mut problems = selection_warnings(&sync).await;
+            problems.extend(settings::sync_topic_configs(&sync).await);
+            problems.extend(schemas::sync_schemas(&sync).await.err());
             problems
         }
     }
 }
 
-/// Names the patterns that may be mistyped, and the topics that are passed over. No promotion waits for them, and the quick part reports a source that fails.
-async fn unmatched(round: &Round<'_>) -> Vec<String> {
-    let choice = &round.mirror.choice;
+/// Warns about the mirror's patterns that match no topic or group at the source, and about selected topics that are skipped. No promotion waits for these. Errors of the source are ignored, as the sync of topics reports them.
+async fn selection_warnings(sync: &SyncContext<'_>) -> Vec<String> {
+    let choice = &sync.mirror.choice;
     let mut problems = Vec::new();
     let mut check = |kind: &str, patterns: &[String], names: Vec<&str>| {
-        problems.extend(
-            patterns::unmatched(patterns, &names)
-                .into_iter()
-                .map(|it| format!("'{it}' matches no {kind} that the source shows to this user")),
-        );
+        problems.extend(patterns::unmatched_patterns(patterns, &names).into_iter().map(
+            |pattern| format!("'{pattern}' matches no {kind} that the source shows to this user"),
+        ));
     };
-    let mut passed_over = Vec::new();
-    if let Ok(topics) = round.source.cluster.topics().await {
-        let names = Vec::from_iter(topics.iter().map(|it| &*it.name));
-        passed_over = topics::passed_over(round, &names).await;
+    let mut skipped = Vec::new();
+    if let Ok(topics) = sync.source.cluster.topics().await {
+        let names = Vec::from_iter(topics.iter().map(|topic| &*topic.name));
+        skipped = topics::describe_skipped_topics(sync, &names).await;
         check("topic", &choice.topics, names);
     }
 
     if !choice.groups.is_empty()
-        && let Ok(groups) = round.theirs().list_groups_of(false).await
+        && let Ok(groups) = sync.source_admin().list_groups_of(false).await
     {
-        check("group", &choice.groups, groups.iter().map(|it| &*it.id).collect());
+        check("group", &choice.groups, groups.iter().map(|group| &*group.id).collect());
     }
-    [problems, passed_over].concat()
+    [problems, skipped].concat()
 }

@@ -5,19 +5,19 @@
 //! docs/design/mirrors.md has the reasons.
 
 mod admin;
+mod copy_back;
+mod copy_flags;
 mod copy_sources;
 mod copying;
 mod driver;
 mod following;
 mod limits;
-mod marks;
 mod mirrors;
 mod node_keys;
 mod patterns;
 mod planted;
 mod progress;
 mod request;
-mod returning;
 #[cfg(feature = "http")]
 mod routes;
 mod source;
@@ -29,25 +29,25 @@ use env::Env;
 use gateway::Gateway;
 pub use metadata::mirrors::{Choice, Stage};
 
+pub use self::copy_back::{COPY_BACK_GROUP, Claim, LEASE_TIME};
 pub use self::following::checklist::Check;
 pub use self::following::groups::{offsets_of, set_offsets};
-use self::mirrors::Mirrors;
+use self::mirrors::MirrorService;
 use self::node_keys::{KeysRequest, NodeKeys};
 pub use self::patterns::matches;
 pub use self::request::{MirrorRequest, PromotedTopic, Promotion};
-pub use self::returning::{COPY_BACK_GROUP, Claim, LEASE_TIME};
 #[cfg(feature = "http")]
 pub use self::routes::routes;
 pub use self::status::{PartitionStatus, Status};
 
-/// Starts what every node runs for mirrors. `plain` is the `Env` without the TLS between nodes.
-pub fn attach(gateway: &Gateway, plain: Env) {
-    let mirrors = Arc::new(Mirrors::new(gateway, plain));
-    gateway.remote().router.serve(&mirrors, status::report);
-    gateway.remote().router.serve(&mirrors, |mirrors: Arc<Mirrors>, _: KeysRequest| {
-        std::future::ready(Ok(NodeKeys::of(&mirrors.remote.guard)))
+/// Starts mirroring on this node, and registers its handlers for admin and inter-node requests. `outbound_env` is the `Env` without the TLS between nodes, for connections to source clusters.
+pub fn attach(gateway: &Gateway, outbound_env: Env) {
+    let mirrors = Arc::new(MirrorService::new(gateway, outbound_env));
+    gateway.remote().router.serve(&mirrors, status::handle_report_request);
+    gateway.remote().router.serve(&mirrors, |mirrors: Arc<MirrorService>, _: KeysRequest| {
+        std::future::ready(Ok(NodeKeys::of(&mirrors.internal_client.guard)))
     });
-    gateway.remote().spawn(driver::run(mirrors.clone()));
+    gateway.remote().spawn(driver::run_mirrors(mirrors.clone()));
     gateway.attach(&mirrors);
 
     insight::add(gateway, mirrors);

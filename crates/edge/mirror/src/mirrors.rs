@@ -16,107 +16,113 @@ use crate::node_keys::NodeKeys;
 use crate::progress::Progress;
 use crate::source::Source;
 
-/// A part of the controller's work. Each has rounds of its own, so that many schemas hold up neither the offsets of groups nor a revoked
-/// ACL.
+/// A part of the controller's work. Each has its own loop, so that many schemas hold up neither the offsets of groups nor a revoked ACL.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Part {
+pub(crate) enum SyncTask {
     /// Topics, groups and the promotion.
-    Quick,
-    Rules,
+    TopicsAndGroups,
+    Acls,
     /// Settings and schemas.
-    Slow,
+    ConfigsAndSchemas,
 }
 
 /// What one part of the controller's work cannot follow.
 #[derive(Default)]
 pub(crate) struct Problems {
-    pub(crate) texts: Vec<String>,
-    /// Since when every round has had a problem.
+    pub(crate) messages: Vec<String>,
+    /// Since when every sync has had a problem.
     pub(crate) since_ms: Option<i64>,
 }
 
 /// A mirror, and a node of its source.
 type SourceNode = (String, i32);
 
-/// Notes that a fetch waits for its answer, until it is dropped.
+/// Records that a fetch waits for its response, until it is dropped.
 pub(crate) struct PendingFetch<'a> {
-    mirrors: &'a Mirrors,
+    mirrors: &'a MirrorService,
     key: SourceNode,
 }
 
 impl Drop for PendingFetch<'_> {
     fn drop(&mut self) {
-        self.mirrors.asked_ms.lock().remove(&self.key);
+        self.mirrors.fetch_sent_ms.lock().remove(&self.key);
     }
 }
 
-pub(crate) struct Mirrors {
-    pub(crate) remote: Arc<Remote>,
-    pub(crate) own: OwnClients,
+/// What the tasks and the requests of all mirrors share on one node.
+pub(crate) struct MirrorService {
+    pub(crate) internal_client: Arc<Remote>,
+    pub(crate) local_clients: OwnClients,
     pub(crate) accounts: Accounts,
-    plain: Env,
+    outbound_env: Env,
     /// The progress of the partitions that this node leads. The lock is held only for look-ups.
     pub(crate) progress: Mutex<HashMap<(TopicId, i32), Progress>>,
-    /// When each fetch was sent that has no answer yet.
-    asked_ms: Mutex<HashMap<SourceNode, i64>>,
+    /// When each fetch was sent that has no response yet.
+    fetch_sent_ms: Mutex<HashMap<SourceNode, i64>>,
     /// By mirror and part.
-    pub(crate) problems: Mutex<BTreeMap<(String, Part), Problems>>,
-    /// The newest answer of each node about its keys.
+    pub(crate) problems: Mutex<BTreeMap<(String, SyncTask), Problems>>,
+    /// The newest response of each node about its keys.
     pub(crate) node_keys: Mutex<BTreeMap<NodeId, NodeKeys>>,
 }
 
-impl Mirrors {
-    pub(crate) fn new(gateway: &Gateway, plain: Env) -> Mirrors {
-        Mirrors {
-            remote: gateway.remote().clone(),
-            own: gateway.own_clients(),
+impl MirrorService {
+    pub(crate) fn new(gateway: &Gateway, outbound_env: Env) -> MirrorService {
+        MirrorService {
+            internal_client: gateway.remote().clone(),
+            local_clients: gateway.own_clients(),
             accounts: gateway.accounts().clone(),
-            plain,
+            outbound_env,
             progress: Mutex::default(),
-            asked_ms: Mutex::default(),
+            fetch_sent_ms: Mutex::default(),
             problems: Mutex::default(),
             node_keys: Mutex::default(),
         }
     }
 
     pub(crate) fn node(&self) -> &Node {
-        self.remote.node()
+        self.internal_client.node()
     }
 
-    pub(crate) async fn connect(&self, source: &str) -> std::result::Result<Source, String> {
-        Source::connect(&self.plain, self.node().config().mirror_sources_dir.clone(), source).await
+    pub(crate) async fn connect_source(&self, source: &str) -> std::result::Result<Source, String> {
+        Source::connect(&self.outbound_env, self.node().config().mirror_sources_dir.clone(), source)
+            .await
     }
 
     pub(crate) fn begin_fetch(&self, name: &str, source_node: i32) -> PendingFetch<'_> {
         let key = (name.to_owned(), source_node);
-        self.asked_ms.lock().insert(key.clone(), self.remote.now_ms());
+        self.fetch_sent_ms.lock().insert(key.clone(), self.internal_client.now_ms());
         PendingFetch { mirrors: self, key }
     }
 
     /// The progress of a partition that this node leads. A source that hangs counts as failing, long before its fetch times out.
-    pub(crate) fn progress_of(&self, name: &str, topic: TopicId, partition: i32) -> Progress {
+    pub(crate) fn progress_of(
+        &self,
+        mirror_name: &str,
+        topic: TopicId,
+        partition: i32,
+    ) -> Progress {
         let mut progress =
             self.progress.lock().get(&(topic, partition)).cloned().unwrap_or_default();
 
-        let key = progress.source_node.map(|node| (name.to_owned(), node));
-        let asked_ms = key.and_then(|key| self.asked_ms.lock().get(&key).copied());
-        if let Some(asked_ms) = asked_ms.into_iter().chain(progress.checking_ms).min()
-            && let silent_ms @ SILENCE_MS.. = self.remote.now_ms() - asked_ms
+        let key = progress.source_node.map(|node| (mirror_name.to_owned(), node));
+        let sent_ms = key.and_then(|key| self.fetch_sent_ms.lock().get(&key).copied());
+        if let Some(sent_ms) = sent_ms.into_iter().chain(progress.checking_since_ms).min()
+            && let silent_ms @ SILENCE_MS.. = self.internal_client.now_ms() - sent_ms
         {
             progress.problem =
                 Some(format!("the source has not answered for {} s", silent_ms / 1_000));
-            progress.failing_ms.get_or_insert(asked_ms);
+            progress.failing_since_ms.get_or_insert(sent_ms);
         }
         progress
     }
 
     /// Submits a change of a mirror, and returns once this node has applied it.
-    pub(crate) async fn change(&self, name: &str, change: MirrorChange) -> Result<()> {
-        self.change_as(&Intent::Apply, name, change).await
+    pub(crate) async fn submit_change(&self, name: &str, change: MirrorChange) -> Result<()> {
+        self.submit_change_as(&Intent::Apply, name, change).await
     }
 
-    /// Like [`Mirrors::change`], for a user's request.
-    pub(crate) async fn change_as(
+    /// Like [`MirrorService::submit_change`], for a user's request.
+    pub(crate) async fn submit_change_as(
         &self,
         intent: &Intent,
         name: &str,
@@ -125,25 +131,27 @@ impl Mirrors {
         self.submit(intent.wrap(Operation::Mirror(Mirroring::Of(name.to_owned(), change)))).await
     }
 
-    /// Submits steps of partitions, and returns once this node has applied them. A step that comes too late is left out.
-    pub(crate) async fn take(&self, steps: Vec<(PartitionAtEpoch, Step)>) -> Result<()> {
+    /// Submits state changes of mirrored partitions to the controller, and returns once this node has applied them. One that comes too late is left out.
+    pub(crate) async fn submit_steps(&self, steps: Vec<(PartitionAtEpoch, Step)>) -> Result<()> {
         self.submit(Operation::Mirror(Mirroring::Steps(steps))).await
     }
 
-    /// Submits an operation to the controller, and waits for it. A refusal becomes [`Kind::Conflict`].
+    /// Submits an operation to the controller, and waits for it. A rejection becomes [`Kind::Conflict`].
     async fn submit(&self, operation: Operation) -> Result<()> {
-        self.node().note(operation).await?.map_err(|it| Kind::Conflict.because(it))
+        self.node().note(operation).await?.map_err(|rejection| Kind::Conflict.because(rejection))
     }
 
-    /// Replaces the problems of one part of the work, and logs the new ones.
-    pub(crate) fn note_problems(&self, name: &str, part: Part, now: Vec<String>) {
-        let mut all = self.problems.lock();
-        let known = all.entry((name.to_owned(), part)).or_default();
-        for problem in now.iter().filter(|it| !known.texts.contains(it)).take(10) {
+    /// Replaces the problems that one sync task reports for the mirror `name`, and logs up to ten new ones.
+    pub(crate) fn set_problems(&self, name: &str, task: SyncTask, messages: Vec<String>) {
+        let mut problems = self.problems.lock();
+        let previous = problems.entry((name.to_owned(), task)).or_default();
+        for problem in
+            messages.iter().filter(|problem| !previous.messages.contains(problem)).take(10)
+        {
             tracing::warn!(mirror = name, problem, "the mirror cannot follow its source");
         }
 
-        let since_ms = known.since_ms.unwrap_or_else(|| self.remote.now_ms());
-        *known = Problems { since_ms: (!now.is_empty()).then_some(since_ms), texts: now };
+        let since_ms = previous.since_ms.unwrap_or_else(|| self.internal_client.now_ms());
+        *previous = Problems { since_ms: (!messages.is_empty()).then_some(since_ms), messages };
     }
 }

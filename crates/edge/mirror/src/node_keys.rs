@@ -27,70 +27,76 @@ link::request!(KeysRequest, "mirrors.node_keys", Read, Background => gateway::Re
 
 impl NodeKeys {
     pub(crate) fn of(guard: &Guard) -> NodeKeys {
-        NodeKeys(guard.certificates().into_iter().map(|it| (it.key_id, it.subject)).collect())
+        NodeKeys(
+            guard
+                .certificates()
+                .into_iter()
+                .map(|certificate| (certificate.key_id, certificate.subject))
+                .collect(),
+        )
     }
 }
 
 /// What is known about the keys of all registered nodes.
 #[derive(Debug, Default)]
 pub(crate) struct KeysInUse {
-    /// The newest answer of each node that has ever answered.
-    answers: BTreeMap<NodeId, NodeKeys>,
+    /// The newest response of each node that has ever responded.
+    by_node: BTreeMap<NodeId, NodeKeys>,
     /// The fenced nodes.
-    down: BTreeSet<NodeId>,
-    /// A live node that has not answered this time.
-    silent: Option<NodeId>,
+    fenced_nodes: BTreeSet<NodeId>,
+    /// A live node that has not responded this time.
+    unresponsive_node: Option<NodeId>,
 }
 
 impl KeysInUse {
-    /// Asks all live nodes, and keeps their answers in `remembered`.
+    /// Asks all live nodes which certificate keys they use. `remembered` keeps their responses between calls, and stands in for the nodes that are down.
     #[env::boxed]
     pub(crate) async fn gather(
-        remote: &Remote,
+        client: &Remote,
         remembered: &Mutex<BTreeMap<NodeId, NodeKeys>>,
     ) -> KeysInUse {
-        let image = remote.node().image();
-        let own_id = remote.node().id;
+        let image = client.node().image();
+        let local_id = client.node().id;
         let mut keys = KeysInUse::default();
-        let mut asking = Vec::new();
+        let mut requests = Vec::new();
         for node in image.brokers() {
-            if node.fenced && node.id != own_id {
-                keys.down.insert(node.id);
+            if node.fenced && node.id != local_id {
+                keys.fenced_nodes.insert(node.id);
             } else {
-                asking.push(ask(remote, node.id));
+                requests.push(request_node_keys(client, node.id));
             }
         }
-        let replies = join_all(asking).await;
+        let replies = join_all(requests).await;
 
         let mut remembered = remembered.lock();
         remembered.retain(|node, _| image.broker(*node).is_some());
         for (node, reply) in replies {
-            if let Some(answer) = reply {
-                remembered.insert(node, answer);
+            if let Some(node_keys) = reply {
+                remembered.insert(node, node_keys);
             } else {
-                keys.silent = Some(node);
+                keys.unresponsive_node = Some(node);
             }
         }
-        keys.answers.clone_from(&remembered);
+        keys.by_node.clone_from(&remembered);
         keys
     }
 
-    /// A live node that has not answered. The quorum may depend on it, so no key is safe to revoke until it answers or is fenced.
-    pub(crate) fn silent_node(&self) -> Option<NodeId> {
-        self.silent
+    /// A live node that has not responded. The quorum may depend on it, so no key is safe to revoke until it responds or is fenced.
+    pub(crate) fn unresponsive_node(&self) -> Option<NodeId> {
+        self.unresponsive_node
     }
 
-    /// Returns the reason to postpone a revocation: a node uses the key, or may use it. `subject` is empty if it is unknown.
-    pub(crate) fn objection(&self, key_id: &str, subject: &str) -> Option<String> {
-        if let Some((node, _)) = self.answers.iter().find(|(_, keys)| keys.0.contains_key(key_id)) {
+    /// Returns the reason to postpone revoking a certificate key: a node uses the key, or a node that is down may use it. `subject` is the certificate's, and empty if it is unknown.
+    pub(crate) fn reason_to_postpone(&self, key_id: &str, subject: &str) -> Option<String> {
+        if let Some((node, _)) = self.by_node.iter().find(|(_, keys)| keys.0.contains_key(key_id)) {
             return Some(format!("node {node} uses it; give that node a new key and certificate"));
         }
 
-        let mut node_subjects = self.answers.values().flat_map(|keys| keys.0.values());
+        let mut node_subjects = self.by_node.values().flat_map(|keys| keys.0.values());
         let node = if subject.is_empty() {
-            self.down.iter().find(|node| !self.answers.contains_key(*node))?
-        } else if node_subjects.any(|it| it == subject) {
-            self.down.first()?
+            self.fenced_nodes.iter().find(|node| !self.by_node.contains_key(*node))?
+        } else if node_subjects.any(|node_subject| node_subject == subject) {
+            self.fenced_nodes.first()?
         } else {
             return None;
         };
@@ -100,8 +106,8 @@ impl KeysInUse {
     }
 }
 
-async fn ask(remote: &Remote, node: NodeId) -> (NodeId, Option<NodeKeys>) {
-    (node, remote.router.at_node(node, &KeysRequest, KEYS_WAIT).await.ok())
+async fn request_node_keys(client: &Remote, node: NodeId) -> (NodeId, Option<NodeKeys>) {
+    (node, client.router.at_node(node, &KeysRequest, KEYS_WAIT).await.ok())
 }
 
 #[cfg(test)]
@@ -114,31 +120,31 @@ mod tests {
     fn with_down(down: &[i32]) -> KeysInUse {
         let answer = |id: &str| NodeKeys(BTreeMap::from([(id.to_owned(), WILDCARD.to_owned())]));
         KeysInUse {
-            answers: BTreeMap::from([(NodeId(1), answer("new")), (NodeId(2), answer("old"))]),
-            down: down.iter().copied().map(NodeId).collect(),
-            silent: None,
+            by_node: BTreeMap::from([(NodeId(1), answer("new")), (NodeId(2), answer("old"))]),
+            fenced_nodes: down.iter().copied().map(NodeId).collect(),
+            unresponsive_node: None,
         }
     }
 
     #[test]
     fn the_key_of_any_node_waits_even_if_that_node_is_down() {
         for keys in [with_down(&[]), with_down(&[2])] {
-            assert!(keys.objection("old", "").unwrap().starts_with("node 2 uses it"));
+            assert!(keys.reason_to_postpone("old", "").unwrap().starts_with("node 2 uses it"));
         }
-        assert_eq!(with_down(&[]).objection("older", WILDCARD), None);
+        assert_eq!(with_down(&[]).reason_to_postpone("older", WILDCARD), None);
     }
 
     #[test]
     fn a_node_that_is_down_postpones_only_keys_that_may_be_its_own() {
         let never_answered = with_down(&[3]);
-        assert_eq!(never_answered.objection("other", "CN=app"), None);
+        assert_eq!(never_answered.reason_to_postpone("other", "CN=app"), None);
         for subject in [WILDCARD, ""] {
-            let reason = never_answered.objection("other", subject).unwrap();
+            let reason = never_answered.reason_to_postpone("other", subject).unwrap();
             assert!(reason.starts_with("node 3 is down"), "{reason}");
         }
 
         let has_answered = with_down(&[2]);
-        assert_eq!(has_answered.objection("other", ""), None);
-        assert!(has_answered.objection("other", WILDCARD).is_some());
+        assert_eq!(has_answered.reason_to_postpone("other", ""), None);
+        assert!(has_answered.reason_to_postpone("other", WILDCARD).is_some());
     }
 }

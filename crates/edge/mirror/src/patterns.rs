@@ -12,12 +12,12 @@ pub fn matches(patterns: &[String], name: &str) -> bool {
 
 /// Whether a mirror copies a topic. The names of a broker's own topics begin with two underscores.
 #[must_use]
-pub(crate) fn has_topic(choice: &Choice, name: &str) -> bool {
+pub(crate) fn selects_topic(choice: &Choice, name: &str) -> bool {
     !name.starts_with("__") && matches(&choice.topics, name) && !matches(&choice.excluded, name)
 }
 
 /// Whether a mirror copies every topic whose name begins with `prefix`. In doubt, it does not.
-pub(crate) fn has_all_with_prefix(choice: &Choice, prefix: &str) -> bool {
+pub(crate) fn selects_all_with_prefix(choice: &Choice, prefix: &str) -> bool {
     let includes_all =
         |pattern: &String| pattern.ends_with('*') && matches(std::slice::from_ref(pattern), prefix);
     let may_exclude_some = |pattern: &String| {
@@ -33,38 +33,40 @@ pub(crate) fn has_all_with_prefix(choice: &Choice, prefix: &str) -> bool {
 }
 
 /// The patterns that match none of these names. A bare `*` is never among them.
-pub(crate) fn unmatched<'a>(patterns: &'a [String], names: &[&str]) -> Vec<&'a String> {
+pub(crate) fn unmatched_patterns<'a>(patterns: &'a [String], names: &[&str]) -> Vec<&'a String> {
     let is_used = |pattern: &String| {
         matches!(pattern.as_str(), "*" | ".*")
-            || names.iter().any(|it| matches(std::slice::from_ref(pattern), it))
+            || names.iter().any(|name| matches(std::slice::from_ref(pattern), name))
     };
-    patterns.iter().filter(|it| !is_used(it)).collect()
+    patterns.iter().filter(|pattern| !is_used(pattern)).collect()
 }
 
 /// Whether a mirror copies the offsets of a group.
-pub(crate) fn has_group(choice: &Choice, name: &str) -> bool {
+pub(crate) fn selects_group(choice: &Choice, name: &str) -> bool {
     matches(&choice.groups, name) && !matches(&choice.excluded_groups, name)
 }
 
-/// Validates the patterns and the rate of a mirror. Refuses patterns that would silently match nothing.
-pub(crate) fn check(choice: &Choice) -> Result<(), String> {
-    let is_of_topic = |it: char| it.is_ascii_alphanumeric() || "._-*".contains(it);
-    let is_of_group = |it: char| !it.is_control() && !"\\^$|()[]+?".contains(it);
+/// Validates the topic and group patterns and the rate limit of a mirror. Rejects patterns that would silently match nothing.
+pub(crate) fn validate_selection(choice: &Choice) -> Result<(), String> {
+    let is_topic_char = |c: char| c.is_ascii_alphanumeric() || "._-*".contains(c);
+    let is_group_char = |c: char| !c.is_control() && !"\\^$|()[]+?".contains(c);
     let kinds: [(_, &dyn Fn(char) -> bool); 4] = [
-        (&choice.topics, &is_of_topic),
-        (&choice.excluded, &is_of_topic),
-        (&choice.groups, &is_of_group),
-        (&choice.excluded_groups, &is_of_group),
+        (&choice.topics, &is_topic_char),
+        (&choice.excluded, &is_topic_char),
+        (&choice.groups, &is_group_char),
+        (&choice.excluded_groups, &is_group_char),
     ];
 
     for (patterns, is_allowed) in kinds {
         if patterns.len() > PATTERNS_MAX {
             return Err(format!("A mirror has at most {PATTERNS_MAX} patterns of a kind."));
         }
-        let is_wrong = |it: &&String| {
-            it.is_empty() || it.len() > PATTERN_BYTES_MAX || !it.chars().all(is_allowed)
+        let is_invalid = |pattern: &&String| {
+            pattern.is_empty()
+                || pattern.len() > PATTERN_BYTES_MAX
+                || !pattern.chars().all(is_allowed)
         };
-        if let Some(wrong) = patterns.iter().find(is_wrong) {
+        if let Some(wrong) = patterns.iter().find(is_invalid) {
             return Err(format!(
                 "'{wrong:.60}' is no pattern. Give names, separated by commas, in which * stands for any text."
             ));
@@ -103,7 +105,10 @@ mod tests {
     fn other_expressions_are_refused() {
         for pattern in ["", "^orders$", "a|b", "orders\\..*", "a+"] {
             let topics = vec![pattern.to_owned()];
-            assert!(check(&Choice { topics, ..Choice::default() }).is_err(), "{pattern}");
+            assert!(
+                validate_selection(&Choice { topics, ..Choice::default() }).is_err(),
+                "{pattern}"
+            );
         }
     }
 }

@@ -4,12 +4,12 @@ use metadata::mirrors::Choice;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::returning::Claim;
+use crate::copy_back::Claim;
 
-/// A request about the mirror with a name. All changes answer with its [`Status`], unless they say otherwise.
+/// A request about the mirror with a name. All changes respond with its [`Status`], unless they say otherwise.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum MirrorRequest {
-    /// Answers with a list that has the status of one mirror, or of all.
+    /// Responds with a list that has the status of one mirror, or of all.
     Status(Option<String>),
     /// Creates a mirror, given its name, the name of its source, and what it copies.
     Create(String, String, Choice),
@@ -21,22 +21,22 @@ pub enum MirrorRequest {
     Resume(String, bool),
     /// Begins the promotion. With `true`, it needs no source.
     Promote(String, bool),
-    /// Deletes the mirror. Answers with nothing.
+    /// Deletes the mirror. Responds with nothing.
     Delete(String),
     /// Makes this cluster a mirror of the one that has promoted its topics, which this source names. With `false`, it changes nothing.
-    /// Answers with each topic and partition, and the offset from which on its records are quarantined.
+    /// Responds with each topic and partition, and the offset from which on its records are quarantined.
     Reverse(String, String, bool),
-    /// Answers with what the former source with this cluster id needs for a `Reverse`.
+    /// Responds with what the former source with this cluster id needs for a `Reverse`.
     Promoted(String),
     /// The topics that belong to queues, which a mirror leaves out.
     QueueTopics,
     /// The name of the mirror that keeps this topic read-only, if one does.
     Of(String),
-    /// Answers with each [`Check`](crate::Check) that a person should read before a promotion.
+    /// Responds with each [`Check`](crate::Check) that a person should read before a promotion.
     Checklist(String),
-    /// Answers with the [`Promotion`] of a promoted mirror.
+    /// Responds with the [`Promotion`] of a promoted mirror.
     Promotion(String),
-    /// Answers whether the run of `copy-back` has the lease.
+    /// Responds whether the run of `copy-back` has the lease.
     Claim(Claim),
 }
 

@@ -10,7 +10,7 @@ use metadata::mirrors::Stage;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::admin::MirrorAdmin;
+use crate::admin::{Gaps, MirrorAdmin};
 use crate::status::{PartitionStatus, Status};
 
 /// The routes.
@@ -68,6 +68,6 @@ async fn pause(call: Call, (): ()) -> Result<()> {
 }
 
 async fn resume(call: Call, (): ()) -> Result<()> {
-    MirrorAdmin::new(call.agent.clone()).resume(call.name("mirror"), false).await?;
+    MirrorAdmin::new(call.agent.clone()).resume(call.name("mirror"), Gaps::Stop).await?;
     Ok(())
 }

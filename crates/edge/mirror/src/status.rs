@@ -12,13 +12,13 @@ use insight::{Inspect, Inspector, Need, Reader};
 use metadata::mirrors::{Choice, Mirror, MirroredPartition, Phase, Stage};
 use serde::{Deserialize, Serialize};
 
+use crate::copy_flags::CopyFlags;
 use crate::following::settings;
-use crate::marks::Marks;
-use crate::mirrors::Mirrors;
+use crate::mirrors::MirrorService;
 use crate::progress::Progress;
 
 /// A node that answers later is left out.
-const REPORT_WITHIN: Duration = Duration::from_secs(3);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Health names a mirror whose attempts have failed for so long. An election at the source ends sooner.
 const STALLED_MS: i64 = 15_000;
 
@@ -83,102 +83,112 @@ struct LeaderReport {
 
 link::request!(ReportRequest, "mirrors.report", Read, Background => gateway::Result<NodeReport>);
 
-/// Answers a [`ReportRequest`]: the progress of the mirror's partitions that this node leads, and the problems that this node has seen.
-pub(crate) async fn report(
-    mirrors: Arc<Mirrors>,
+/// Handles a [`ReportRequest`] from another node: the progress of the mirror's partitions that this node leads, and the problems that this node has seen.
+pub(crate) async fn handle_report_request(
+    mirrors: Arc<MirrorService>,
     ReportRequest(name): ReportRequest,
 ) -> Result<NodeReport> {
     let image = mirrors.node().image();
-    let mut reported = NodeReport::default();
+    let mut node_report = NodeReport::default();
     for topic in image.topics_of_mirror(&name) {
-        reported
-            .partitions
-            .extend(mirrors.led(topic).into_iter().map(|(number, it)| ((topic.id, number), it)));
+        node_report.partitions.extend(
+            mirrors
+                .leader_reports(topic)
+                .into_iter()
+                .map(|(index, report)| ((topic.id, index), report)),
+        );
     }
 
     let problems = mirrors.problems.lock();
-    reported.problems.extend(
-        problems.iter().filter(|it| it.0.0 == name).flat_map(|it| it.1.texts.iter().cloned()),
-    );
-    Ok(reported)
+    let of_mirror = problems.iter().filter(|((mirror, _), _)| *mirror == name);
+    node_report
+        .problems
+        .extend(of_mirror.flat_map(|(_, problems)| problems.messages.iter().cloned()));
+    Ok(node_report)
 }
 
-impl Mirrors {
+impl MirrorService {
     /// Whether a failure that began at `since_ms` has lasted long enough for the health check to report it.
     fn has_lasted(&self, since_ms: Option<i64>) -> bool {
-        since_ms.is_some_and(|since_ms| self.remote.now_ms() - since_ms >= STALLED_MS)
+        since_ms.is_some_and(|since_ms| self.internal_client.now_ms() - since_ms >= STALLED_MS)
     }
 
-    /// The read-only partitions of a topic that this node leads.
-    fn led(&self, topic: &TopicImage) -> Vec<(i32, LeaderReport)> {
-        let Ok(here) = self.remote.replicas.topic(TopicRef::Id(topic.id)) else {
+    /// The index and the progress of each partition of a topic that this node leads and mirrors.
+    fn leader_reports(&self, topic: &TopicImage) -> Vec<(i32, LeaderReport)> {
+        let Ok(local_topic) = self.internal_client.replicas.topic(TopicRef::Id(topic.id)) else {
             return Vec::new();
         };
 
-        let name = topic.mirror.as_ref().map_or("", |it| &it.mirror);
-        let led = here.partitions().into_iter().filter(|it| it.is_mirror()).map(|it| {
-            let number = it.id().index;
-            let end = it.high_watermark();
-            let mut progress = self.progress_of(name, topic.id, number);
-            progress.has_open_transaction |= it.last_stable() < end;
-            (number, LeaderReport { end: end.0, progress })
-        });
-        led.collect()
+        let name = topic.mirror.as_ref().map_or("", |mirrored| &mirrored.mirror);
+        let reports =
+            local_topic.partitions().into_iter().filter(|replica| replica.is_mirror()).map(
+                |replica| {
+                    let index = replica.id().index;
+                    let end = replica.high_watermark();
+                    let mut progress = self.progress_of(name, topic.id, index);
+                    progress.has_open_transaction |= replica.last_stable() < end;
+                    (index, LeaderReport { end: end.0, progress })
+                },
+            );
+        reports.collect()
     }
 
-    /// The partitions whose leaders know that the source has the copied records.
-    pub(crate) async fn compared(&self, image: &Image, name: &str) -> HashSet<(TopicId, i32)> {
-        self.reports(image, name)
-            .await
-            .0
-            .into_iter()
-            .filter(|it| it.1.progress.is_compared)
-            .map(|it| it.0)
-            .collect()
+    /// The partitions of a mirror whose leaders have verified that the local log matches the source's.
+    pub(crate) async fn verified_partitions(
+        &self,
+        image: &Image,
+        name: &str,
+    ) -> HashSet<(TopicId, i32)> {
+        let (by_partition, _) = self.collect_reports(image, name).await;
+        let verified = by_partition.into_iter().filter(|(_, report)| report.progress.is_verified);
+        verified.map(|(partition, _)| partition).collect()
     }
 
-    /// Asks all nodes for their partitions and their problems.
+    /// Asks all live nodes about the mirror `name`. Returns the leaders' reports by partition, and the distinct problems. Nodes that do not respond are left out.
     #[env::boxed]
-    async fn reports(
+    async fn collect_reports(
         &self,
         image: &Image,
         name: &str,
     ) -> (HashMap<(TopicId, i32), LeaderReport>, Vec<String>) {
         let request = ReportRequest(name.to_owned());
-        let asking = image
+        let requests = image
             .brokers()
-            .filter(|it| !it.fenced)
-            .map(|it| self.remote.router.at_node(it.id, &request, REPORT_WITHIN));
-        let mut led = HashMap::new();
+            .filter(|broker| !broker.fenced)
+            .map(|broker| self.internal_client.router.at_node(broker.id, &request, REPORT_TIMEOUT));
+        let mut by_partition = HashMap::new();
         let mut problems = Vec::new();
-        for reported in join_all(Vec::from_iter(asking)).await.into_iter().flatten() {
-            led.extend(reported.partitions);
-            problems.extend(reported.problems);
+        for report in join_all(Vec::from_iter(requests)).await.into_iter().flatten() {
+            by_partition.extend(report.partitions);
+            problems.extend(report.problems);
         }
 
         problems.sort_unstable();
         problems.dedup();
-        (led, problems)
+        (by_partition, problems)
     }
 
     /// Builds the status of a mirror from the metadata and the reports of all nodes. `None` if there is no such mirror.
     pub(crate) async fn status(&self, image: &Image, name: &str) -> Option<Status> {
         let mirror = image.mirror(name)?;
-        let (mut led, mut problems) = self.reports(image, name).await;
+        let (mut leader_reports, mut problems) = self.collect_reports(image, name).await;
         problems.extend(restore_advice(mirror));
         if mirror.stage == Stage::Copying {
-            problems
-                .extend(image.topics_of_mirror(name).flat_map(|topic| settings::waiting(topic)));
+            problems.extend(
+                image
+                    .topics_of_mirror(name)
+                    .flat_map(|topic| settings::describe_waiting_changes(topic)),
+            );
             problems.sort_unstable();
             problems.dedup();
         }
 
-        let now_ms = self.remote.now_ms();
+        let now_ms = self.internal_client.now_ms();
         let mut partitions = Vec::new();
         for topic in image.topics_of_mirror(name) {
-            partitions.extend(topic.mirrored().map(|(at, known)| {
-                let led = led.remove(&(at.topic, at.partition));
-                describe(&topic.name, at.partition, mirror.stage, known, led, now_ms)
+            partitions.extend(topic.mirrored().map(|(id, state)| {
+                let report = leader_reports.remove(&(id.topic, id.partition));
+                partition_status(&topic.name, id.partition, mirror.stage, state, report, now_ms)
             }));
         }
         let source = mirror.source.clone();
@@ -204,16 +214,16 @@ pub(crate) fn restore_advice(mirror: &Mirror) -> Option<String> {
     })
 }
 
-/// Builds the status of one partition from its metadata and its leader's report, which is `None` if the leader did not answer.
-fn describe(
+/// Builds the status of one mirrored partition from its metadata and its leader's `report`, which is `None` if the leader did not respond.
+fn partition_status(
     topic: &str,
     partition: i32,
     stage: Stage,
-    known: &MirroredPartition,
-    led: Option<LeaderReport>,
+    mirrored: &MirroredPartition,
+    report: Option<LeaderReport>,
     now_ms: i64,
 ) -> PartitionStatus {
-    let (end, progress) = match led {
+    let (end, progress) = match report {
         Some(LeaderReport { end, progress }) => (Some(end), progress),
         None => (
             None,
@@ -228,16 +238,18 @@ fn describe(
         partition,
         state: state.to_owned(),
         end,
-        // Without answers, the source may have more.
+        // Without responses from the source, a lag of zero may be out of date.
         lag: end
-            .and_then(|it| progress.lag(it))
-            .filter(|it| *it > 0 || ["copying", "sealed"].contains(&state)),
-        lag_seconds: progress.complete_until().map(|it| now_ms.saturating_sub(it).max(0) / 1_000),
+            .and_then(|end| progress.lag(end))
+            .filter(|lag| *lag > 0 || ["copying", "sealed"].contains(&state)),
+        lag_seconds: progress
+            .complete_until()
+            .map(|complete_ms| now_ms.saturating_sub(complete_ms).max(0) / 1_000),
         open_transaction: progress.has_open_transaction,
-        may_lack_deletions: Marks::of(known).is_unchecked,
+        may_lack_deletions: CopyFlags::decode(mirrored).needs_deletion_check,
         reason,
     };
-    match &known.phase {
+    match &mirrored.phase {
         Phase::Open(seal) => {
             let end = Some(seal.end);
             let lag = Some(seal.source_end.saturating_sub(seal.end));
@@ -254,17 +266,21 @@ fn describe(
 }
 
 /// A mirror is a reader of its source. Its one consumer is this cluster.
-impl Inspect for Mirrors {
+impl Inspect for MirrorService {
+    /// The mirrors that are not paused and have a partition on this node whose copying has been failing for `STALLED_MS`.
     fn stalled(&self) -> Vec<String> {
         let image = self.node().image();
         let is_stalled = |name: &str| {
-            image.mirrored(name).any(|(led, it)| {
-                matches!(it.phase, Phase::Copying | Phase::Skipping)
-                    && self.has_lasted(self.progress_of(name, led.topic, led.partition).failing_ms)
+            image.mirrored(name).any(|(id, state)| {
+                matches!(state.phase, Phase::Copying | Phase::Skipping)
+                    && self
+                        .has_lasted(self.progress_of(name, id.topic, id.partition).failing_since_ms)
             })
         };
-        let stalled = image.mirrors().filter(|it| it.1.stage != Stage::Paused && is_stalled(it.0));
-        stalled.map(|it| it.0.to_owned()).collect()
+        let stalled = image
+            .mirrors()
+            .filter(|(name, mirror)| mirror.stage != Stage::Paused && is_stalled(name));
+        stalled.map(|(name, _)| name.to_owned()).collect()
     }
 
     fn incomplete(&self) -> Vec<String> {
@@ -273,13 +289,13 @@ impl Inspect for Mirrors {
         lasting.map(|((name, _), _)| name.clone()).collect()
     }
 
-    /// Reports each mirrored partition that this node leads as a reader, whose backlog is the lag behind the source.
+    /// Reports each mirrored partition that this node leads as a consumer for monitoring, whose backlog is the lag behind the source.
     fn readers<'a>(&'a self, _: &'a Inspector, _: bool) -> BoxFuture<'a, Vec<Reader>> {
         let image = self.node().image();
         let mut readers = Vec::new();
         for (name, mirror) in image.mirrors() {
             for topic in image.topics_of_mirror(name) {
-                readers.extend(self.led(topic).into_iter().map(
+                readers.extend(self.leader_reports(topic).into_iter().map(
                     |(_, LeaderReport { end, progress })| {
                         let mut reader =
                             Reader::new("mirror", name, Some(&topic.name), Need::Cluster);
@@ -287,7 +303,7 @@ impl Inspect for Mirrors {
                             && mirror.stage != Stage::Paused
                             && progress.lag(end) == Some(0);
                         reader.backlog.waiting =
-                            progress.lag(end).filter(|it| *it > 0 || is_current);
+                            progress.lag(end).filter(|lag| *lag > 0 || is_current);
                         reader.backlog.oldest =
                             if is_current { None } else { progress.complete_until() };
                         reader.backlog.consumers = Some((mirror.stage != Stage::Paused).into());

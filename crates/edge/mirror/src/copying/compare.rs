@@ -11,239 +11,285 @@ use metadata::mirrors::Step;
 use records::{BatchHeader, Offset};
 use wire::ErrorCode;
 
-use super::lane::{Lane, Route};
-use super::link::{self, Link, refused};
-use crate::planted::is_off;
+use super::source_clients::{self, SourceClients, describe_source_error};
+use super::worker::{FetchCursor, PartitionWorker};
+use crate::planted::is_disabled_for_test;
 
-/// Why a lane cannot fetch from its source yet.
-pub(super) enum Obstacle {
+/// Why a partition cannot fetch from its source yet.
+pub(super) enum FetchBlocker {
     /// A failure that may end by itself.
     Temporary(String),
     /// The copy does not match the source's log.
     Mismatch(String),
     /// The metadata has to change first.
-    Step(Step),
+    NeedsStep(Step),
 }
 
-impl From<ClientError> for Obstacle {
-    fn from(error: ClientError) -> Obstacle {
+impl From<ClientError> for FetchBlocker {
+    fn from(error: ClientError) -> FetchBlocker {
         match error {
             ClientError::UnknownTopic { .. } => {
-                Obstacle::Mismatch("the source has deleted the topic".to_owned())
+                FetchBlocker::Mismatch("the source has deleted the topic".to_owned())
             }
-            _ => Obstacle::Temporary(error.to_string()),
+            _ => FetchBlocker::Temporary(error.to_string()),
         }
     }
 }
 
 /// The ends of a log, and its last batch.
-pub(super) struct Tail {
+pub(super) struct LocalLog {
     pub(super) start: Offset,
     pub(super) end: Offset,
-    pub(super) last: Option<BatchHeader>,
+    pub(super) last_batch: Option<BatchHeader>,
     /// Where the oldest open transaction begins, or else the end.
-    pub(super) stable: Offset,
+    pub(super) last_stable: Offset,
 }
 
-impl Tail {
-    /// Reads the bounds of the lane's local log, and the header of its last batch. An empty log at rest is not opened.
-    pub(super) async fn of(lane: &Lane) -> Result<Tail, String> {
+impl LocalLog {
+    /// Reads the bounds of the worker's local log and the header of its last batch, on a thread that may block. An empty log that is closed for being idle is not opened.
+    pub(super) async fn read(worker: &PartitionWorker) -> Result<LocalLog, String> {
         let read = |partition: Arc<Partition>| {
-            if let Some((start, end)) =
-                partition.at_rest().filter(|it| it.0 == it.1 && partition.own_end() == it.1)
+            if let Some((start, end)) = partition.at_rest()
+                && start == end
+                && partition.own_end() == end
             {
-                return Ok(Tail { start, end, last: None, stable: end });
+                return Ok(LocalLog { start, end, last_batch: None, last_stable: end });
             }
 
             let log = partition.log()?;
             let start = log.log_start();
             let end = log.log_end();
-            let last = if start < end {
+            let last_batch = if start < end {
                 let at_least_one = true;
                 Some(BatchHeader::parse(&log.read(end - 1, end, 0, at_least_one)?.load()?)?)
             } else {
                 None
             };
-            Ok::<_, Box<dyn std::error::Error + Send + Sync>>(Tail {
+            Ok::<_, Box<dyn std::error::Error + Send + Sync>>(LocalLog {
                 start: partition.log_start(),
                 end,
-                last,
-                stable: log.last_stable(end),
+                last_batch,
+                last_stable: log.last_stable(end),
             })
         };
-        let partition = lane.partition.clone();
-        let tail = lane.mirrors.remote.replicas.cold_reads.run(move || read(partition)).await;
-        tail.map_err(|it| it.to_string())?.map_err(|it| format!("the copy cannot be read: {it}"))
+        let partition = worker.partition.clone();
+        let result =
+            worker.mirrors.internal_client.replicas.cold_reads.run(move || read(partition)).await;
+        result
+            .map_err(|error| error.to_string())?
+            .map_err(|error| format!("the copy cannot be read: {error}"))
     }
 }
 
-fn diverged(end: Offset) -> Obstacle {
-    Obstacle::Mismatch(format!(
+fn diverged_before(end: Offset) -> FetchBlocker {
+    FetchBlocker::Mismatch(format!(
         "the source has lost or replaced records before offset {end}, as after an unclean election or a restore"
     ))
 }
 
-/// Finds the source's leader of the lane's partition, and checks that the copy is a prefix of its log. Returns where to fetch next.
+/// Finds the source's leader of a mirrored partition, and checks that the local log is a prefix of the leader's. Returns where to fetch next.
 ///
-/// If the source has deleted offsets that the copy lacks, decides whether to skip them, to begin anew, or to stop.
+/// If the source has deleted offsets that were not copied yet, decides whether to skip them, to restart the local log at the source's start, or to stop.
 #[env::boxed]
-pub(super) async fn route(
-    lane: &mut Lane,
-    link: &Link,
+pub(super) async fn verify_against_source(
+    worker: &mut PartitionWorker,
+    clients: &SourceClients,
     cluster_id: &str,
-) -> Result<Route, Obstacle> {
-    let cluster = &link.source.cluster;
-    let id = lane.partition.id().clone();
-    let (mirrored, known) =
-        lane.known.clone().ok_or(Obstacle::Temporary("the leader has changed".to_owned()))?;
-    let Tail { start, end, last, stable } = Tail::of(lane).await.map_err(Obstacle::Temporary)?;
-    lane.progress.newest_ms = last.map(|it| it.max_timestamp.0).filter(|it| *it > 0);
+) -> Result<FetchCursor, FetchBlocker> {
+    let cluster = &clients.source.cluster;
+    let id = worker.partition.id().clone();
+    let (mirrored_topic, state) = worker
+        .metadata
+        .clone()
+        .ok_or(FetchBlocker::Temporary("the leader has changed".to_owned()))?;
+    let LocalLog { start, end, last_batch, last_stable } =
+        LocalLog::read(worker).await.map_err(FetchBlocker::Temporary)?;
+    worker.progress.last_batch_ms =
+        last_batch.map(|header| header.max_timestamp.0).filter(|ms| *ms > 0);
 
     let topic = cluster.topic(&id.topic).await;
-    link.source.expect(cluster_id).map_err(Obstacle::Temporary)?;
+    clients.source.ensure_cluster_id(cluster_id).map_err(FetchBlocker::Temporary)?;
     let topic = topic?;
-    let theirs = topic.partition(id.index).filter(|_| mirrored.is_of(topic.id.unwrap_or_default()));
-    let theirs = theirs.ok_or(Obstacle::Mismatch(
+    let source_partition =
+        topic.partition(id.index).filter(|_| mirrored_topic.is_of(topic.id.unwrap_or_default()));
+    let source_partition = source_partition.ok_or(FetchBlocker::Mismatch(
         "the source has deleted the topic, and created another with its name".to_owned(),
     ))?;
-    let node = theirs.leader.ok_or(Obstacle::Temporary("the source has no leader".to_owned()))?;
-    let epoch = theirs
+    let node = source_partition
+        .leader
+        .ok_or(FetchBlocker::Temporary("the source has no leader".to_owned()))?;
+    let epoch = source_partition
         .leader_epoch
-        .ok_or(Obstacle::Temporary("the source tells no leader epoch".to_owned()))?;
+        .ok_or(FetchBlocker::Temporary("the source tells no leader epoch".to_owned()))?;
 
-    if epoch >= lane.epoch && !is_off("epochs") {
-        return Err(Obstacle::Step(Step::Pass(epoch.0)));
+    // Copied batches keep the source's leader epochs, so the local epoch has to be raised above them first.
+    if epoch >= worker.leader_epoch && !is_disabled_for_test("epochs") {
+        return Err(FetchBlocker::NeedsStep(Step::Pass(epoch.0)));
     }
 
     // Connect before the comparison, so that a restart of the source after the comparison ends this connection.
-    let connection = link.fetching.node(node).await?;
-    let newest_ms = newest_gone(lane, end).filter(|_| last.is_none() && end.0 > known.start);
-    let at = if last.is_some() || newest_ms.is_some() { end - 1 } else { end };
-    let probing =
-        link::fetch(&cluster.node(node).await?, &[(lane, epoch, at)], 1, Duration::ZERO).await;
-    let answer = probing.map_err(Obstacle::Temporary)?.0.pop().flatten();
-    let answer =
-        answer.ok_or(Obstacle::Temporary("the source leaves the partition out".to_owned()))?;
+    let connection = clients.fetch_client.node(node).await?;
+    let removed_max_timestamp = max_timestamp_of_removed(worker, end)
+        .filter(|_| last_batch.is_none() && end.0 > state.start);
+    // Fetch the last copied offset if there is something to compare it with.
+    let probe_offset =
+        if last_batch.is_some() || removed_max_timestamp.is_some() { end - 1 } else { end };
+    let probe = source_clients::send_fetch(
+        &cluster.node(node).await?,
+        &[(worker, epoch, probe_offset)],
+        1,
+        Duration::ZERO,
+    )
+    .await;
+    let response = probe.map_err(FetchBlocker::Temporary)?.0.pop().flatten();
+    let response = response
+        .ok_or(FetchBlocker::Temporary("the source leaves the partition out".to_owned()))?;
 
-    let mut next = end;
-    match ErrorCode::from_wire(answer.error_code) {
+    let mut next_offset = end;
+    match ErrorCode::from_wire(response.error_code) {
         ErrorCode::OffsetOutOfRange => {
-            let wanted = [(TopicPartition::new(id.topic.clone(), id.index), OffsetSpec::Earliest)];
+            let query = [(TopicPartition::new(id.topic.clone(), id.index), OffsetSpec::Earliest)];
             let listed =
-                Admin::new(cluster).list_offsets(Isolation::ReadUncommitted, &wanted).await?;
-            next = listed
+                Admin::new(cluster).list_offsets(Isolation::ReadUncommitted, &query).await?;
+            next_offset = listed
                 .first()
-                .and_then(|it| it.offset)
-                .filter(|it| *it > at)
-                .ok_or_else(|| diverged(end))?;
+                .and_then(|entry| entry.offset)
+                .filter(|earliest| *earliest > probe_offset)
+                .ok_or_else(|| diverged_before(end))?;
         }
-        ErrorCode::None if newest_ms.is_some() => {
-            let bytes = answer.records.and_then(|it| it.to_bytes()).unwrap_or_default();
-            let is_later =
-                |it: BatchHeader| it.base_offset < end && Some(it.max_timestamp.0) > newest_ms;
-            if answer.high_watermark < end.0 {
-                return Err(diverged(end));
+        ErrorCode::None if removed_max_timestamp.is_some() => {
+            let bytes = response.records.and_then(|records| records.to_bytes()).unwrap_or_default();
+            let is_later = |header: BatchHeader| {
+                header.base_offset < end && Some(header.max_timestamp.0) > removed_max_timestamp
+            };
+            if response.high_watermark < end.0 {
+                return Err(diverged_before(end));
             }
 
             if BatchHeader::parse(&bytes).is_ok_and(is_later) {
-                return Err(Obstacle::Mismatch(format!(
+                return Err(FetchBlocker::Mismatch(format!(
                     "the source's record before offset {end} is newer than the one that was deleted here, as after a restore; if you have only raised the retention, resume with --skip-missing"
                 )));
             }
         }
         ErrorCode::None => {
-            if let Some(ours) = last
-                && !is_off("comparison")
+            if let Some(local_batch) = last_batch
+                && !is_disabled_for_test("comparison")
             {
-                let is_short =
-                    match cluster.end_of_epoch(&id.topic, id.index, ours.leader_epoch).await? {
-                        Some(theirs) => theirs < end,
-                        None => ours.leader_epoch > epoch,
-                    };
-                let bytes = answer.records.and_then(|it| it.to_bytes()).unwrap_or_default();
+                let source_is_shorter = match cluster
+                    .end_of_epoch(&id.topic, id.index, local_batch.leader_epoch)
+                    .await?
+                {
+                    Some(epoch_end) => epoch_end < end,
+                    None => local_batch.leader_epoch > epoch,
+                };
+                let bytes =
+                    response.records.and_then(|records| records.to_bytes()).unwrap_or_default();
                 match BatchHeader::parse(&bytes) {
-                    _ if is_short => return Err(diverged(end)),
-                    Ok(theirs) if !follows(&ours, &theirs) => {
-                        return Err(diverged(end));
+                    _ if source_is_shorter => return Err(diverged_before(end)),
+                    Ok(source_batch) if !batches_match(&local_batch, &source_batch) => {
+                        return Err(diverged_before(end));
                     }
                     Ok(_) => {}
                     Err(_) => {
-                        return Err(Obstacle::Temporary(format!(
-                            "the source has nothing at offset {at} yet"
+                        return Err(FetchBlocker::Temporary(format!(
+                            "the source has nothing at offset {probe_offset} yet"
                         )));
                     }
                 }
             }
         }
-        code => return Err(Obstacle::Temporary(refused(code))),
+        code => return Err(FetchBlocker::Temporary(describe_source_error(code))),
     }
 
-    let has_open_transaction = stable < end;
-    let in_bucket = lane.partition.remote().filter(|it| it.start < it.end);
-    let copied_ms =
-        last.map(|it| it.max_timestamp.0).or(in_bucket.as_ref().map(|it| it.max_timestamp));
-    let has_expired = next > end && lane.has_expired(copied_ms.unwrap_or(0));
+    let has_open_transaction = last_stable < end;
+    let tiered_range = worker.partition.remote().filter(|tiered| tiered.start < tiered.end);
+    let copied_ms = last_batch
+        .map(|header| header.max_timestamp.0)
+        .or(tiered_range.as_ref().map(|tiered| tiered.max_timestamp));
+    let has_expired = next_offset > end && worker.is_explained_by_retention(copied_ms.unwrap_or(0));
     if has_expired {
-        tracing::info!(topic = %id.topic, partition = id.index, from = end.0, to = next.0,
+        tracing::info!(topic = %id.topic, partition = id.index, from = end.0, to = next_offset.0,
             "the source's retention has passed the first copy, which goes on at the new start");
     }
 
     // A gap could hold the tombstone of a copied value, or the outcome of a copied transaction.
-    let takes_gap = !has_open_transaction && lane.tombstones_ms().is_none();
-    let may_skip = lane.may_skip() || (has_expired && takes_gap);
+    let is_gap_safe = !has_open_transaction && worker.source_delete_retention_ms().is_none();
+    let can_skip = worker.can_skip_gaps() || (has_expired && is_gap_safe);
     let has_nothing_yet =
-        end.0 <= known.start && (known.synced_ms == 0 || lane.marks().is_first_copy);
-    let begins_anew = lane.is_repartition()
-        || (start == end && (has_nothing_yet || may_skip))
-        || (has_expired && !takes_gap && in_bucket.is_none());
+        end.0 <= state.start && (state.synced_ms == 0 || worker.flags().is_initial_copy);
+    let restarts_log = worker.is_repartition()
+        || (start == end && (has_nothing_yet || can_skip))
+        || (has_expired && !is_gap_safe && tiered_range.is_none());
 
-    match next > end {
-        true if begins_anew => Err(Obstacle::Step(Step::Start(next.0))),
+    match next_offset > end {
+        true if restarts_log => Err(FetchBlocker::NeedsStep(Step::Start(next_offset.0))),
         // The producer's next marker would wrongly decide the open transaction.
-        true if has_open_transaction => Err(Obstacle::Mismatch(format!(
+        true if has_open_transaction => Err(FetchBlocker::Mismatch(format!(
             "the source has deleted the offsets {end} to {}, and so the outcome of a copied transaction; copy the topic anew",
-            next - 1
+            next_offset - 1
         ))),
-        true if !may_skip => Err(Obstacle::Mismatch(format!(
+        true if !can_skip => Err(FetchBlocker::Mismatch(format!(
             "the source has deleted the offsets {end} to {} before they were copied",
-            next - 1
+            next_offset - 1
         ))),
         _ => {
             if start == end {
                 // An empty copy has no value whose tombstone could be missing.
-                lane.empty_ms = lane.mirrors.remote.now_ms();
+                worker.last_empty_ms = worker.mirrors.internal_client.now_ms();
             }
-            Ok(Route { node, connection, epoch, next, end, awaited: Offset::ZERO })
+            Ok(FetchCursor {
+                source_node: node,
+                connection,
+                source_epoch: epoch,
+                fetch_offset: next_offset,
+                log_end: end,
+                required_high_watermark: Offset::ZERO,
+            })
         }
     }
 }
 
-/// The latest timestamp that the records before `end` can have had, if they have all left the disk.
-fn newest_gone(lane: &Lane, end: Offset) -> Option<i64> {
-    if let Some(remote) = lane.partition.remote().filter(|it| it.start < it.end && it.end == end.0)
+/// An upper bound for the timestamps of the copied records before `end`, for when none is left on the local disk: from tiered storage, or else from the topic's retention. `None` if there is no such bound.
+fn max_timestamp_of_removed(worker: &PartitionWorker, end: Offset) -> Option<i64> {
+    if let Some(remote_log) =
+        worker.partition.remote().filter(|tiered| tiered.start < tiered.end && tiered.end == end.0)
     {
-        return Some(remote.max_timestamp);
+        return Some(remote_log.max_timestamp);
     }
-    let config = lane.partition.config();
+    let config = worker.partition.config();
     let retention_ms = config.retention_ms?;
-    if !config.cleanup.delete || lane.may_skip() {
+    if !config.cleanup.delete || worker.can_skip_gaps() {
         return None;
     }
     // The records can be newer if the retention was shorter, or if a trim before a reversal has deleted them.
-    Some(lane.mirrors.remote.now_ms().saturating_sub_unsigned(retention_ms).max(lane.synced_ms()))
+    Some(
+        worker
+            .mirrors
+            .internal_client
+            .now_ms()
+            .saturating_sub_unsigned(retention_ms)
+            .max(worker.synced_ms()),
+    )
 }
 
-/// Whether `theirs` can be the source's batch at the last offset of `ours`. Compaction or freeing may have rewritten either, or removed theirs.
-fn follows(ours: &BatchHeader, theirs: &BatchHeader) -> bool {
-    let place = |it: &BatchHeader| {
-        (it.base_offset, it.last_offset_delta, it.leader_epoch, it.producer_id, it.base_sequence)
+/// Whether `source` can be the source cluster's batch at the last offset of the copied batch `local`. Compaction or another cleanup may have rewritten either, which changes its CRC, or removed the source's batch.
+fn batches_match(local: &BatchHeader, source: &BatchHeader) -> bool {
+    let identity = |header: &BatchHeader| {
+        (
+            header.base_offset,
+            header.last_offset_delta,
+            header.leader_epoch,
+            header.producer_id,
+            header.base_sequence,
+        )
     };
-    let is_cleaned = |it: &BatchHeader| {
-        it.record_count <= it.last_offset_delta || it.attributes.has_delete_horizon()
+    let is_cleaned = |header: &BatchHeader| {
+        header.record_count <= header.last_offset_delta || header.attributes.has_delete_horizon()
     };
-    theirs.base_offset > ours.last_offset()
-        || (place(ours) == place(theirs)
-            && (ours.crc == theirs.crc || is_cleaned(ours) || is_cleaned(theirs)))
+    source.base_offset > local.last_offset()
+        || (identity(local) == identity(source)
+            && (local.crc == source.crc || is_cleaned(local) || is_cleaned(source)))
 }
 
 #[cfg(test)]
@@ -258,8 +304,8 @@ mod tests {
         batch.push(Timestamp(1), None, None, &[]).push(Timestamp(1), None, None, &[]);
         let whole = BatchHeader::parse(&batch.build().unwrap()).unwrap();
         let other = |record_count, crc| BatchHeader { crc, record_count, ..whole };
-        assert!(!follows(&whole, &other(2, 1)));
-        assert!(follows(&other(1, 1), &other(1, 2)), "each cluster writes its own bytes");
-        assert!(follows(&whole, &other(0, 2)), "the source has freed the records");
+        assert!(!batches_match(&whole, &other(2, 1)));
+        assert!(batches_match(&other(1, 1), &other(1, 2)), "each cluster writes its own bytes");
+        assert!(batches_match(&whole, &other(0, 2)), "the source has freed the records");
     }
 }

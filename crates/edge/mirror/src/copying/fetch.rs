@@ -1,4 +1,4 @@
-//! Asks one node of the source for the next batches of some lanes, and appends them as they are.
+//! Fetches the next batches of some partitions from one node of the source, and appends them as they are.
 
 use std::time::Duration;
 
@@ -12,13 +12,13 @@ use wire::ErrorCode;
 use wire::messages::fetch::PartitionData;
 
 use super::deletions;
-use super::lane::{Lane, SourceBounds};
-use super::link::{self, refused};
+use super::source_clients::{self, describe_source_error};
+use super::worker::{PartitionWorker, SourceBounds};
 use crate::copy_sources;
 use crate::limits::{FETCH_BYTES_MAX, FETCH_BYTES_MIN, FETCH_WAIT, TRIM_DELAY};
-use crate::planted::is_off;
+use crate::planted::is_disabled_for_test;
 
-/// The whole batches of an answer that the copy lacks.
+/// The whole batches of a fetch response that the copy lacks.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct NewBatches {
     batches: Bytes,
@@ -26,187 +26,205 @@ struct NewBatches {
     highest_epoch: Option<LeaderEpoch>,
     /// Whether compaction or freeing has removed records before or among them.
     has_gap: bool,
-    has_hidden: bool,
+    has_delayed_records: bool,
 }
 
 impl NewBatches {
-    /// Selects the whole batches in a fetch response that have offsets at or after `next`. Fails if a batch cannot be parsed.
-    fn of(bytes: &Bytes, mut next: Offset) -> Result<NewBatches, String> {
+    /// Selects the whole batches in a fetch response that have offsets at or after `next_offset`, and records whether offsets are missing among them. Fails if a batch cannot be parsed.
+    fn select(bytes: &Bytes, mut next_offset: Offset) -> Result<NewBatches, String> {
         let mut new_batches = NewBatches::default();
-        let mut from = 0;
-        let mut to = 0;
+        let mut start_byte = 0;
+        let mut end_byte = 0;
         for batch in batches(bytes).tolerating_partial_tail() {
             let batch = batch.map_err(|error| match error {
                 BatchError::OldMagic { magic } => format!(
-                    "the source has records in format v{magic}, from before Kafka 0.11, at offset {next}, and a mirror copies only v2; \
+                    "the source has records in format v{magic}, from before Kafka 0.11, at offset {next_offset}, and a mirror copies only v2; \
                      resume once they are deleted there, or copy this topic with MirrorMaker 2"
                 ),
-                error => format!("the source's batch at offset {next} cannot be copied: {error}"),
+                error => format!("the source's batch at offset {next_offset} cannot be copied: {error}"),
             })?;
 
             let header = batch.header;
-            to += batch.bytes.len();
-            if header.next_offset() <= next && new_batches.last.is_none() {
-                from = to;
+            end_byte += batch.bytes.len();
+            if header.next_offset() <= next_offset && new_batches.last.is_none() {
+                start_byte = end_byte;
                 continue;
             }
 
             new_batches.has_gap |=
-                header.base_offset > next || header.record_count <= header.last_offset_delta;
-            new_batches.has_hidden |= has_hidden(&header);
+                header.base_offset > next_offset || header.record_count <= header.last_offset_delta;
+            new_batches.has_delayed_records |= has_hidden(&header);
             new_batches.last = Some(header);
-            next = header.next_offset();
+            next_offset = header.next_offset();
             new_batches.highest_epoch = new_batches.highest_epoch.max(Some(header.leader_epoch));
         }
-        Ok(NewBatches { batches: bytes.slice(from..to), ..new_batches })
+        Ok(NewBatches { batches: bytes.slice(start_byte..end_byte), ..new_batches })
     }
 }
 
-/// Sends one fetch to `node` of the source for all `lanes`, and appends the batches. Returns the lanes and the bytes received.
+/// Sends one fetch to `node` of the source cluster for the partitions of all `workers`, and appends the batches to the local logs. Returns the workers and the number of bytes received.
 ///
-/// With a `rate` in bytes per second, the fetch asks for a quarter of it.
+/// With a `rate` limit in bytes per second, the fetch asks for a quarter of it.
 #[env::boxed]
-pub(super) async fn run(
-    name: &str,
+pub(super) async fn fetch_and_append(
+    mirror_name: &str,
     node: i32,
-    mut lanes: Vec<Lane>,
+    mut workers: Vec<PartitionWorker>,
     rate: Option<u64>,
-) -> (Vec<Lane>, u64) {
-    lanes.sort_by_key(|it| (it.served_at, it.key()));
-    let Some((mirrors, connection)) = lanes
+) -> (Vec<PartitionWorker>, u64) {
+    // Those that have waited longest come first, as the response may be full before it reaches the last.
+    workers.sort_by_key(|worker| (worker.last_append_at, worker.key()));
+    let Some((mirrors, connection)) = workers
         .first()
-        .and_then(|it| Some((it.mirrors.clone(), it.route.as_ref()?.connection.clone())))
+        .and_then(|first| Some((first.mirrors.clone(), first.cursor.as_ref()?.connection.clone())))
     else {
-        return (lanes, 0);
+        return (workers, 0);
     };
 
-    let size = rate
-        .and_then(|it| i32::try_from(it / 4).ok())
+    let max_bytes = rate
+        .and_then(|rate| i32::try_from(rate / 4).ok())
         .unwrap_or(i32::MAX)
         .clamp(FETCH_BYTES_MIN, FETCH_BYTES_MAX);
-    let wanted = Vec::from_iter(
-        lanes.iter().filter_map(|it| it.route.as_ref().map(|route| (it, route.epoch, route.next))),
-    );
+    let positions = Vec::from_iter(workers.iter().filter_map(|worker| {
+        worker.cursor.as_ref().map(|route| (worker, route.source_epoch, route.fetch_offset))
+    }));
 
-    let asked_ms = mirrors.remote.now_ms();
-    let pending = mirrors.begin_fetch(name, node);
-    let fetched = link::fetch(&connection, &wanted, size, FETCH_WAIT).await;
+    let sent_ms = mirrors.internal_client.now_ms();
+    let pending = mirrors.begin_fetch(mirror_name, node);
+    let fetched = source_clients::send_fetch(&connection, &positions, max_bytes, FETCH_WAIT).await;
     drop(pending);
-    let (answers, mut pause) = match fetched {
-        Ok(answered) => answered,
+    let (responses, mut pause) = match fetched {
+        Ok(result) => result,
         Err(problem) => {
-            lanes.iter_mut().for_each(|it| it.fail_since(asked_ms, &problem));
-            return (lanes, 0);
+            workers.iter_mut().for_each(|worker| worker.fail_since(sent_ms, &problem));
+            return (workers, 0);
         }
     };
 
     // The source may have got these records after the mirror was paused.
     let image = mirrors.node().image();
     let mut bytes = 0;
-    let mirror = image.mirror(name);
-    if mirror.is_some_and(|it| it.stage == Stage::Paused) {
-        return (lanes, 0);
+    let mirror = image.mirror(mirror_name);
+    if mirror.is_some_and(|mirror| mirror.stage == Stage::Paused) {
+        return (workers, 0);
     }
 
     // The first dead letter of a denied topic must not be readable here before that denial applies to it.
-    let has_records = answers
+    let has_records = responses
         .iter()
         .flatten()
-        .any(|answer| answer.records.as_ref().is_some_and(|it| !it.is_empty()));
+        .any(|response| response.records.as_ref().is_some_and(|records| !records.is_empty()));
     if let Some(mirror) = mirror
         && has_records
         && mirror.choice.acls
         && image.policy().acls().iter().any(|acl| !acl.allows)
-        && let Err(problem) = copy_sources::follow(&mirrors, mirror, &connection).await
+        && let Err(problem) = copy_sources::sync_copy_sources(&mirrors, mirror, &connection).await
     {
-        lanes.iter_mut().for_each(|it| it.fail(&problem));
-        return (lanes, 0);
+        workers.iter_mut().for_each(|worker| worker.fail(&problem));
+        return (workers, 0);
     }
 
-    for (lane, answer) in lanes.iter_mut().zip(answers) {
-        let Some(answer) = answer else { continue };
-        bytes += answer.records.as_ref().map_or(0, |it| it.len() as u64);
-        match take(lane, answer, asked_ms).await {
-            Ok(more) => pause += more,
-            Err(problem) => lane.fail(problem),
+    for (worker, response) in workers.iter_mut().zip(responses) {
+        let Some(response) = response else { continue };
+        bytes += response.records.as_ref().map_or(0, |records| records.len() as u64);
+        match handle_partition_response(worker, response, sent_ms).await {
+            Ok(extra_pause) => pause += extra_pause,
+            Err(problem) => worker.fail(problem),
         }
     }
     if !pause.is_zero() {
         sleep(pause).await;
     }
-    (lanes, bytes)
+    (workers, bytes)
 }
 
-/// Handles one partition of a fetch response: appends its new batches, and updates the lane's progress. `asked_ms` is when the fetch was
-/// sent. Returns the pause that the disk's budget for background work demands.
-async fn take(lane: &mut Lane, answer: PartitionData, asked_ms: i64) -> Result<Duration, String> {
-    ErrorCode::from_wire(answer.error_code).ok().map_err(refused)?;
-    let Some(next) = lane.route.as_ref().map(|it| it.next) else { return Ok(Duration::ZERO) };
-    let start = Offset(answer.log_start_offset);
-    let end = Offset(answer.high_watermark);
-    let has_open_transaction = (0..answer.high_watermark).contains(&answer.last_stable_offset);
-    lane.progress.source_end = Some(end.0);
-    lane.progress.has_open_transaction = has_open_transaction;
-    lane.source_start = start;
-    lane.deletions.has_turn = true;
+/// Handles one partition of the source's fetch response: appends its new batches, and updates the worker's progress. `sent_ms` is when the fetch was sent. Returns the pause that the disk's budget for background work demands. `Err` is a temporary failure.
+async fn handle_partition_response(
+    worker: &mut PartitionWorker,
+    response: PartitionData,
+    sent_ms: i64,
+) -> Result<Duration, String> {
+    ErrorCode::from_wire(response.error_code).ok().map_err(describe_source_error)?;
+    let Some(next_offset) = worker.cursor.as_ref().map(|cursor| cursor.fetch_offset) else {
+        return Ok(Duration::ZERO);
+    };
+    let start = Offset(response.log_start_offset);
+    let end = Offset(response.high_watermark);
+    let has_open_transaction = (0..response.high_watermark).contains(&response.last_stable_offset);
+    worker.progress.source_end = Some(end.0);
+    worker.progress.has_open_transaction = has_open_transaction;
+    worker.source_start = start;
+    worker.deletion_check.runs_next = true;
 
-    let outcome = match NewBatches::of(
-        &answer.records.and_then(|it| it.to_bytes()).unwrap_or_default(),
-        next,
+    let outcome = match NewBatches::select(
+        &response.records.and_then(|records| records.to_bytes()).unwrap_or_default(),
+        next_offset,
     ) {
         Ok(NewBatches { last: None, .. }) => {
-            let is_still = next == end && !has_open_transaction;
-            lane.still_since = is_still.then(|| lane.still_since.unwrap_or_else(|| lane.now()));
+            // A promotion waits until the source has been idle for a while.
+            let is_idle = next_offset == end && !has_open_transaction;
+            worker.source_idle_since =
+                is_idle.then(|| worker.source_idle_since.unwrap_or_else(|| worker.now()));
             Ok(Duration::ZERO)
         }
-        Ok(new_batches) => append(lane, new_batches, end).await?,
+        Ok(new_batches) => append_batches(worker, new_batches, end).await?,
         Err(reason) => Err(reason),
     };
 
     match outcome {
-        Ok(_) if lane.route.is_none() => {}
+        Ok(_) if worker.cursor.is_none() => {}
         Ok(_) => {
-            lane.trust();
-            lane.mark.get_or_insert(SourceBounds { time_ms: asked_ms, start, end });
-            follow_trims(lane, start).await?;
+            worker.record_success();
+            worker.pending_bounds.get_or_insert(SourceBounds { time_ms: sent_ms, start, end });
+            trim_repartition_topic(worker, start).await?;
         }
-        Err(ref reason) => lane.doubt(reason.clone()),
+        Err(ref reason) => worker.record_mismatch(reason.clone()),
     }
     Ok(outcome.unwrap_or_default())
 }
 
-/// Trims the copy of a Kafka Streams repartition topic to the source's log `start`, after `TRIM_DELAY`. Such a topic has no retention, so
-/// nothing else would delete its records.
-async fn follow_trims(lane: &mut Lane, start: Offset) -> Result<(), String> {
-    let partition = lane.partition.clone();
-    let now = lane.now();
-    if start <= partition.log_start() || !lane.is_repartition() || partition.remote().is_some() {
+/// Trims the mirror of a Kafka Streams repartition topic to the source's log `start`, after `TRIM_DELAY`. Such a topic has no retention, so nothing else would delete its records.
+async fn trim_repartition_topic(worker: &mut PartitionWorker, start: Offset) -> Result<(), String> {
+    let partition = worker.partition.clone();
+    let now = worker.now();
+    if start <= partition.log_start() || !worker.is_repartition() || partition.remote().is_some() {
         return Ok(());
     }
-    lane.trim.get_or_insert((start, now + TRIM_DELAY));
-    let is_held = lane.mirrors.remote.replicas.holds_trims();
-    let Some((to, _)) = lane.trim.take_if(|it| now >= it.1 && !is_held) else { return Ok(()) };
-    let trimming = lane.mirrors.remote.replicas.cold_reads.run(move || partition.trim_mirrored(to));
-    trimming.await.map_err(|it| it.to_string())?.map_err(|it| it.to_string())
+    worker.pending_trim.get_or_insert((start, now + TRIM_DELAY));
+    let are_trims_blocked = worker.mirrors.internal_client.replicas.holds_trims();
+    let due = worker.pending_trim.take_if(|(_, due_at)| now >= *due_at && !are_trims_blocked);
+    let Some((trim_offset, _)) = due else { return Ok(()) };
+    let trimming = worker
+        .mirrors
+        .internal_client
+        .replicas
+        .cold_reads
+        .run(move || partition.trim_mirrored(trim_offset));
+    trimming.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
-/// Appends fetched batches to the copy, and returns the pause that the disk's budget for background work demands.
+/// Appends batches from the source to the mirrored partition, unchanged and at the same offsets. Returns the pause that the disk's budget for background work demands.
 ///
 /// The outer error is temporary. The inner one is permanent, and is the reason to stop the partition.
-async fn append(
-    lane: &mut Lane,
+async fn append_batches(
+    worker: &mut PartitionWorker,
     new_batches: NewBatches,
     source_end: Offset,
 ) -> Result<Result<Duration, String>, String> {
-    let mirrors = lane.mirrors.clone();
-    let partition = lane.partition.clone();
-    let epoch = lane.epoch;
-    let behind_ms = mirrors.remote.now_ms().saturating_sub(lane.synced_ms());
-    let is_empty = lane.route.as_ref().is_some_and(|it| it.end == partition.log_start());
+    let mirrors = worker.mirrors.clone();
+    let partition = worker.partition.clone();
+    let epoch = worker.leader_epoch;
+    let behind_ms = mirrors.internal_client.now_ms().saturating_sub(worker.synced_ms());
+    let is_empty =
+        worker.cursor.as_ref().is_some_and(|cursor| cursor.log_end == partition.log_start());
 
     // The gaps that a first copy finds can be older than the mirror.
-    let was_in_sync = lane.synced_ms() > 0 && !lane.marks().is_first_copy;
-    if new_batches.has_gap && was_in_sync && lane.tombstones_ms().is_none() && !lane.may_skip() {
+    let was_in_sync = worker.synced_ms() > 0 && !worker.flags().is_initial_copy;
+    if new_batches.has_gap
+        && was_in_sync
+        && worker.source_delete_retention_ms().is_none()
+        && !worker.can_skip_gaps()
+    {
         let end = partition.high_watermark();
         return Ok(Err(format!(
             "the source has deleted records from offset {end} on before they were copied"
@@ -214,27 +232,37 @@ async fn append(
     }
 
     if is_empty {
-        lane.empty_ms = mirrors.remote.now_ms();
+        worker.last_empty_ms = mirrors.internal_client.now_ms();
     } else if new_batches.has_gap
-        && !lane.may_skip()
-        && lane.tombstones_ms().is_some_and(|kept| behind_ms > kept && !is_off("tombstones"))
-        && let Err(reason) = deletions::pass_gap(lane).await?
+        && !worker.can_skip_gaps()
+        && worker.source_delete_retention_ms().is_some_and(|retention_ms| {
+            behind_ms > retention_ms && !is_disabled_for_test("tombstones")
+        })
+        && let Err(reason) = deletions::prepare_append_after_gap(worker).await?
     {
         return Ok(Err(reason));
     }
 
-    if let Some(theirs) = new_batches.highest_epoch.filter(|it| *it >= epoch && !is_off("epochs")) {
-        mirrors.take(vec![(lane.led(), Step::Pass(theirs.0))]).await.map_err(|it| it.message)?;
+    // The local leader epoch has to stay above those of the copied batches, so have it raised first.
+    if let Some(source_epoch) = new_batches
+        .highest_epoch
+        .filter(|highest| *highest >= epoch && !is_disabled_for_test("epochs"))
+    {
+        mirrors
+            .submit_steps(vec![(worker.partition_at_epoch(), Step::Pass(source_epoch.0))])
+            .await
+            .map_err(|error| error.message)?;
         return Err("the source has a new leader epoch".to_owned());
     }
 
-    if new_batches.has_hidden && !partition.delays_delivery() {
+    // The source has records with delayed delivery, which the topic here has to support, too.
+    if new_batches.has_delayed_records && !partition.delays_delivery() {
         mirrors
-            .remote
+            .internal_client
             .replicas
             .allow_delays(&partition.id().topic)
             .await
-            .map_err(|it| it.to_string())?;
+            .map_err(|error| error.to_string())?;
         if !partition.delays_delivery() {
             return Ok(Err(
                 "the source has delayed records, and the copy cannot have delivery.delay"
@@ -243,35 +271,40 @@ async fn append(
         }
     }
 
-    let began = lane.now();
+    let started_at = worker.now();
     let batches = new_batches.batches;
-    let appending =
-        mirrors.remote.replicas.cold_reads.run(move || partition.append_mirrored(&batches, epoch));
-    let info = match appending.await.map_err(|it| it.to_string())? {
+    let appending = mirrors
+        .internal_client
+        .replicas
+        .cold_reads
+        .run(move || partition.append_mirrored(&batches, epoch));
+    let info = match appending.await.map_err(|error| error.to_string())? {
         Ok(appended) => appended.info,
         Err(AppendRefusal::Log(error))
-            if !matches!(error, AppendError::Storage(_)) && lane.is_current() =>
+            if !matches!(error, AppendError::Storage(_)) && worker.is_current() =>
         {
             return Ok(Err(format!("the source's batches cannot be copied: {error}")));
         }
-        Err(refusal) => return Err(refusal.to_string()),
+        Err(rejection) => return Err(rejection.to_string()),
     };
 
-    let now = lane.now();
-    lane.partition.count_in(&info);
-    lane.still_since = None;
-    lane.served_at = now;
-    lane.progress.newest_ms = new_batches.last.map(|it| it.max_timestamp.0).filter(|it| *it > 0);
+    let now = worker.now();
+    worker.partition.count_in(&info);
+    worker.source_idle_since = None;
+    worker.last_append_at = now;
+    worker.progress.last_batch_ms =
+        new_batches.last.map(|header| header.max_timestamp.0).filter(|ms| *ms > 0);
 
-    if let Some(route) = &mut lane.route {
-        route.awaited = route.end;
-        route.end = info.log_end;
-        route.next = info.log_end;
+    if let Some(route) = &mut worker.cursor {
+        route.required_high_watermark = route.log_end;
+        route.log_end = info.log_end;
+        route.fetch_offset = info.log_end;
     }
 
-    let budget = lane.partition.storage().dir.budget();
+    let budget = worker.partition.storage().dir.budget();
+    // Only catching up counts as background work.
     Ok(Ok(if info.log_end < source_end {
-        budget.pause_after(info.bytes, now.saturating_sub(began), now)
+        budget.pause_after(info.bytes, now.saturating_sub(started_at), now)
     } else {
         Duration::ZERO
     }))
@@ -294,13 +327,13 @@ mod tests {
     #[test]
     fn only_whole_new_batches_are_taken() {
         let all = Bytes::from([batch(0), batch(2), batch(6), batch(8).slice(..70)].concat());
-        let new_batches = NewBatches::of(&all, Offset(2)).unwrap();
+        let new_batches = NewBatches::select(&all, Offset(2)).unwrap();
         assert_eq!(
             (&new_batches.batches[..], new_batches.has_gap),
             (&[batch(2), batch(6)].concat()[..], true)
         );
-        assert!(!NewBatches::of(&all.slice(..2 * batch(0).len()), Offset(1)).unwrap().has_gap);
-        assert_eq!(NewBatches::of(&all, Offset(8)).unwrap(), NewBatches::default());
+        assert!(!NewBatches::select(&all.slice(..2 * batch(0).len()), Offset(1)).unwrap().has_gap);
+        assert_eq!(NewBatches::select(&all, Offset(8)).unwrap(), NewBatches::default());
     }
 
     #[test]
@@ -316,7 +349,7 @@ mod tests {
         ]
         .concat();
         for count in [1, 5] {
-            let reason = NewBatches::of(&message.repeat(count).into(), Offset(7)).unwrap_err();
+            let reason = NewBatches::select(&message.repeat(count).into(), Offset(7)).unwrap_err();
             assert!(reason.contains("format v1") && reason.contains("MirrorMaker 2"), "{reason}");
         }
     }
@@ -329,7 +362,7 @@ mod tests {
         {
             let mut damaged = whole.clone();
             damaged[at] = byte;
-            let _ = NewBatches::of(&damaged.into(), Offset(1));
+            let _ = NewBatches::select(&damaged.into(), Offset(1));
         }
     }
 }

@@ -1,117 +1,128 @@
-//! All that a lane does beside fetching: the comparison with the source, steps in the metadata, and the end of a promotion.
+//! All that a partition worker does beside fetching: the comparison with the source, state changes in the metadata, and the end of a promotion.
 
 use broker::append::acknowledged;
 use env::clock::timeout;
 use metadata::mirrors::{Phase, Step};
 
-use super::compare::{self, Obstacle, Tail};
+use super::compare::{self, FetchBlocker, LocalLog};
 use super::deletions;
-use super::lane::{Lane, Need};
-use super::link::Link;
+use super::source_clients::SourceClients;
+use super::worker::{NextAction, PartitionWorker};
 use crate::limits::{RETRY_PAUSE, SOURCE_WAIT};
-use crate::mirrors::Mirrors;
-use crate::planted::is_off;
+use crate::mirrors::MirrorService;
+use crate::planted::is_disabled_for_test;
 
-/// Does the slow work that a lane needs: a comparison with the source, a step of the deletion check, or the end of a promotion. Stores
-/// the resulting route, metadata step or failure in the lane.
-pub(super) async fn prepare(
-    lane: &mut Lane,
-    need: Need,
-    link: Option<&Link>,
+/// Does the slow work that a mirrored partition needs: verifying its log against the source, a part of the check for missed tombstones, or preparing to open it for writes. Stores the resulting fetch cursor, state change or failure in the worker.
+pub(super) async fn run_slow_action(
+    worker: &mut PartitionWorker,
+    action: NextAction,
+    clients: Option<&SourceClients>,
     cluster_id: &str,
     rate: Option<u64>,
 ) {
-    match (need, link) {
-        (Need::Opening, _) => match end(lane).await {
-            Ok(step) => lane.step = Some(step),
-            Err(problem) => lane.fail(problem),
+    match (action, clients) {
+        (NextAction::OpenForWrites, _) => match prepare_opening(worker).await {
+            Ok(step) => worker.pending_step = Some(step),
+            Err(problem) => worker.fail(problem),
         },
-        (Need::DeletionCheck, Some(link)) => {
-            let began_ms = lane.mirrors.remote.now_ms();
-            lane.progress.checking_ms = Some(began_ms);
-            lane.publish();
-            let outcome = deletions::advance(lane, link, rate).await;
-            lane.progress.checking_ms = None;
+        (NextAction::CheckDeletions, Some(clients)) => {
+            let began_ms = worker.mirrors.internal_client.now_ms();
+            worker.progress.checking_since_ms = Some(began_ms);
+            worker.publish_progress();
+            let outcome = deletions::advance_deletion_check(worker, clients, rate).await;
+            worker.progress.checking_since_ms = None;
 
-            lane.deletions.is_failing = outcome.is_err();
+            worker.deletion_check.is_failing = outcome.is_err();
             match outcome {
-                Ok(step) => lane.step = step,
-                Err(problem) => lane.fail_since(began_ms, problem),
+                Ok(step) => worker.pending_step = step,
+                Err(problem) => worker.fail_since(began_ms, problem),
             }
         }
-        (Need::Comparison, Some(link)) => {
-            let began_ms = lane.mirrors.remote.now_ms();
-            let routing = timeout(SOURCE_WAIT, compare::route(lane, link, cluster_id)).await;
-            let routed = routing.unwrap_or_else(|| {
-                Err(Obstacle::Temporary("the source does not answer".to_owned()))
+        (NextAction::VerifyAgainstSource, Some(clients)) => {
+            let began_ms = worker.mirrors.internal_client.now_ms();
+            let verification =
+                timeout(SOURCE_WAIT, compare::verify_against_source(worker, clients, cluster_id))
+                    .await;
+            let result = verification.unwrap_or_else(|| {
+                Err(FetchBlocker::Temporary("the source does not answer".to_owned()))
             });
-            if routed.is_err() {
-                link.source.cluster.forget_topic(&lane.partition.id().topic);
+            if result.is_err() {
+                // The cached metadata may be the cause, so load it again next time.
+                clients.source.cluster.forget_topic(&worker.partition.id().topic);
             }
 
-            match routed {
-                Ok(route) => lane.route = Some(route),
-                Err(Obstacle::Temporary(problem)) => lane.fail_since(began_ms, problem),
-                Err(Obstacle::Mismatch(reason)) => lane.doubt(reason),
-                Err(Obstacle::Step(step)) => lane.step = Some(step),
+            match result {
+                Ok(route) => worker.cursor = Some(route),
+                Err(FetchBlocker::Temporary(problem)) => worker.fail_since(began_ms, problem),
+                Err(FetchBlocker::Mismatch(reason)) => worker.record_mismatch(reason),
+                Err(FetchBlocker::NeedsStep(step)) => worker.pending_step = Some(step),
             }
         }
         _ => {}
     }
 }
 
-/// Submits the metadata steps of many lanes in one operation, and returns the lanes.
-pub(super) async fn take(mirrors: &Mirrors, wanted: Vec<(Lane, Step)>) -> Vec<Lane> {
-    let mut lanes = Vec::new();
+/// Submits the state changes (steps) of many mirrored partitions to the controller in one operation, and returns their workers.
+pub(super) async fn submit_worker_steps(
+    mirrors: &MirrorService,
+    batch: Vec<(PartitionWorker, Step)>,
+) -> Vec<PartitionWorker> {
+    let mut workers = Vec::new();
     let mut steps = Vec::new();
-    for (lane, step) in wanted {
+    for (worker, step) in batch {
         if let Step::Stop(reason) = &step {
-            let id = lane.partition.id();
+            let id = worker.partition.id();
             tracing::warn!(topic = %id.topic, partition = id.index, reason, "the mirror stops this partition, and keeps its records");
         }
-        steps.push((lane.led(), step));
-        lanes.push(lane);
+        steps.push((worker.partition_at_epoch(), step));
+        workers.push(worker);
     }
 
-    let outcome = mirrors.take(steps).await;
-    for lane in &mut lanes {
-        lane.step = None;
+    let outcome = mirrors.submit_steps(steps).await;
+    for worker in &mut workers {
+        worker.pending_step = None;
         match &outcome {
             // Pause briefly, in case the controller has left the step out.
-            Ok(()) => lane.paused_until = lane.now() + RETRY_PAUSE / 20,
-            Err(error) => lane.fail(&error.message),
+            Ok(()) => worker.paused_until = worker.now() + RETRY_PAUSE / 20,
+            Err(error) => worker.fail(&error.message),
         }
     }
-    lanes
+    workers
 }
 
-/// Seals the copy where it ends, or aborts the open transactions of a sealed one. Returns the step once the in-sync replicas have the
-/// whole log.
-async fn end(lane: &Lane) -> Result<Step, String> {
-    let partition = lane.partition.clone();
-    let epoch = lane.epoch;
-    let (end, step) = match lane.known.as_ref().map(|it| &it.1.phase) {
-        Some(Phase::Sealed(seal)) if Tail::of(lane).await?.end.0 < seal.end => {
+/// Prepares a partition to take writes at the end of a promotion. One that is not sealed yet, so still copying, is sealed where its log ends. A sealed one has its open transactions aborted. Returns the state change for the controller once the in-sync replicas have the whole log.
+async fn prepare_opening(worker: &PartitionWorker) -> Result<Step, String> {
+    let partition = worker.partition.clone();
+    let epoch = worker.leader_epoch;
+    let (end, step) = match worker.metadata.as_ref().map(|(_, state)| &state.phase) {
+        // The log has lost records since it was sealed.
+        Some(Phase::Sealed(seal)) if LocalLog::read(worker).await?.end.0 < seal.end => {
             return Ok(Step::Unseal);
         }
-        Some(Phase::Sealed(_)) if is_off("transactions") => return Ok(Step::Open),
+        Some(Phase::Sealed(_)) if is_disabled_for_test("transactions") => return Ok(Step::Open),
         Some(Phase::Sealed(_)) => {
-            let aborting = lane
+            let aborting = worker
                 .mirrors
-                .remote
+                .internal_client
                 .replicas
                 .cold_reads
                 .run(move || partition.abort_mirrored(epoch));
-            (aborting.await.map_err(|it| it.to_string())?.map_err(|it| it.to_string())?, Step::Open)
+            (
+                aborting
+                    .await
+                    .map_err(|error| error.to_string())?
+                    .map_err(|error| error.to_string())?,
+                Step::Open,
+            )
         }
         _ => {
-            let end = Tail::of(lane).await?.end;
-            (end, Step::Seal(end.0, lane.progress.source_end.unwrap_or(0).max(end.0), epoch.0))
+            let end = LocalLog::read(worker).await?.end;
+            (end, Step::Seal(end.0, worker.progress.source_end.unwrap_or(0).max(end.0), epoch.0))
         }
     };
 
-    match timeout(SOURCE_WAIT, acknowledged(&lane.partition, end, epoch)).await {
-        Some(outcome) => outcome.map(|()| step).map_err(|it| it.to_string()),
+    match timeout(SOURCE_WAIT, acknowledged(&worker.partition, end, epoch)).await {
+        Some(outcome) => outcome.map(|()| step).map_err(|error| error.to_string()),
         None => Err("too few replicas are in sync".to_owned()),
     }
 }

@@ -1,4 +1,4 @@
-//! Follows the offsets of groups, and the starts of share groups. None passes the end of the copy, so no reader skips after a promotion.
+//! Syncs the offsets of groups, and the start offsets of share groups. None passes the end of the copy, so no consumer skips records after a promotion.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
@@ -12,115 +12,145 @@ use metadata::mirrors::Phase;
 use records::Offset;
 use wire::ErrorCode;
 
-use super::round::{Round, all, offsets};
+use super::sync_context::{SyncContext, SyncKind, list_offsets_once, run_concurrently};
 use crate::patterns;
-use crate::planted::is_off;
+use crate::planted::is_disabled_for_test;
 
 /// Offsets are committed again so often, because old ones expire once the mirror is deleted.
-const RENEWAL: Duration = Duration::from_secs(3_600);
+const RECOMMIT_INTERVAL: Duration = Duration::from_secs(3_600);
 
 type Offsets = BTreeMap<TopicPartition, CommittedOffset>;
 
-/// What this node remembers of groups between rounds. A key is a group's name, and whether it is a share group.
+/// Identifies a group.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct GroupKey {
+    id: String,
+    is_share: bool,
+}
+
+/// What this node remembers of groups between syncs.
 #[derive(Default)]
 pub(super) struct GroupCache {
     /// The offsets that this node has copied since the last renewal.
-    groups: BTreeMap<(String, bool), Offsets>,
-    until: Option<Deadline>,
+    copied: BTreeMap<GroupKey, Offsets>,
+    recommit_at: Option<Deadline>,
     /// What the source has last said of each group, whether or not it could be copied.
-    seen: BTreeMap<(String, bool), Vec<CommittedOffset>>,
+    at_source: BTreeMap<GroupKey, Vec<CommittedOffset>>,
 }
 
 #[derive(Default)]
 pub(super) struct GroupsOutcome {
     pub(super) problems: Vec<String>,
     /// Whether each group has the offsets of the source, and no others.
-    pub(super) is_whole: bool,
+    pub(super) is_complete: bool,
 }
 
-/// Copies the offsets of the chosen groups from the source, capped at the end of the copy, and reports the groups that do not follow.
+/// Copies the committed offsets of the mirror's groups from the source cluster, capped at the local log ends, and reports the groups that cannot be copied.
 ///
-/// With `is_last`, as at a promotion, it needs all nodes of the source, waits for the offsets of open transactions, and writes all
-/// offsets anew.
-pub(super) async fn follow(
-    round: &Round<'_>,
+/// The final sync, before a promotion, needs all nodes of the source, waits for the offsets of open transactions, and writes all offsets anew.
+pub(super) async fn sync_group_offsets(
+    sync: &SyncContext<'_>,
     cache: &mut GroupCache,
-    is_last: bool,
+    kind: SyncKind,
 ) -> GroupsOutcome {
-    if round.mirror.choice.groups.is_empty() {
-        return GroupsOutcome { problems: Vec::new(), is_whole: true };
+    if sync.mirror.choice.groups.is_empty() {
+        return GroupsOutcome { problems: Vec::new(), is_complete: true };
     }
-    if cache.until.as_ref().is_none_or(|it| it.has_passed()) {
-        cache.groups = BTreeMap::new();
-        cache.until = Some(Deadline::after(RENEWAL));
+    // Forget what was copied now and then, so that all offsets are committed again and do not expire.
+    if cache.recommit_at.as_ref().is_none_or(|deadline| deadline.has_passed()) {
+        cache.copied = BTreeMap::new();
+        cache.recommit_at = Some(Deadline::after(RECOMMIT_INTERVAL));
     }
 
-    let listed = match round.theirs().list_groups_of(is_last).await {
+    let listed = match sync.source_admin().list_groups_of(kind == SyncKind::Final).await {
         Ok(listed) => listed,
-        Err(error) => return GroupsOutcome { problems: vec![error.to_string()], is_whole: false },
+        Err(error) => {
+            return GroupsOutcome { problems: vec![error.to_string()], is_complete: false };
+        }
     };
-    let chosen = listed.into_iter().filter(|it| patterns::has_group(&round.mirror.choice, &it.id));
-    let mut groups = BTreeSet::from_iter(chosen.map(|it| (it.id.clone(), it.is_share())));
+    let selected =
+        listed.into_iter().filter(|group| patterns::selects_group(&sync.mirror.choice, &group.id));
+    let mut groups = BTreeSet::from_iter(
+        selected.map(|group| GroupKey { id: group.id.clone(), is_share: group.is_share() }),
+    );
 
     // A list lacks the groups of a coordinator that has just died.
-    cache.seen.retain(|it, _| patterns::has_group(&round.mirror.choice, &it.0));
-    groups.extend(cache.seen.keys().cloned());
-    let read = all(Vec::from_iter(groups.iter().map(|it| read(round.theirs(), it, is_last)))).await;
-    for (group, theirs) in groups.iter().zip(&read) {
-        match theirs {
-            Ok(theirs) if theirs.is_empty() => drop(cache.seen.remove(group)),
-            Ok(theirs) => drop(cache.seen.insert(group.clone(), theirs.clone())),
+    cache.at_source.retain(|group, _| patterns::selects_group(&sync.mirror.choice, &group.id));
+    groups.extend(cache.at_source.keys().cloned());
+    let reads = groups.iter().map(|group| read_group_offsets(sync.source_admin(), group, kind));
+    let source_results = run_concurrently(Vec::from_iter(reads)).await;
+    for (group, source_offsets) in groups.iter().zip(&source_results) {
+        match source_offsets {
+            Ok(source_offsets) if source_offsets.is_empty() => drop(cache.at_source.remove(group)),
+            Ok(source_offsets) => {
+                drop(cache.at_source.insert(group.clone(), source_offsets.clone()));
+            }
             Err(_) => {}
         }
     }
 
-    let image = round.image();
+    let image = sync.image();
     // Until its leader has compared the logs, the offsets of a partition may be those of other records.
-    let compared = round.mirrors.compared(&image, round.name).await;
-    let is_copied = |it: &TopicPartition| {
-        let topic = image
-            .topic(&it.topic)
-            .filter(|it| it.mirror.as_ref().is_some_and(|it| it.mirror == round.name));
+    let verified = sync.mirrors.verified_partitions(&image, sync.mirror_name).await;
+    let is_copied = |partition: &TopicPartition| {
+        let topic = image.topic(&partition.topic).filter(|topic| {
+            topic.mirror.as_ref().is_some_and(|mirrored| mirrored.mirror == sync.mirror_name)
+        });
         topic.is_some_and(|topic| {
-            let known = topic.partition(it.partition).and_then(|it| it.mirror.as_ref());
-            compared.contains(&(topic.id, it.partition))
-                || known.is_some_and(|it| matches!(it.phase, Phase::Sealed(_)))
+            let mirror_state =
+                topic.partition(partition.partition).and_then(|image| image.mirror.as_ref());
+            verified.contains(&(topic.id, partition.partition))
+                || mirror_state.is_some_and(|state| matches!(state.phase, Phase::Sealed(_)))
         })
     };
 
-    let places = BTreeSet::from_iter(
-        read.iter().flatten().flatten().map(|it| it.place.clone()).filter(is_copied),
+    let partitions = BTreeSet::from_iter(
+        source_results
+            .iter()
+            .flatten()
+            .flatten()
+            .map(|committed| committed.place.clone())
+            .filter(is_copied),
     );
-    let ends =
-        offsets(&round.own, places.iter().cloned(), OffsetSpec::Latest, Isolation::ReadUncommitted)
-            .await;
+    let ends = list_offsets_once(
+        &sync.local_cluster,
+        partitions.iter().cloned(),
+        OffsetSpec::Latest,
+        Isolation::ReadUncommitted,
+    )
+    .await;
 
-    let mut followed = GroupsOutcome { problems: Vec::new(), is_whole: ends.len() == places.len() };
-    let copying = groups.iter().zip(read).map(|(group, theirs)| {
-        let own = Admin::new(&round.own);
+    let mut outcome =
+        GroupsOutcome { problems: Vec::new(), is_complete: ends.len() == partitions.len() };
+    let copying = groups.iter().zip(source_results).map(|(group, source_offsets)| {
+        let local_admin = Admin::new(&sync.local_cluster);
         let ends = &ends;
-        let before = if is_last { None } else { cache.groups.get(group) };
-        async move { copy(own, group, theirs?, ends, before).await }
+        let last_copied = if kind == SyncKind::Final { None } else { cache.copied.get(group) };
+        async move { copy_offsets(local_admin, group, source_offsets?, ends, last_copied).await }
     });
 
-    for (group, copied) in groups.iter().zip(all(Vec::from_iter(copying)).await) {
+    for (group, copied) in groups.iter().zip(run_concurrently(Vec::from_iter(copying)).await) {
         match copied {
-            Ok((now, ours)) => {
-                // `now` omits a partition that has not answered here, although the source has its offset.
-                let is_own = |it: &TopicPartition| {
-                    is_copied(it) && (ends.contains_key(it) || !places.contains(it))
+            Ok((capped, local_offsets)) => {
+                // `capped` omits a partition that has not responded here, although the source has its offset.
+                let is_comparable = |partition: &TopicPartition| {
+                    is_copied(partition)
+                        && (ends.contains_key(partition) || !partitions.contains(partition))
                 };
-                if let Some(place) = ours.keys().find(|it| is_own(it) && !now.contains_key(*it)) {
-                    followed.is_whole = false;
-                    followed.problems.push(format!(
+                if let Some(place) = local_offsets
+                    .keys()
+                    .find(|partition| is_comparable(partition) && !capped.contains_key(*partition))
+                {
+                    outcome.is_complete = false;
+                    outcome.problems.push(format!(
                         "the group {} has an offset for {place} only here; delete the group here, or give it to --exclude-groups",
-                        group.0
+                        group.id
                     ));
                 }
-                if now.is_empty() {
-                    cache.groups.remove(group);
+                if capped.is_empty() {
+                    cache.copied.remove(group);
                 } else {
-                    cache.groups.insert(group.clone(), now);
+                    cache.copied.insert(group.clone(), capped);
                 }
             }
             Err(error)
@@ -129,65 +159,74 @@ pub(super) async fn follow(
                     Some(ErrorCode::UnknownMemberId | ErrorCode::NonEmptyGroup)
                 ) =>
             {
-                followed.is_whole = false;
-                followed.problems.push(format!(
+                outcome.is_complete = false;
+                outcome.problems.push(format!(
                     "the group {} has members here, so its offsets do not follow; stop them, or give it to --exclude-groups",
-                    group.0
+                    group.id
                 ));
             }
             Err(error) => {
-                followed.is_whole = false;
-                followed
+                outcome.is_complete = false;
+                outcome
                     .problems
-                    .push(format!("the offsets of the group {} are not copied: {error}; --exclude-groups leaves it out", group.0));
+                    .push(format!("the offsets of the group {} are not copied: {error}; --exclude-groups leaves it out", group.id));
             }
         }
     }
-    followed
+    outcome
 }
 
-/// Names the groups whose offsets here are ahead of their last known ones at the source. It works without the source.
-pub(super) async fn moved(own: &Cluster, cache: &GroupCache) -> Vec<String> {
-    let reading = cache.seen.keys().map(|it| read(Admin::new(own), it, false));
-    let ours = all(Vec::from_iter(reading)).await;
-    let moved = cache.seen.iter().zip(ours).filter_map(|((group, theirs), ours)| {
-        let theirs = HashMap::<_, _>::from_iter(theirs.iter().map(|it| (&it.place, it.offset)));
-        let (place, here, there) = ours.ok()?.into_iter().find_map(|it| {
-            let there = *theirs.get(&it.place)?;
-            (it.offset > there).then_some((it.place, it.offset, there))
+/// Describes the groups whose offsets in the `local` cluster are ahead of the last ones seen at the source. It needs no connection to the source.
+pub(super) async fn groups_ahead_of_source(
+    local_cluster: &Cluster,
+    cache: &GroupCache,
+) -> Vec<String> {
+    let reading = cache
+        .at_source
+        .keys()
+        .map(|group| read_group_offsets(Admin::new(local_cluster), group, SyncKind::Periodic));
+    let local_offsets = run_concurrently(Vec::from_iter(reading)).await;
+    let warnings = cache.at_source.iter().zip(local_offsets).filter_map(|((group, source_offsets), local_offsets)| {
+        let source_offsets = HashMap::<_, _>::from_iter(source_offsets.iter().map(|committed| (&committed.place, committed.offset)));
+        let (place, here, there) = local_offsets.ok()?.into_iter().find_map(|local| {
+            let there = *source_offsets.get(&local.place)?;
+            (local.offset > there).then_some((local.place, local.offset, there))
         })?;
         Some(format!(
             "the group {} is at offset {here} of {place} here, and was at {there} at the source; if a trial has moved it, reset it before its members come",
-            group.0
+            group.id
         ))
     });
-    moved.collect()
+    warnings.collect()
 }
 
-/// Reads the offsets of a group, or the starts of a share group. With `is_stable`, waits for the offsets of open transactions.
-async fn read(
+/// Reads the offsets of a group, or the start offsets of a share group. The final sync before a promotion waits for the offsets of open transactions.
+async fn read_group_offsets(
     admin: Admin,
-    (id, is_share): &(String, bool),
-    is_stable: bool,
+    GroupKey { id, is_share }: &GroupKey,
+    kind: SyncKind,
 ) -> Result<Vec<CommittedOffset>, ClientError> {
-    match (is_share, is_stable) {
-        (false, true) => admin.stable_group_offsets(id).await.or_else(none_if_missing),
+    match (is_share, kind) {
+        (false, SyncKind::Final) => {
+            admin.stable_group_offsets(id).await.or_else(empty_if_group_missing)
+        }
         _ => offsets_of(&admin, id, *is_share).await,
     }
 }
 
-fn none_if_missing(error: ClientError) -> Result<Vec<CommittedOffset>, ClientError> {
+fn empty_if_group_missing(error: ClientError) -> Result<Vec<CommittedOffset>, ClientError> {
     if error.code() == Some(ErrorCode::GroupIdNotFound) { Ok(Vec::new()) } else { Err(error) }
 }
 
-/// The offsets of a group, or the starts of a share group. A missing group has none.
+/// Fetches the committed offsets of a group, or the start offsets of a share group. A missing group has none.
+#[deprecated = "RN:pub:2162484:offsets_of:fetch_group_offsets"]
 pub async fn offsets_of(
     admin: &Admin,
     id: &str,
     is_share: bool,
 ) -> Result<Vec<CommittedOffset>, ClientError> {
     if !is_share {
-        return admin.group_offsets(id, None).await.or_else(none_if_missing);
+        return admin.group_offsets(id, None).await.or_else(empty_if_group_missing);
     }
 
     let as_offset = |share: ShareOffset| CommittedOffset {
@@ -199,11 +238,12 @@ pub async fn offsets_of(
     admin
         .share_offsets(id)
         .await
-        .map(|all| all.into_iter().map(as_offset).collect())
-        .or_else(none_if_missing)
+        .map(|starts| starts.into_iter().map(as_offset).collect())
+        .or_else(empty_if_group_missing)
 }
 
 /// Sets the offsets of a group without members, or the starts of a share group.
+#[deprecated = "RN:pub:1282529:set_offsets:set_group_offsets"]
 pub async fn set_offsets(
     admin: &Admin,
     id: &str,
@@ -213,38 +253,51 @@ pub async fn set_offsets(
     match is_share {
         _ if offsets.is_empty() => Ok(()),
         true => {
-            let starts = Vec::from_iter(offsets.into_iter().map(|it| (it.place, it.offset)));
+            let starts = Vec::from_iter(
+                offsets.into_iter().map(|committed| (committed.place, committed.offset)),
+            );
             admin.set_share_offsets(id, &starts).await
         }
         false => admin.copy_group_offsets(id, &offsets).await,
     }
 }
 
-/// Commits the source's offsets of one group here, capped at `ends`. Skips those that are unchanged since `before` on both sides.
+/// Commits the source cluster's offsets of one group in this cluster, capped at the local log `ends`. Skips those that are unchanged on both sides since `last_copied`.
 ///
-/// Returns the capped offsets, and the offsets that the group had here.
-async fn copy(
-    own: Admin,
-    group: &(String, bool),
-    theirs: Vec<CommittedOffset>,
+/// Returns the capped offsets, and the offsets that the group had here before.
+async fn copy_offsets(
+    local_admin: Admin,
+    group: &GroupKey,
+    source_offsets: Vec<CommittedOffset>,
     ends: &HashMap<TopicPartition, Offset>,
-    before: Option<&Offsets>,
+    last_copied: Option<&Offsets>,
 ) -> Result<(Offsets, HashMap<TopicPartition, Offset>), ClientError> {
-    let capped = theirs.into_iter().filter_map(|it| {
-        let end = if is_off("offsets") { it.offset } else { *ends.get(&it.place)? };
-        Some((it.place.clone(), CommittedOffset { offset: it.offset.min(end), ..it }))
+    let capped = source_offsets.into_iter().filter_map(|committed| {
+        let end = if is_disabled_for_test("offsets") {
+            committed.offset
+        } else {
+            *ends.get(&committed.place)?
+        };
+        Some((
+            committed.place.clone(),
+            CommittedOffset { offset: committed.offset.min(end), ..committed },
+        ))
     });
-    let now = Offsets::from_iter(capped);
+    let capped_offsets = Offsets::from_iter(capped);
 
-    // A trial here may have moved the group, and its real members would then skip records.
-    let ours = read(own.clone(), group, false).await?;
-    let ours = HashMap::<_, _>::from_iter(ours.into_iter().map(|it| (it.place, it.offset)));
-    let is_kept = |it: &CommittedOffset| {
-        before.and_then(|all| all.get(&it.place)) == Some(it)
-            && ours.get(&it.place) == Some(&it.offset)
+    // A failover test here may have moved the group, and its real members would then skip records.
+    let local_offsets = read_group_offsets(local_admin.clone(), group, SyncKind::Periodic).await?;
+    let local_offsets = HashMap::<_, _>::from_iter(
+        local_offsets.into_iter().map(|committed| (committed.place, committed.offset)),
+    );
+    let is_unchanged = |committed: &CommittedOffset| {
+        last_copied.and_then(|offsets| offsets.get(&committed.place)) == Some(committed)
+            && local_offsets.get(&committed.place) == Some(&committed.offset)
     };
-    let changed = Vec::from_iter(now.values().filter(|it| !is_kept(it)).cloned());
-    let (id, is_share) = group;
-    set_offsets(&own, id, *is_share, changed).await?;
-    Ok((now, ours))
+    let changed = Vec::from_iter(
+        capped_offsets.values().filter(|committed| !is_unchanged(committed)).cloned(),
+    );
+    let GroupKey { id, is_share } = group;
+    set_offsets(&local_admin, id, *is_share, changed).await?;
+    Ok((capped_offsets, local_offsets))
 }

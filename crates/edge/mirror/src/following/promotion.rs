@@ -11,103 +11,117 @@ use metadata::PartitionAtEpoch;
 use metadata::mirrors::{Mirror, MirrorChange, Phase, Seal, Stage, Step};
 use records::Offset;
 
-use super::round::{ErrorAsText, Round, all, offsets};
-use super::{groups, rules, schemas, settings};
-use crate::mirrors::Mirrors;
-use crate::returning::COPY_BACK_GROUP;
+use super::sync_context::{
+    ErrorAsText, SyncContext, SyncKind, list_offsets_once, run_concurrently,
+};
+use super::{acls, groups, schemas, settings};
+use crate::copy_back::COPY_BACK_GROUP;
+use crate::mirrors::MirrorService;
 
 type SealedPartition = (TopicPartition, PartitionAtEpoch, Seal);
 
-/// The partitions that copy nothing more.
-fn sealed(image: &Image, name: &str) -> Vec<SealedPartition> {
-    let all = image.topics_of_mirror(name).flat_map(|topic| {
-        topic.mirrored().filter_map(|(led, it)| match it.phase {
+/// The partitions of a mirror that a promotion has sealed, so that they copy nothing more. The seal has their last offsets.
+fn sealed_partitions(image: &Image, name: &str) -> Vec<SealedPartition> {
+    let partitions = image.topics_of_mirror(name).flat_map(|topic| {
+        topic.mirrored().filter_map(|(id, state)| match state.phase {
             Phase::Sealed(seal) | Phase::Open(seal) => {
-                Some((TopicPartition::new(topic.name.clone(), led.partition), led, seal))
+                Some((TopicPartition::new(topic.name.clone(), id.partition), id, seal))
             }
             _ => None,
         })
     });
-    all.collect()
+    partitions.collect()
 }
 
-pub(super) fn is_sealed(round: &Round<'_>) -> bool {
-    round.image().mirrored(round.name).all(|it| matches!(it.1.phase, Phase::Sealed(_)))
+pub(super) fn are_all_sealed(sync: &SyncContext<'_>) -> bool {
+    sync.image()
+        .mirrored(sync.mirror_name)
+        .all(|(_, state)| matches!(state.phase, Phase::Sealed(_)))
 }
 
-/// Copies the last offsets, settings, ACLs and schemas, and releases the sealed partitions for writes if the source has no new records.
-/// Returns the problems that prevent this.
+/// The last sync of a promotion, once all partitions are sealed and copy nothing more. Copies the group offsets, configs, ACLs and schemas, and lets the partitions open for writes if the source has no new records. Returns the problems that prevent this.
 #[env::boxed]
-pub(super) async fn release(round: &Round<'_>, cache: &mut groups::GroupCache) -> Vec<String> {
-    let sealed = sealed(&round.image(), round.name);
-    let is_last = true;
-    let followed = groups::follow(round, cache, is_last).await;
-    if !followed.is_whole {
-        return followed.problems;
+pub(super) async fn final_sync_and_release(
+    sync: &SyncContext<'_>,
+    cache: &mut groups::GroupCache,
+) -> Vec<String> {
+    let sealed = sealed_partitions(&sync.image(), sync.mirror_name);
+    let groups_outcome = groups::sync_group_offsets(sync, cache, SyncKind::Final).await;
+    if !groups_outcome.is_complete {
+        return groups_outcome.problems;
     }
 
     let releasing = async {
-        settings::follow(round).await.into_iter().try_for_each(Err)?;
-        rules::follow(round, is_last).await?;
-        schemas::follow(round).await?;
+        settings::sync_topic_configs(sync).await.into_iter().try_for_each(Err)?;
+        acls::sync_acls(sync, SyncKind::Final).await?;
+        schemas::sync_schemas(sync).await?;
         // Last, so that no copied offset belongs to a later record.
-        if unseal_moved(round, &sealed).await? {
+        if unseal_outdated(sync, &sealed).await? {
             return Ok(());
         }
-        let tails = all(Vec::from_iter(
-            sealed.iter().map(|(place, _, seal)| check_tail(round, place, *seal)),
-        ));
-        tails.await.into_iter().collect::<Result<(), String>>()?;
-        round
-            .change(MirrorChange::Release(Vec::from_iter(sealed.iter().map(|(_, led, _)| *led))))
-            .await
+        let tail_checks =
+            run_concurrently(Vec::from_iter(sealed.iter().map(|(partition, _, seal)| {
+                ensure_no_unreplicated_records(sync, partition, *seal)
+            })));
+        tail_checks.await.into_iter().collect::<Result<(), String>>()?;
+        sync.submit_change(MirrorChange::Release(Vec::from_iter(
+            sealed.iter().map(|(_, id, _)| *id),
+        )))
+        .await
     };
     releasing.await.err().into_iter().collect()
 }
 
 /// Unseals the partitions that have new records at the source, so that a waiting promotion keeps copying.
-pub(super) async fn keep_copying(round: &Round<'_>) -> Result<(), String> {
-    unseal_moved(round, &sealed(&round.image(), round.name)).await.map(drop)
+pub(super) async fn resume_outdated_partitions(sync: &SyncContext<'_>) -> Result<(), String> {
+    unseal_outdated(sync, &sealed_partitions(&sync.image(), sync.mirror_name)).await.map(drop)
 }
 
-/// Unseals the partitions whose end at the source has changed or is unknown. Returns whether there were any.
-async fn unseal_moved(round: &Round<'_>, sealed: &[SealedPartition]) -> Result<bool, String> {
-    let ends = source_ends(round, sealed).await;
-    let is_moved = |(place, _, seal): &&SealedPartition| {
-        ends.get(place).is_none_or(|end| end.0 != seal.source_end)
+/// Lets the sealed partitions copy again whose end at the source has changed since the seal or is unknown. Returns whether there were any.
+async fn unseal_outdated(
+    sync: &SyncContext<'_>,
+    sealed: &[SealedPartition],
+) -> Result<bool, String> {
+    let ends = source_ends(sync, sealed).await;
+    let is_outdated = |(partition, _, seal): &&SealedPartition| {
+        ends.get(partition).is_none_or(|end| end.0 != seal.source_end)
     };
-    let moved =
-        Vec::from_iter(sealed.iter().filter(is_moved).map(|(_, led, _)| (*led, Step::Unseal)));
-    if moved.is_empty() {
+    let steps =
+        Vec::from_iter(sealed.iter().filter(is_outdated).map(|(_, id, _)| (*id, Step::Unseal)));
+    if steps.is_empty() {
         return Ok(false);
     }
-    round.mirrors.take(moved).await.map(|()| true).map_err(|it| it.message)
+    sync.mirrors.submit_steps(steps).await.map(|()| true).map_err(|error| error.message)
 }
 
 /// Asks the source for the high watermark of each sealed partition.
 async fn source_ends(
-    round: &Round<'_>,
+    sync: &SyncContext<'_>,
     sealed: &[SealedPartition],
 ) -> HashMap<TopicPartition, Offset> {
-    let places = Vec::from_iter(sealed.iter().map(|(place, ..)| place.clone()));
-    offsets(
-        &round.source.cluster,
-        places.into_iter(),
+    let partitions = Vec::from_iter(sealed.iter().map(|(partition, ..)| partition.clone()));
+    list_offsets_once(
+        &sync.source.cluster,
+        partitions.into_iter(),
         OffsetSpec::Latest,
         Isolation::ReadUncommitted,
     )
     .await
 }
 
-/// Fails if the source's leader has records beyond the seal that are not replicated yet.
+/// Fails if the source's leader has unreplicated records beyond the `seal`, the offset at which a promotion has stopped copying.
 ///
 /// Kafka confirms a record with `acks=1` before any consumer can read it. The end of the current leader epoch includes such records.
-async fn check_tail(round: &Round<'_>, place: &TopicPartition, seal: Seal) -> Result<(), String> {
-    let cluster = &round.source.cluster;
-    let topic = cluster.topic(&place.topic).await.text()?;
-    let epoch = topic.partition(place.partition).and_then(|it| it.leader_epoch);
+async fn ensure_no_unreplicated_records(
+    sync: &SyncContext<'_>,
+    place: &TopicPartition,
+    seal: Seal,
+) -> Result<(), String> {
+    let cluster = &sync.source.cluster;
+    let topic = cluster.topic(&place.topic).await.err_to_string()?;
+    let epoch = topic.partition(place.partition).and_then(|partition| partition.leader_epoch);
     let epoch = epoch.ok_or_else(|| format!("{place} has no leader at the source"))?;
-    match cluster.end_of_epoch(&place.topic, place.partition, epoch).await.text()? {
+    match cluster.end_of_epoch(&place.topic, place.partition, epoch).await.err_to_string()? {
         Some(end) if end.0 > seal.source_end => Err(format!(
             "the source's leader of {place} has records that its replicas have not confirmed yet"
         )),
@@ -118,48 +132,63 @@ async fn check_tail(round: &Round<'_>, place: &TopicPartition, seal: Seal) -> Re
 /// Ends a promotion: makes the copied schema subjects writable, and marks the mirror as promoted once no partition is read-only. Needs no
 /// source.
 #[env::boxed]
-pub(super) async fn finish(mirrors: &Mirrors, name: &str, mirror: &Mirror) -> Result<(), String> {
+pub(super) async fn finish_promotion(
+    mirrors: &MirrorService,
+    name: &str,
+    mirror: &Mirror,
+) -> Result<(), String> {
     if mirror.choice.schemas {
-        schemas::open(mirrors.own.connect().await.map_err(|it| it.message)?).await.text()?;
+        schemas::unlock_subjects(
+            mirrors.local_clients.connect().await.map_err(|error| error.message)?,
+        )
+        .await
+        .err_to_string()?;
     }
-    if mirrors.node().image().mirrored(name).any(|it| it.1.is_read_only()) {
+    if mirrors.node().image().mirrored(name).any(|(_, state)| state.is_read_only()) {
         return Ok(());
     }
-    mirrors.change(name, MirrorChange::Enter(Stage::Promoted)).await.map_err(|it| it.message)?;
+    mirrors
+        .submit_change(name, MirrorChange::Enter(Stage::Promoted))
+        .await
+        .map_err(|error| error.message)?;
     tracing::info!(mirror = name, "the mirror is promoted");
     Ok(())
 }
 
-/// The source's end offsets after the last `copy-back`. That command has already reported the source's own records below them.
-async fn returned_ends(round: &Round<'_>) -> HashMap<TopicPartition, i64> {
-    let group = format!("{COPY_BACK_GROUP}{}", round.name);
-    let offsets = groups::offsets_of(&Admin::new(&round.own), &group, false).await;
-    let ends = offsets.into_iter().flatten().filter_map(|it| {
-        let end = it.metadata?.rsplit_once(' ')?.1.parse().ok()?;
-        Some((it.place, end))
+/// The source's end offsets after the last `walser mirror copy-back`, which copies records back to the former source. That command has already reported the source's own records below them.
+async fn ends_after_copy_back(sync: &SyncContext<'_>) -> HashMap<TopicPartition, i64> {
+    let group = format!("{COPY_BACK_GROUP}{}", sync.mirror_name);
+    let offsets = groups::offsets_of(&Admin::new(&sync.local_cluster), &group, false).await;
+    let ends = offsets.into_iter().flatten().filter_map(|committed| {
+        // The command stores that end as the last word of its committed offset's metadata.
+        let end = committed.metadata?.rsplit_once(' ')?.1.parse().ok()?;
+        Some((committed.place, end))
     });
     ends.collect()
 }
 
-/// Describes the records that the source has received after the promotion, one line for each partition.
-pub(super) async fn late_records(round: &Round<'_>) -> Vec<String> {
-    let Ok(topics) = round.source.cluster.topics().await else { return Vec::new() };
+/// Describes the records that the source cluster has received after the mirror was promoted, and that were therefore never copied. One line for each partition.
+pub(super) async fn describe_late_records(sync: &SyncContext<'_>) -> Vec<String> {
+    let Ok(topics) = sync.source.cluster.topics().await else { return Vec::new() };
     let epochs = HashMap::<_, _>::from_iter(topics.iter().flat_map(|topic| {
-        topic.partitions.iter().map(|it| ((&*topic.name, it.id), it.leader_epoch))
+        topic
+            .partitions
+            .iter()
+            .map(|partition| ((&*topic.name, partition.id), partition.leader_epoch))
     }));
-    let mut sealed = sealed(&round.image(), round.name);
+    let mut sealed = sealed_partitions(&sync.image(), sync.mirror_name);
 
-    // Only a reversal gives the source such an epoch, and its new records then come from here.
+    // Only a reversal, which makes the source a mirror of this cluster, gives it such an epoch. Its new records then come from here.
     sealed.retain(|(place, _, seal)| {
         let epoch = epochs.get(&(&*place.topic, place.partition)).copied().flatten();
-        epoch.is_none_or(|it| it.0 < seal.epoch)
+        epoch.is_none_or(|epoch| epoch.0 < seal.epoch)
     });
 
-    let ends = source_ends(round, &sealed).await;
-    let returned = returned_ends(round).await;
+    let ends = source_ends(sync, &sealed).await;
+    let copied_back = ends_after_copy_back(sync).await;
     let late = sealed.iter().filter_map(|(place, _, seal)| {
-        let start = returned.get(place).map_or(seal.source_end, |end| seal.source_end.max(*end));
-        let end = ends.get(place).filter(|it| it.0 > start)?;
+        let start = copied_back.get(place).map_or(seal.source_end, |end| seal.source_end.max(*end));
+        let end = ends.get(place).filter(|end| end.0 > start)?;
         Some(format!(
             "the source has the offsets {start} to {} of {place}, which came after the promotion",
             *end - 1

@@ -8,79 +8,87 @@ use client::Connection;
 use gateway::CertificateRequest;
 use gateway::admin::{self, AdminRequest};
 
-use super::round::ErrorAsText;
+use super::sync_context::ErrorAsText;
 use crate::limits::{REVOKED_KEYS_MAX, SOURCE_WAIT};
-use crate::mirrors::Mirrors;
+use crate::mirrors::MirrorService;
 use crate::node_keys::KeysInUse;
 
 /// A problem for each key of the source that this cluster has not revoked.
 #[derive(Debug, Default)]
 pub(super) struct NotRevoked {
-    /// A later round can revoke these keys, so a promotion waits for them.
+    /// A later sync can revoke these keys, so a promotion waits for them.
     pub(super) postponed: Vec<String>,
-    pub(super) refused: Vec<String>,
+    pub(super) rejected: Vec<String>,
 }
 
-/// Asks a node of the source for its revoked keys, and revokes them here.
+/// Asks a Walser source for its revoked certificate keys, and revokes them in this cluster too. Returns the keys that are not revoked, for example because a node here uses them.
 #[env::boxed]
-pub(super) async fn follow(
-    mirrors: &Mirrors,
+pub(super) async fn sync_revoked_keys(
+    mirrors: &MirrorService,
     connection: &Connection,
 ) -> Result<NotRevoked, String> {
-    let mut left = NotRevoked::default();
+    let mut not_revoked = NotRevoked::default();
+    // Kafka has no such list, and neither has an older Walser.
     if connection.versions().feature(wire::WALSER).is_none() {
-        return Ok(left);
+        return Ok(not_revoked);
     }
 
-    let answer = connection.ask_node(CertificateRequest::ListRevoked.encode(), SOURCE_WAIT).await;
-    let theirs: BTreeMap<String, String> = match admin::read(&answer.text()?) {
-        Err(error) if error.is(gateway::Kind::Unsupported) => return Ok(left),
+    let response = connection.ask_node(CertificateRequest::ListRevoked.encode(), SOURCE_WAIT).await;
+    let source_keys: BTreeMap<String, String> = match admin::read(&response.err_to_string()?) {
+        Err(error) if error.is(gateway::Kind::Unsupported) => return Ok(not_revoked),
         outcome => outcome.map_err(|error| error.message)?,
     };
 
-    // Every round asks, even without a new key, so that the keys of a node are known when it goes down.
-    let in_use = KeysInUse::gather(&mirrors.remote, &mirrors.node_keys).await;
-    let guard = &mirrors.remote.guard;
+    // Ask in every sync, even without a new key, so that the keys of a node are known when it goes down.
+    let in_use = KeysInUse::gather(&mirrors.internal_client, &mirrors.node_keys).await;
+    let guard = &mirrors.internal_client.guard;
     let caller = guard.own_node();
-    for (id, subject) in theirs {
+    for (id, subject) in source_keys {
         let policy = guard.policy();
         if policy.revoked_keys().contains_key(&id) {
             continue;
         }
 
-        if let Some(reason) = obstacle(&in_use).or_else(|| lack_of_room(&policy)) {
-            left.postponed.push(format!("this cluster copies no more revoked keys: {reason}"));
+        if let Some(reason) = unknown_keys_reason(&in_use).or_else(|| list_full_reason(&policy)) {
+            not_revoked
+                .postponed
+                .push(format!("this cluster copies no more revoked keys: {reason}"));
             break;
         }
-        if let Some(reason) = in_use.objection(&id, &subject) {
-            left.postponed.push(format!("this cluster does not revoke the key {id} yet: {reason}"));
+        if let Some(reason) = in_use.reason_to_postpone(&id, &subject) {
+            not_revoked
+                .postponed
+                .push(format!("this cluster does not revoke the key {id} yet: {reason}"));
             continue;
         }
 
-        // The check comes first, so that a refusal does not go to the audit log in every round.
+        // The check comes first, so that a rejection does not go to the audit log in every sync.
         let revocation = Change::RevokeKey { id: id.clone(), subject: subject.clone() };
-        let refusal = if let Some(objection) = guard.objection_to_revoking(&id) {
+        let rejection = if let Some(objection) = guard.objection_to_revoking(&id) {
             Some(objection.to_owned())
         } else if let Err(invalid) = policy.check(&revocation) {
             Some(invalid.to_string())
         } else {
-            let outcome = mirrors.accounts.revoke_key(&caller, id.clone(), subject).await.text()?;
-            outcome.text().err()
+            let outcome =
+                mirrors.accounts.revoke_key(&caller, id.clone(), subject).await.err_to_string()?;
+            outcome.err_to_string().err()
         };
-        if let Some(reason) = refusal {
-            left.refused.push(format!("this cluster does not revoke the key {id}: {reason}"));
+        if let Some(reason) = rejection {
+            not_revoked
+                .rejected
+                .push(format!("this cluster does not revoke the key {id}: {reason}"));
         }
     }
-    Ok(left)
+    Ok(not_revoked)
 }
 
 /// Returns the reason why the keys of the live nodes are not all known.
-fn obstacle(in_use: &KeysInUse) -> Option<String> {
-    in_use.silent_node().map(|node| format!("node {node} does not report which keys it uses"))
+fn unknown_keys_reason(in_use: &KeysInUse) -> Option<String> {
+    in_use.unresponsive_node().map(|node| format!("node {node} does not report which keys it uses"))
 }
 
 /// Returns the reason why the list of revoked keys takes no further copy.
-fn lack_of_room(policy: &Policy) -> Option<String> {
+fn list_full_reason(policy: &Policy) -> Option<String> {
     (policy.revoked_keys().len() >= REVOKED_KEYS_MAX).then(|| {
         format!(
             "it has {REVOKED_KEYS_MAX}, and keeps the rest of its list for 'walser cert revoke'"
@@ -102,10 +110,10 @@ mod tests {
         for number in 1..REVOKED_KEYS_MAX {
             policy.apply(&revocation(number));
         }
-        assert_eq!(lack_of_room(&policy), None);
+        assert_eq!(list_full_reason(&policy), None);
 
         policy.apply(&revocation(REVOKED_KEYS_MAX));
-        assert!(lack_of_room(&policy).is_some());
+        assert!(list_full_reason(&policy).is_some());
         assert_eq!(policy.check(&revocation(0)), Ok(()));
     }
 }

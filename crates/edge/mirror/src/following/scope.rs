@@ -11,10 +11,10 @@ use broker::config::MqttConfig;
 use metadata::mirror_scope::MirrorScope;
 use metadata::mirrors::{Choice, Mirror};
 
-use crate::patterns::{has_all_with_prefix, has_topic};
+use crate::patterns::{selects_all_with_prefix, selects_topic};
 
 /// What one source's ACLs may cover in this cluster.
-pub(crate) struct Scope<'a> {
+pub(crate) struct AclScope<'a> {
     image: &'a Image,
     mqtt: &'a MqttConfig,
     /// What each mirror of the source copies.
@@ -22,12 +22,12 @@ pub(crate) struct Scope<'a> {
     topics: MirrorScope<'a>,
 }
 
-impl<'a> Scope<'a> {
-    pub(crate) fn new(image: &'a Image, mqtt: &'a MqttConfig, mirror: &'a Mirror) -> Scope<'a> {
+impl<'a> AclScope<'a> {
+    pub(crate) fn new(image: &'a Image, mqtt: &'a MqttConfig, mirror: &'a Mirror) -> AclScope<'a> {
         let mirrors = image.mirrors().map(|(_, other)| other).chain([mirror]);
-        let of_source = mirrors.filter(|other| other.cluster_id == mirror.cluster_id);
-        let choices = of_source.map(|other| &other.choice).collect();
-        Scope { image, mqtt, choices, topics: MirrorScope::new(image, &mirror.cluster_id) }
+        let same_source = mirrors.filter(|other| other.cluster_id == mirror.cluster_id);
+        let choices = same_source.map(|other| &other.choice).collect();
+        AclScope { image, mqtt, choices, topics: MirrorScope::new(image, &mirror.cluster_id) }
     }
 
     /// Adds a topic that the source has, so that its denials are in force before its copy exists.
@@ -35,7 +35,7 @@ impl<'a> Scope<'a> {
         if self.image.topic(topic).is_some() {
             return;
         }
-        if self.has_topic(topic) {
+        if self.is_topic_mirrored(topic) {
             self.topics.mirrored.insert(topic);
         } else {
             self.topics.sources.insert(topic);
@@ -48,25 +48,26 @@ impl<'a> Scope<'a> {
         self.topics.mirrored.insert(topic);
     }
 
-    /// The ACLs that this cluster gets for those of the source.
+    /// Narrows the source's ACLs, so that none allows access to what this cluster does not mirror from that source.
     pub(crate) fn confine(&self, acls: &BTreeSet<Acl>) -> BTreeSet<Acl> {
-        self.topics.confine(acls, |acl| acl.allows && !self.contains(acl))
+        self.topics.confine(acls, |acl| acl.allows && !self.covers_only_mirrored(acl))
     }
 
-    /// Whether everything that an ACL on topics could open, now or later, comes from the source.
-    fn contains(&self, acl: &Acl) -> bool {
+    /// Whether everything that an ACL on topics could grant access to, now or later, is mirrored from the source. ACLs for MQTT, NATS, AMQP, schemas and Walser's other services are topic ACLs with a special name prefix. Most of those pass only on a standby, which mirrors all topics.
+    fn covers_only_mirrored(&self, acl: &Acl) -> bool {
         let name = acl.name.as_str();
         let is_standby = self.choices.iter().any(|choice| {
             choice.topics.iter().any(|pattern| matches!(pattern.as_str(), "*" | ".*"))
         });
         let is_local = |topic: &str| self.topics.local.contains(topic);
 
-        if let Some(filter) = acl.names() {
+        if let Some(mqtt_filter) = acl.names() {
             // A filter with wildcards also reaches the topics of narrower mappings.
-            let fixed = filter.split(['+', '#', '%']).next().unwrap_or_default();
-            let narrower = self.mqtt.rules().filter(|rule| rule.prefix.starts_with(fixed));
-            let mut rules = narrower.chain([self.mqtt.rule_for(filter)]);
-            rules.all(|rule| self.has_topic(&rule.topic))
+            let literal_prefix = mqtt_filter.split(['+', '#', '%']).next().unwrap_or_default();
+            let narrower =
+                self.mqtt.rules().filter(|mapping| mapping.prefix.starts_with(literal_prefix));
+            let mut mappings = narrower.chain([self.mqtt.rule_for(mqtt_filter)]);
+            mappings.all(|mapping| self.is_topic_mirrored(&mapping.topic))
         } else if acl.subjects().is_some() {
             let services = self.image.services();
             is_standby && !services.iter().any(|(pattern, _)| is_local(services.topic_of(pattern)))
@@ -77,25 +78,26 @@ impl<'a> Scope<'a> {
         } else if name.starts_with(SCHEMAS) {
             is_standby || self.choices.iter().any(|choice| choice.schemas)
         } else if let Some(topic) = name.strip_prefix(COPIES) {
-            self.has_pattern(&Acl { name: topic.to_owned(), ..acl.clone() })
+            self.pattern_is_mirrored(&Acl { name: topic.to_owned(), ..acl.clone() })
         } else if name.starts_with('@') {
             is_standby
         } else {
-            self.has_pattern(acl)
+            self.pattern_is_mirrored(acl)
         }
     }
 
-    fn has_pattern(&self, acl: &Acl) -> bool {
+    /// Whether every topic that the ACL's name, prefix or wildcard can match is mirrored from the source.
+    fn pattern_is_mirrored(&self, acl: &Acl) -> bool {
         let prefix = match &*acl.name {
             name if acl.is_prefix => name,
             WILDCARD => "",
-            topic => return self.has_topic(topic),
+            topic => return self.is_topic_mirrored(topic),
         };
-        self.choices.iter().any(|choice| has_all_with_prefix(choice, prefix))
+        self.choices.iter().any(|choice| selects_all_with_prefix(choice, prefix))
     }
 
-    fn has_topic(&self, topic: &str) -> bool {
-        let is_chosen = || self.choices.iter().any(|choice| has_topic(choice, topic));
+    fn is_topic_mirrored(&self, topic: &str) -> bool {
+        let is_chosen = || self.choices.iter().any(|choice| selects_topic(choice, topic));
         self.topics.mirrored.contains(topic) || (!self.topics.local.contains(topic) && is_chosen())
     }
 }
@@ -142,7 +144,7 @@ mod tests {
                 stage: Stage::Copying,
                 acls: BTreeSet::new(),
             };
-            let mut scope = Scope::new(&image, &config.mqtt, &mirror);
+            let mut scope = AclScope::new(&image, &config.mqtt, &mirror);
             for topic in ["orders", "orders.eu", "pay"] {
                 scope.add_source_topic(topic);
             }

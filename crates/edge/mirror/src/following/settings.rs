@@ -7,7 +7,7 @@ use broker::config::{is_without_effect, validate_topic_override};
 use client::{Admin, ConfigChange, ConfigResource};
 use metadata::mirrors::MirrorChange;
 
-use super::round::{ErrorAsText, Round, all};
+use super::sync_context::{ErrorAsText, SyncContext, run_concurrently};
 
 type Settings = BTreeMap<String, String>;
 
@@ -20,7 +20,7 @@ const RETENTION_KEYS: [&str; 5] = [
     "retention.ms",
 ];
 /// The prefixes of the settings for replication, durability and tiers, which each cluster chooses itself.
-const LOCAL_PREFIXES: [&str; 10] = [
+const LOCAL_CONFIG_PREFIXES: [&str; 10] = [
     "durability",
     "flush.",
     "follower.",
@@ -33,57 +33,63 @@ const LOCAL_PREFIXES: [&str; 10] = [
     "unclean.",
 ];
 /// Kafka's `ConfigSource` for a setting that has its default value.
-const DEFAULT: i8 = 5;
+const SOURCE_DEFAULT_CONFIG: i8 = 5;
 /// Kafka's `ConfigSource` for a topic's own setting.
-const OF_TOPIC: i8 = 1;
+const SOURCE_TOPIC_CONFIG: i8 = 1;
 
-/// Reads the settings of a topic at the source that a mirror copies, in their normal form. Also returns the subset that a new copy needs
-/// as topic-level overrides.
+/// Reads the configs of a topic at the source cluster. Returns those that a mirror copies, in their normal form, and the subset that a new local topic needs as topic-level overrides.
 ///
 /// A retention that a topic inherits in both clusters stays inherited, because a topic-level one also deletes what waits in a queue.
-pub(super) async fn read(round: &Round<'_>, topic: &str) -> Result<(Settings, Settings), String> {
-    let entries =
-        round.theirs().describe_configs(&ConfigResource::topic(topic), None, false).await.text()?;
-    let defaults = round.mirrors.node().config().describe_topic(&Settings::new());
-    let mut all = Settings::new();
-    let mut own = Settings::new();
-    for it in entries {
-        let value = it.value.and_then(|value| validate_topic_override(&it.name, &value).ok());
-        let Some(value) = value.filter(|value| !is_without_effect(&it.name, value)) else {
+pub(super) async fn read_source_configs(
+    sync: &SyncContext<'_>,
+    topic: &str,
+) -> Result<(Settings, Settings), String> {
+    let entries = sync
+        .source_admin()
+        .describe_configs(&ConfigResource::topic(topic), None, false)
+        .await
+        .err_to_string()?;
+    let defaults = sync.mirrors.node().config().describe_topic(&Settings::new());
+    let mut configs = Settings::new();
+    let mut overrides = Settings::new();
+    for entry in entries {
+        let value = entry.value.and_then(|value| validate_topic_override(&entry.name, &value).ok());
+        let Some(value) = value.filter(|value| !is_without_effect(&entry.name, value)) else {
             continue;
         };
 
-        if (it.source == DEFAULT && !RETENTION_KEYS.contains(&&*it.name))
-            || LOCAL_PREFIXES.iter().any(|own| it.name.starts_with(own))
+        if (entry.source == SOURCE_DEFAULT_CONFIG && !RETENTION_KEYS.contains(&&*entry.name))
+            || LOCAL_CONFIG_PREFIXES.iter().any(|prefix| entry.name.starts_with(prefix))
         {
             continue;
         }
 
-        let is_usual =
-            defaults.iter().any(|ours| ours.name == it.name && ours.value.as_ref() == Some(&value));
-        if it.source == OF_TOPIC || !is_usual {
-            own.insert(it.name.clone(), value.clone());
+        let is_local_default = defaults
+            .iter()
+            .any(|default| default.name == entry.name && default.value.as_ref() == Some(&value));
+        if entry.source == SOURCE_TOPIC_CONFIG || !is_local_default {
+            overrides.insert(entry.name.clone(), value.clone());
         }
-        all.insert(it.name, value);
+        configs.insert(entry.name, value);
     }
-    Ok((all, own))
+    Ok((configs, overrides))
 }
 
 /// Whether changing the setting `key` from `before` to `after` makes a topic retain fewer records.
 fn retains_less(key: &str, before: &str, after: &str) -> bool {
-    let amount = |it: &str| it.parse::<i64>().ok().map(i64::cast_unsigned);
+    // The cast makes -1, which means unlimited, the largest value.
+    let amount = |value: &str| value.parse::<i64>().ok().map(i64::cast_unsigned);
     match key {
-        "cleanup.policy" => after.split(',').any(|it| !before.contains(it.trim())),
+        "cleanup.policy" => after.split(',').any(|policy| !before.contains(policy.trim())),
         _ => RETENTION_KEYS.contains(&key) && amount(after) < amount(before),
     }
 }
 
 /// Describes the source's changes to a topic's settings that wait for an operator, because they would delete records here.
-pub(crate) fn waiting(topic: &TopicImage) -> impl Iterator<Item = String> {
-    let settings = topic
-        .mirror
-        .iter()
-        .flat_map(|known| known.settings.iter().filter(|(key, _)| known.waiting.contains(*key)));
+pub(crate) fn describe_waiting_changes(topic: &TopicImage) -> impl Iterator<Item = String> {
+    let settings = topic.mirror.iter().flat_map(|mirrored| {
+        mirrored.settings.iter().filter(|(key, _)| mirrored.waiting.contains(*key))
+    });
     settings.map(|(key, value)| {
         format!(
             "{} has {key}={value} at the source, which would delete records here; 'walser config set' takes it over",
@@ -93,45 +99,49 @@ pub(crate) fn waiting(topic: &TopicImage) -> impl Iterator<Item = String> {
 }
 
 /// Copies the settings of all topics of the mirror. Returns the problems.
-pub(super) async fn follow(round: &Round<'_>) -> Vec<String> {
-    let image = round.image();
-    let following = image.topics_of_mirror(round.name).map(|it| follow_one(round, it));
-    all(Vec::from_iter(following)).await.into_iter().filter_map(Result::err).collect()
+pub(super) async fn sync_topic_configs(sync: &SyncContext<'_>) -> Vec<String> {
+    let image = sync.image();
+    let following =
+        image.topics_of_mirror(sync.mirror_name).map(|topic| sync_configs_of_topic(sync, topic));
+    run_concurrently(Vec::from_iter(following)).await.into_iter().filter_map(Result::err).collect()
 }
 
-/// Applies the source's changes to the settings of one topic. A change that would delete records is only recorded as waiting.
-async fn follow_one(round: &Round<'_>, topic: &TopicImage) -> Result<(), String> {
-    let Some(known) = &topic.mirror else { return Ok(()) };
+/// Applies the source cluster's changes to the configs of one mirrored topic. A change that would delete records is only recorded as waiting for an operator.
+async fn sync_configs_of_topic(sync: &SyncContext<'_>, topic: &TopicImage) -> Result<(), String> {
+    let Some(mirrored) = &topic.mirror else { return Ok(()) };
     let name = &*topic.name;
     // If the source has deleted the topic, its partitions report that themselves.
-    match round.source.cluster.topic(name).await {
-        Ok(theirs) if known.is_of(theirs.id.unwrap_or_default()) => {}
+    match sync.source.cluster.topic(name).await {
+        Ok(source) if mirrored.is_of(source.id.unwrap_or_default()) => {}
         _ => return Ok(()),
     }
 
-    let failed = |error| format!("the settings of {name} are not copied: {error}");
-    let (theirs, _) = read(round, name).await.map_err(failed)?;
-    if theirs == known.settings && known.waiting.is_empty() {
+    let to_problem = |error| format!("the settings of {name} are not copied: {error}");
+    let (source, _) = read_source_configs(sync, name).await.map_err(to_problem)?;
+    if source == mirrored.settings && mirrored.waiting.is_empty() {
         return Ok(());
     }
 
-    let own = Admin::new(&round.own);
+    let local_admin = Admin::new(&sync.local_cluster);
     let resource = ConfigResource::topic(name);
     let with_documentation = false;
-    let ours = own
+    let local_configs = local_admin
         .describe_configs(&resource, Some(&RETENTION_KEYS), with_documentation)
         .await
-        .text()
-        .map_err(failed)?;
+        .err_to_string()
+        .map_err(to_problem)?;
     let mut changes = Vec::new();
     let mut waiting = BTreeSet::new();
-    for (key, value) in theirs.iter().filter(|(key, value)| {
-        known.settings.get(*key) != Some(value) || known.waiting.contains(*key)
+    for (key, value) in source.iter().filter(|(key, value)| {
+        mirrored.settings.get(*key) != Some(value) || mirrored.waiting.contains(*key)
     }) {
         // A value that the topic inherits here stays inherited.
-        let present = ours.iter().find(|it| it.name == *key).and_then(|it| it.value.as_deref());
-        if present.is_some_and(|it| retains_less(key, it, value)) {
-            if !known.waiting.contains(key) {
+        let local_value = local_configs
+            .iter()
+            .find(|entry| entry.name == *key)
+            .and_then(|entry| entry.value.as_deref());
+        if local_value.is_some_and(|current| retains_less(key, current, value)) {
+            if !mirrored.waiting.contains(key) {
                 tracing::warn!(
                     topic = name,
                     key,
@@ -140,22 +150,26 @@ async fn follow_one(round: &Round<'_>, topic: &TopicImage) -> Result<(), String>
                 );
             }
             waiting.insert(key.clone());
-        } else if present != Some(value.as_str()) {
+        } else if local_value != Some(value.as_str()) {
             changes.push((key.as_str(), ConfigChange::Set(value.clone())));
         }
     }
 
-    let removed = known
+    let removed = mirrored
         .settings
         .keys()
-        .filter(|it| !theirs.contains_key(*it) && !RETENTION_KEYS.contains(&it.as_str()));
-    changes.extend(removed.map(|it| (it.as_str(), ConfigChange::Delete)));
+        .filter(|key| !source.contains_key(*key) && !RETENTION_KEYS.contains(&key.as_str()));
+    changes.extend(removed.map(|key| (key.as_str(), ConfigChange::Delete)));
     if !changes.is_empty() {
         let validate_only = false;
-        own.alter_configs(&resource, &changes, validate_only).await.text().map_err(failed)?;
+        local_admin
+            .alter_configs(&resource, &changes, validate_only)
+            .await
+            .err_to_string()
+            .map_err(to_problem)?;
     }
-    if (&theirs, &waiting) != (&known.settings, &known.waiting) {
-        round.change(MirrorChange::Settings(topic.id, theirs, waiting)).await?;
+    if (&source, &waiting) != (&mirrored.settings, &mirrored.waiting) {
+        sync.submit_change(MirrorChange::Settings(topic.id, source, waiting)).await?;
     }
     Ok(())
 }

@@ -7,74 +7,78 @@ use client::{Isolation, OffsetSpec, Topic, TopicPartition};
 use gateway::admin::{self, AdminRequest};
 use metadata::mirrors::{Adoption, MirrorChange};
 
-use super::round::{ErrorAsText, Round, all, offsets};
 use super::settings;
+use super::sync_context::{
+    ErrorAsText, SyncContext, SyncKind, list_offsets_once, run_concurrently,
+};
 use crate::limits::SOURCE_WAIT;
 use crate::patterns;
 use crate::request::MirrorRequest;
 
-/// Creates the chosen topics and partitions that are new at the source. Returns a problem for each topic that cannot be copied.
-pub(super) async fn follow(round: &Round<'_>) -> Vec<String> {
-    let (topics, image) = match round.source.cluster.topics().await {
-        Ok(topics) => (topics, round.image()),
+/// Creates the topics and partitions that the mirror selects and that are new at the source. Returns a problem for each topic that cannot be copied.
+pub(super) async fn sync_topics(sync: &SyncContext<'_>) -> Vec<String> {
+    let (topics, image) = match sync.source.cluster.topics().await {
+        Ok(topics) => (topics, sync.image()),
         Err(error) => return vec![error.to_string()],
     };
 
     // Ask after listing the topics, so that every listed topic of a queue is in this set.
-    let of_queues = match queue_topics(round).await {
-        Ok(of_queues) => of_queues,
+    let queue_topic_names = match source_queue_topics(sync).await {
+        Ok(queue_topic_names) => queue_topic_names,
         Err(problem) => return vec![problem],
     };
     let mut problems = Vec::new();
-    let mut adopting = Vec::new();
-    let mut acls = None;
-    for theirs in topics.iter().filter(|it| !it.is_internal && !it.partitions.is_empty()) {
-        let known = image.topic(&theirs.name);
-        let mirrored = known.and_then(|it| Some((it, it.mirror.as_ref()?)));
+    let mut creations = Vec::new();
+    let mut acl_sync_result = None;
+    for source_topic in
+        topics.iter().filter(|topic| !topic.is_internal && !topic.partitions.is_empty())
+    {
+        let existing = image.topic(&source_topic.name);
+        let mirrored = existing.and_then(|topic| Some((topic, topic.mirror.as_ref()?)));
         match mirrored {
             // Its partitions stop by themselves if the source has another topic with that name.
-            Some((ours, it)) if it.mirror == round.name => {
-                if it.is_of(theirs.id.unwrap_or_default()) && theirs.partitions.len() > ours.partitions.len() {
-                    adopting.push(adopt(round, theirs));
+            Some((local_topic, state)) if state.mirror == sync.mirror_name => {
+                if state.is_of(source_topic.id.unwrap_or_default()) && source_topic.partitions.len() > local_topic.partitions.len() {
+                    creations.push(create_mirrored_topic(sync, source_topic));
                 }
             }
-            _ if !patterns::has_topic(&round.mirror.choice, &theirs.name) || of_queues.contains(&*theirs.name) => {}
+            _ if !patterns::selects_topic(&sync.mirror.choice, &source_topic.name) || queue_topic_names.contains(&*source_topic.name) => {}
             // A standby may have declared the same stream queue. That is reported elsewhere, and no promotion waits for it.
-            _ if has_own_stream(&image, &theirs.name) => {}
-            Some((_, other)) => problems.push(format!("the topic {} belongs to the mirror {}; exclude it", theirs.name, other.mirror)),
-            _ if known.is_some() => problems.push(format!(
+            _ if has_local_stream_queue(&image, &source_topic.name) => {}
+            Some((_, other)) => problems.push(format!("the topic {} belongs to the mirror {}; exclude it", source_topic.name, other.mirror)),
+            _ if existing.is_some() => problems.push(format!(
                 "the topic {} is not copied, because this cluster has one with that name; delete or exclude it",
-                theirs.name
+                source_topic.name
             )),
-            _ => match require_denials(round, &theirs.name, &mut acls).await {
-                Ok(()) => adopting.push(adopt(round, theirs)),
+            _ => match sync_acls_before_creating(sync, &source_topic.name, &mut acl_sync_result).await {
+                Ok(()) => creations.push(create_mirrored_topic(sync, source_topic)),
                 Err(problem) => problems.push(problem),
             },
         }
     }
 
-    problems.extend(all(adopting).await.into_iter().filter_map(Result::err));
+    problems.extend(run_concurrently(creations).await.into_iter().filter_map(Result::err));
     problems
 }
 
-fn has_own_stream(image: &Image, topic: &str) -> bool {
-    let queue = image.topic(topic).and_then(|it| image.topology().queue_of(it.id));
-    queue.is_some_and(|it| it.owns_topic && it.rules.is_stream())
+fn has_local_stream_queue(image: &Image, topic: &str) -> bool {
+    let queue = image.topic(topic).and_then(|topic| image.topology().queue_of(topic.id));
+    queue.is_some_and(|queue| queue.owns_topic && queue.rules.is_stream())
 }
 
-/// Names the chosen topics that a mirror passes over: stream queues that exist here too, and what it never copies but was given by name.
-pub(super) async fn passed_over(round: &Round<'_>, names: &[&str]) -> Vec<String> {
-    let choice = &round.mirror.choice;
-    let image = round.image();
-    let of_queues = queue_topics(round).await.unwrap_or_default();
+/// Describes the topics among the source's `names` that a mirror selects but skips: AMQP stream queues that exist here too, and topics that it never copies but was given by name.
+pub(super) async fn describe_skipped_topics(sync: &SyncContext<'_>, names: &[&str]) -> Vec<String> {
+    let choice = &sync.mirror.choice;
+    let image = sync.image();
+    let queue_topic_names = source_queue_topics(sync).await.unwrap_or_default();
     let reason = |name: &str| {
-        let is_named =
-            choice.topics.iter().any(|it| it == name) && !patterns::matches(&choice.excluded, name);
+        let is_named = choice.topics.iter().any(|pattern| pattern == name)
+            && !patterns::matches(&choice.excluded, name);
         if is_named && name.starts_with("__") {
             Some("it is internal")
-        } else if is_named && of_queues.contains(name) {
+        } else if is_named && queue_topic_names.contains(name) {
             Some("it belongs to an AMQP queue, whose copy would not know the settled messages")
-        } else if patterns::has_topic(choice, name) && has_own_stream(&image, name) {
+        } else if patterns::selects_topic(choice, name) && has_local_stream_queue(&image, name) {
             Some(
                 "this cluster has a stream queue with that name; delete it, and declare it again once the copy exists",
             )
@@ -90,14 +94,14 @@ pub(super) async fn passed_over(round: &Round<'_>, names: &[&str]) -> Vec<String
         .collect()
 }
 
-/// Copies the source's ACLs before a new topic that somebody here could read. `acls` keeps the outcome for the round.
-async fn require_denials(
-    round: &Round<'_>,
+/// Syncs the source's ACLs before a new mirrored topic is created that somebody here could read, so that its deny ACLs are in force first. `acl_sync_result` caches the outcome, so that one sync serves all new topics.
+async fn sync_acls_before_creating(
+    sync: &SyncContext<'_>,
     topic: &str,
-    acls: &mut Option<Result<Vec<String>, String>>,
+    acl_sync_result: &mut Option<Result<Vec<String>, String>>,
 ) -> Result<(), String> {
-    let security = &round.mirrors.node().config().security;
-    let is_allowed = round
+    let security = &sync.mirrors.node().config().security;
+    let is_allowed = sync
         .image()
         .policy()
         .acls()
@@ -107,56 +111,68 @@ async fn require_denials(
         return Ok(());
     }
 
-    if acls.is_none() {
-        *acls = Some(super::rules::follow(round, false).await);
+    if acl_sync_result.is_none() {
+        *acl_sync_result = Some(super::acls::sync_acls(sync, SyncKind::Periodic).await);
     }
-    match acls {
+    match acl_sync_result {
         Some(Err(problem)) => Err(format!("the topic {topic} waits, because {problem}")),
         _ => Ok(()),
     }
 }
 
-/// Asks a Walser source which of its topics belong to queues. Those are not mirrored, because a copy would not know which messages are
-/// settled.
-async fn queue_topics(round: &Round<'_>) -> Result<BTreeSet<String>, String> {
-    let node = round.source.cluster.any().await.text()?;
+/// Asks a Walser source which of its topics belong to AMQP queues. Those are not mirrored, because a copy would not know which messages are acknowledged.
+async fn source_queue_topics(sync: &SyncContext<'_>) -> Result<BTreeSet<String>, String> {
+    let node = sync.source.cluster.any().await.err_to_string()?;
     if node.versions().feature(wire::WALSER).is_none() {
         return Ok(BTreeSet::new());
     }
-    let answer = node.ask_node(MirrorRequest::QueueTopics.encode(), SOURCE_WAIT).await.text()?;
-    admin::read(&answer)
-        .map_err(|it| format!("the source does not name its queues: {}", it.message))
+    let response =
+        node.ask_node(MirrorRequest::QueueTopics.encode(), SOURCE_WAIT).await.err_to_string()?;
+    admin::read(&response)
+        .map_err(|error| format!("the source does not name its queues: {}", error.message))
 }
 
 /// Creates the local copy of a source topic, or adds its new partitions, with the source's settings, log starts and leader epochs.
-async fn adopt(round: &Round<'_>, theirs: &Topic) -> Result<(), String> {
-    let adopting = async {
-        let (settings, configs) = settings::read(round, &theirs.name).await?;
-        let place = |it: &client::Partition| TopicPartition::new(theirs.name.clone(), it.id);
-        let places = Vec::from_iter(theirs.partitions.iter().map(place));
-        let starts = offsets(
-            &round.source.cluster,
-            places.into_iter(),
+async fn create_mirrored_topic(sync: &SyncContext<'_>, source_topic: &Topic) -> Result<(), String> {
+    let creating = async {
+        let (settings, configs) = settings::read_source_configs(sync, &source_topic.name).await?;
+        let to_topic_partition = |partition: &client::Partition| {
+            TopicPartition::new(source_topic.name.clone(), partition.id)
+        };
+        let topic_partitions =
+            Vec::from_iter(source_topic.partitions.iter().map(to_topic_partition));
+        let starts = list_offsets_once(
+            &sync.source.cluster,
+            topic_partitions.into_iter(),
             OffsetSpec::Earliest,
             Isolation::ReadUncommitted,
         )
         .await;
 
         // A start or an epoch that is unknown now becomes 0. The partition's leader corrects it later.
-        let partitions = Vec::from_iter(theirs.partitions.iter().map(|it| {
-            (starts.get(&place(it)).map_or(0, |it| it.0), it.leader_epoch.map_or(0, |it| it.0))
+        let partitions = Vec::from_iter(source_topic.partitions.iter().map(|partition| {
+            (
+                starts.get(&to_topic_partition(partition)).map_or(0, |start| start.0),
+                partition.leader_epoch.map_or(0, |epoch| epoch.0),
+            )
         }));
         let request = CreateTopic {
-            name: theirs.name.to_string(),
+            name: source_topic.name.to_string(),
             partitions: i32::try_from(partitions.len()).ok(),
             configs,
             ..CreateTopic::default()
         };
 
-        let topic = round.mirrors.remote.replicas.new_topic(request).text()?;
-        let adoption =
-            Adoption { topic, source_id: theirs.id.unwrap_or_default(), settings, partitions };
-        round.change(MirrorChange::Adopt(Box::new(adoption))).await
+        let topic = sync.mirrors.internal_client.replicas.new_topic(request).err_to_string()?;
+        let adoption = Adoption {
+            topic,
+            source_id: source_topic.id.unwrap_or_default(),
+            settings,
+            partitions,
+        };
+        sync.submit_change(MirrorChange::Adopt(Box::new(adoption))).await
     };
-    adopting.await.map_err(|error| format!("the topic {} is not copied: {error}", theirs.name))
+    creating
+        .await
+        .map_err(|error| format!("the topic {} is not copied: {error}", source_topic.name))
 }

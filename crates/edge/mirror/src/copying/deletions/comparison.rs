@@ -15,178 +15,183 @@ pub(super) struct MayLackDeletion;
 
 /// One or two passes over both logs.
 #[derive(Default)]
-pub(super) struct Comparison {
+pub(super) struct LogComparison {
     /// The copy is compared below this offset.
-    next: Offset,
+    next_offset: Offset,
     /// The keys whose last value so far is gone at the source, with the offsets of those values.
-    suspects: HashMap<Vec<u8>, Offset>,
+    vanished_values: HashMap<Vec<u8>, Offset>,
     /// The records that have replaced those values lie below this offset.
     replaced_below: Offset,
     /// The keys and offsets of the tombstones that only the source has.
-    missed: HashMap<Vec<u8>, Offset>,
-    /// The memory of the keys in `suspects` and `missed`.
+    missed_tombstones: HashMap<Vec<u8>, Offset>,
+    /// The memory of the keys in `vanished_values` and `missed_tombstones`.
     key_bytes: usize,
     is_second_pass: bool,
-    /// The producers with a transaction that is open in the copy at `next`.
-    open: HashSet<Option<ProducerId>>,
+    /// The producers with a transaction that is open in the copy at `next_offset`.
+    open_transactions: HashSet<Option<ProducerId>>,
 }
 
 /// The batches of both logs with one base offset.
 #[derive(Default)]
-struct Pair<'a> {
-    ours: Option<Batch<'a>>,
-    theirs: Option<Batch<'a>>,
+struct BatchPair<'a> {
+    local: Option<Batch<'a>>,
+    source: Option<Batch<'a>>,
 }
 
 /// The parts of a record that the comparison needs.
-struct Entry {
+struct KeyedRecord {
     key: Vec<u8>,
     is_tombstone: bool,
 }
 
-impl Comparison {
-    pub(super) fn next(&self) -> Offset {
-        self.next
+impl LogComparison {
+    pub(super) fn next_offset(&self) -> Offset {
+        self.next_offset
     }
 
     /// Leaves out the offsets below this one, which the copy no longer has.
     pub(super) fn skip_to(&mut self, offset: Offset) {
-        self.next = self.next.max(offset);
-        for (key, _) in self.suspects.extract_if(|_, value| *value < offset) {
+        self.next_offset = self.next_offset.max(offset);
+        for (key, _) in self.vanished_values.extract_if(|_, value| *value < offset) {
             self.key_bytes -= size_in_memory(&key);
         }
     }
 
-    /// The result of the comparison, or `None` while it cannot tell. Begins the second pass if one is needed.
-    ///
-    /// The copy ends at `end`, and has all that the source has below `copied_below`.
+    /// Whether the mirror of a compacted partition may have missed a tombstone, or `None` while the comparison cannot tell. The local log ends at `end`, and has all that the source has below `copied_below`.
     pub(super) fn verdict(
         &mut self,
         end: Offset,
         copied_below: Offset,
     ) -> Option<Result<(), MayLackDeletion>> {
-        if self.next < end {
+        if self.next_offset < end {
             return None;
         }
-        if !self.suspects.is_empty() {
+        // These values are gone at the source. That is fine if a later record replaces them, so wait until all candidates are copied.
+        if !self.vanished_values.is_empty() {
             return (copied_below >= self.replaced_below).then_some(Err(MayLackDeletion));
         }
-        if self.missed.is_empty() || self.is_second_pass {
+        if self.missed_tombstones.is_empty() || self.is_second_pass {
             return Some(Ok(()));
         }
 
+        // Go through the log again, to see whether it has values for the tombstones that only the source has.
         self.is_second_pass = true;
-        self.next = Offset::ZERO;
-        self.open.clear();
+        self.next_offset = Offset::ZERO;
+        self.open_transactions.clear();
         None
     }
 
-    /// Compares the next batches of the copy (`ours`) with the source's. `theirs` has all batches of the source from the same offset up
-    /// to `covered`.
-    pub(super) fn add(
+    /// Compares the next `local` batches of a mirrored partition with the `source` batches, which are complete from the same offset up to `covered_end`. Fails if a tombstone may have been missed, or if the tracked keys take too much memory.
+    pub(super) fn compare_batches(
         &mut self,
-        ours: &[u8],
-        theirs: &[u8],
-        covered: Offset,
+        local: &[u8],
+        source: &[u8],
+        covered_end: Offset,
         source_end: Offset,
     ) -> Result<(), MayLackDeletion> {
-        let mut pairs = BTreeMap::<Offset, Pair<'_>>::new();
-        let mut reached = covered;
-        for batch in batches(ours) {
+        let mut pairs = BTreeMap::<Offset, BatchPair<'_>>::new();
+        let mut compared_end = covered_end;
+        for batch in batches(local) {
             let batch = batch.map_err(|_| MayLackDeletion)?;
-            reached = batch.header.next_offset().min(covered);
-            pairs.entry(batch.header.base_offset).or_default().ours = Some(batch);
+            compared_end = batch.header.next_offset().min(covered_end);
+            pairs.entry(batch.header.base_offset).or_default().local = Some(batch);
         }
-        for batch in batches(theirs).tolerating_partial_tail().flatten() {
-            pairs.entry(batch.header.base_offset).or_default().theirs = Some(batch);
+        for batch in batches(source).tolerating_partial_tail().flatten() {
+            pairs.entry(batch.header.base_offset).or_default().source = Some(batch);
         }
 
-        for (base, pair) in pairs.range(..reached) {
-            self.add_pair(*base, pair, source_end)?;
+        for (base, pair) in pairs.range(..compared_end) {
+            self.compare_pair(*base, pair, source_end)?;
         }
-        self.next = reached;
+        self.next_offset = compared_end;
         if self.key_bytes > SUSPECT_BYTES_MAX { Err(MayLackDeletion) } else { Ok(()) }
     }
 
-    /// Compares the batches of both logs at one base offset. Tracks open transactions, the keys whose value is gone at the source, and
-    /// the tombstones that only the source has. Fails if the outcome of a transaction may be lost.
-    fn add_pair(
+    /// Compares the local and the source batch at one base offset, to detect missed tombstones. Tracks open transactions, the keys whose value is gone at the source, and the tombstones that only the source has. Fails if the outcome of a transaction may be lost.
+    fn compare_pair(
         &mut self,
         base: Offset,
-        pair: &Pair<'_>,
+        pair: &BatchPair<'_>,
         source_end: Offset,
     ) -> Result<(), MayLackDeletion> {
-        let Some(header) = pair.ours.as_ref().or(pair.theirs.as_ref()).map(|batch| batch.header)
+        let Some(header) = pair.local.as_ref().or(pair.source.as_ref()).map(|batch| batch.header)
         else {
             return Ok(());
         };
         if header.attributes.is_control() {
-            let was_open = self.open.remove(&header.producer_id);
-            return if was_open && pair.ours.is_none() { Err(MayLackDeletion) } else { Ok(()) };
+            let was_open = self.open_transactions.remove(&header.producer_id);
+            return if was_open && pair.local.is_none() { Err(MayLackDeletion) } else { Ok(()) };
         }
         let is_transactional = header.attributes.is_transactional();
-        if is_transactional && pair.ours.is_some_and(|batch| batch.header.record_count > 0) {
-            self.open.insert(header.producer_id);
+        if is_transactional && pair.local.is_some_and(|batch| batch.header.record_count > 0) {
+            self.open_transactions.insert(header.producer_id);
         }
 
         let crc = |batch: Option<Batch<'_>>| batch.map(|batch| batch.header.crc);
-        if crc(pair.ours) == crc(pair.theirs) && self.suspects.is_empty() && !self.is_second_pass {
+        // Equal batches add nothing, unless they could replace a tracked value or belong to the second pass.
+        if crc(pair.local) == crc(pair.source)
+            && self.vanished_values.is_empty()
+            && !self.is_second_pass
+        {
             return Ok(());
         }
 
-        let ours = entries(base, pair.ours)?;
-        let theirs = entries(base, pair.theirs)?;
-        for (offset, Entry { key, is_tombstone }) in &ours {
-            let is_gone = !theirs.contains_key(offset);
+        let local_records = keyed_records(base, pair.local)?;
+        let source_records = keyed_records(base, pair.source)?;
+        for (offset, KeyedRecord { key, is_tombstone }) in &local_records {
+            let is_gone = !source_records.contains_key(offset);
             // The record may be aborted. Then it replaces no earlier value, and its marker may be gone too.
             if is_transactional && is_gone {
                 return Err(MayLackDeletion);
             }
-            if !is_transactional && self.suspects.remove(key).is_some() {
-                self.key_bytes -= size_in_memory(key);
+            if !is_transactional {
+                let replaced = self.vanished_values.remove(key);
+                if replaced.is_some() {
+                    self.key_bytes -= size_in_memory(key);
+                }
             }
 
-            let is_deleted = self.missed.get(key).is_some_and(|tombstone| tombstone > offset);
-            if !is_tombstone
-                && (is_gone || is_deleted)
-                && self.suspects.insert(key.clone(), *offset).is_none()
-            {
-                self.key_bytes += size_in_memory(key);
-                self.replaced_below = source_end;
+            let is_deleted =
+                self.missed_tombstones.get(key).is_some_and(|tombstone| tombstone > offset);
+            if !is_tombstone && (is_gone || is_deleted) {
+                let is_new_key = self.vanished_values.insert(key.clone(), *offset).is_none();
+                if is_new_key {
+                    self.key_bytes += size_in_memory(key);
+                    self.replaced_below = source_end;
+                }
             }
         }
 
-        for (offset, Entry { key, is_tombstone }) in theirs {
+        for (offset, KeyedRecord { key, is_tombstone }) in source_records {
             let size = size_in_memory(&key);
-            if is_tombstone
-                && !ours.contains_key(&offset)
-                && !self.is_second_pass
-                && self.missed.insert(key, offset).is_none()
-            {
-                self.key_bytes += size;
+            if is_tombstone && !local_records.contains_key(&offset) && !self.is_second_pass {
+                let is_new_key = self.missed_tombstones.insert(key, offset).is_none();
+                if is_new_key {
+                    self.key_bytes += size;
+                }
             }
         }
         Ok(())
     }
 }
 
-/// The records of a batch that have a key.
-fn entries(
+/// The records of a batch that have a key, by offset. A batch that cannot be read fails the check for missed tombstones, as it might hide one.
+fn keyed_records(
     base: Offset,
     batch: Option<Batch<'_>>,
-) -> Result<BTreeMap<Offset, Entry>, MayLackDeletion> {
-    let mut entries = BTreeMap::new();
-    let Some(batch) = batch else { return Ok(entries) };
+) -> Result<BTreeMap<Offset, KeyedRecord>, MayLackDeletion> {
+    let mut records = BTreeMap::new();
+    let Some(batch) = batch else { return Ok(records) };
 
     let section = batch.uncompressed_records(UNPACKED_BYTES_MAX).map_err(|_| MayLackDeletion)?;
     for record in batch.records(&section) {
         let record = record.map_err(|_| MayLackDeletion)?;
         if let Some(key) = record.key {
-            let entry = Entry { key: key.to_vec(), is_tombstone: record.value.is_none() };
-            entries.insert(base.plus(record.offset_delta.into()), entry);
+            let entry = KeyedRecord { key: key.to_vec(), is_tombstone: record.value.is_none() };
+            records.insert(base.plus(record.offset_delta.into()), entry);
         }
     }
-    Ok(entries)
+    Ok(records)
 }
 
 fn size_in_memory(key: &[u8]) -> usize {
@@ -219,10 +224,10 @@ mod tests {
 
     fn verdict(ours: &str, theirs: &str) -> Option<bool> {
         let [end, source_end] =
-            [ours, theirs].map(|it| Offset(it.split(' ').count().try_into().unwrap()));
-        let mut comparison = Comparison::default();
-        while comparison.next() < end {
-            if comparison.add(&log(ours), &log(theirs), end, source_end).is_err() {
+            [ours, theirs].map(|words| Offset(words.split(' ').count().try_into().unwrap()));
+        let mut comparison = LogComparison::default();
+        while comparison.next_offset() < end {
+            if comparison.compare_batches(&log(ours), &log(theirs), end, source_end).is_err() {
                 return Some(false);
             }
             if let Some(verdict) = comparison.verdict(end, end) {
@@ -250,8 +255,8 @@ mod tests {
 
     #[test]
     fn a_value_that_has_expired_here_is_no_suspect() {
-        let mut comparison = Comparison::default();
-        comparison.add(&log("a b"), &log(". b"), Offset(2), Offset(2)).unwrap();
+        let mut comparison = LogComparison::default();
+        comparison.compare_batches(&log("a b"), &log(". b"), Offset(2), Offset(2)).unwrap();
         comparison.skip_to(Offset(1));
         assert_eq!(comparison.verdict(Offset(2), Offset(2)), Some(Ok(())));
     }

@@ -29,7 +29,7 @@ impl Claim {
     /// Submits the claim to the controller. Returns whether the run holds the lease afterwards.
     pub(crate) async fn submit(&self, node: &Node) -> Result<bool> {
         let name = format!("{COPY_BACK_GROUP}{}", self.name);
-        let time = self.is_wanted.then_some(LEASE_TIME);
-        Ok(node.lease(&name, self.token, time).await? && self.is_wanted)
+        let ttl = self.is_wanted.then_some(LEASE_TIME);
+        Ok(node.lease(&name, self.token, ttl).await? && self.is_wanted)
     }
 }
