@@ -87,10 +87,11 @@ pub fn put_request<R: Request>(
         client_id: client_id.map(Str::from),
     };
 
+    // Encode into a counter first: that gives the length, and fails before anything is appended.
     let mut size = Counter::default();
     put_request_header(&mut size, &header)?;
     request.encode_to(version, &mut size)?;
-    put_len(encoder, &size)?;
+    put_frame_len(encoder, &size)?;
     put_request_header(encoder, &header)?;
     request.encode_to(version, encoder)
 }
@@ -105,20 +106,22 @@ pub fn put_response<R: Response>(
     correlation_id: i32,
     response: &R,
 ) -> Result<(), EncodeError> {
-    let tags = R::KEY.response_header_version(version) >= 1;
+    let header_version = R::KEY.response_header_version(version);
+    // Encode into a counter first: that gives the length, and fails before anything is appended.
     let mut size = Counter::default();
-    put_response_header(&mut size, correlation_id, tags);
+    put_response_header(&mut size, correlation_id, header_version);
     response.encode_to(version, &mut size)?;
-    put_len(encoder, &size)?;
-    put_response_header(encoder, correlation_id, tags);
+    put_frame_len(encoder, &size)?;
+    put_response_header(encoder, correlation_id, header_version);
     response.encode_to(version, encoder)
 }
 
-fn put_len(encoder: &mut Encoder, size: &Counter) -> Result<(), EncodeError> {
+/// Writes the length prefix of a frame of this `size`, and reserves buffer space for the frame.
+fn put_frame_len(encoder: &mut Encoder, size: &Counter) -> Result<(), EncodeError> {
     let len = size.total();
-    let number = i32::try_from(len).map_err(|_| EncodeError::TooLong { what: "frame", len })?;
+    let prefix = i32::try_from(len).map_err(|_| EncodeError::TooLong { what: "frame", len })?;
     encoder.reserve(size.copied() + LEN_SIZE);
-    encoder.put(&number.to_be_bytes());
+    encoder.put(&prefix.to_be_bytes());
     Ok(())
 }
 
@@ -126,22 +129,24 @@ fn put_request_header<S: Sink>(sink: &mut S, header: &RequestHeader) -> Result<(
     sink.put(&header.api_key.number().to_be_bytes());
     sink.put(&header.api_version.to_be_bytes());
     sink.put(&header.correlation_id.to_be_bytes());
-    Str::encode_nullable(header.client_id.as_ref(), sink, NEVER_COMPACT)?;
+    Str::encode_nullable(header.client_id.as_ref(), sink, CLIENT_ID_ENCODING)?;
     if header.api_key.request_header_version(header.api_version) >= 2 {
+        // The header has no tagged fields.
         sink.put_uvarint(0);
     }
     Ok(())
 }
 
-fn put_response_header<S: Sink>(sink: &mut S, correlation_id: i32, tags: bool) {
+fn put_response_header<S: Sink>(sink: &mut S, correlation_id: i32, header_version: i16) {
     sink.put(&correlation_id.to_be_bytes());
-    if tags {
+    if header_version >= 1 {
+        // The header has no tagged fields.
         sink.put_uvarint(0);
     }
 }
 
-/// The encoding of the client id in all header versions.
-const NEVER_COMPACT: Version = Version::new(1, false);
+/// The encoding of the client id, which is not compact in any header version.
+const CLIENT_ID_ENCODING: Version = Version::new(1, false);
 
 /// Decodes the header of a request and removes it from the frame, leaving the message.
 ///
@@ -153,23 +158,23 @@ const NEVER_COMPACT: Version = Version::new(1, false);
 pub fn decode_request_header(frame: &mut Bytes) -> Result<RequestHeader, DecodeError> {
     let mut reader = Reader::new(frame);
     reader.enter("RequestHeader");
-    let number = i16::from_be_bytes(reader.array()?);
+    let raw_key = i16::from_be_bytes(reader.array()?);
 
     // Removed APIs are treated as unknown, because one of them had its own header format.
-    let known = ApiKey::from_number(number).filter(|key| !key.versions().is_empty());
-    let Some(api_key) = known else {
-        return reader.fail(DecodeReason::UnknownApi(number));
+    let supported_key = ApiKey::from_number(raw_key).filter(|key| !key.versions().is_empty());
+    let Some(api_key) = supported_key else {
+        return reader.fail(DecodeReason::UnknownApi(raw_key));
     };
 
     let api_version = i16::from_be_bytes(reader.array()?);
     let correlation_id = i32::from_be_bytes(reader.array()?);
-    let client_id = Option::<Str>::decode_value(&mut reader, NEVER_COMPACT)?;
+    let client_id = Option::<Str>::decode_value(&mut reader, CLIENT_ID_ENCODING)?;
     if api_key.request_header_version(api_version) >= 2 {
         reader.skip_tagged()?;
     }
 
-    let used = reader.position();
-    frame.advance(used);
+    let header_len = reader.position();
+    frame.advance(header_len);
     Ok(RequestHeader { api_key, api_version, correlation_id, client_id })
 }
 
@@ -188,8 +193,8 @@ pub fn decode_response_header(
     if api_key.response_header_version(version) >= 1 {
         reader.skip_tagged()?;
     }
-    let used = reader.position();
-    frame.advance(used);
+    let header_len = reader.position();
+    frame.advance(header_len);
     Ok(correlation_id)
 }
 

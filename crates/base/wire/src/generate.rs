@@ -14,20 +14,20 @@ use crate::value::{Nullable, Version};
 #[derive(Debug, Clone)]
 pub struct Dice {
     state: u64,
-    /// See [`Dice::plain`].
-    plain: Option<Uuid>,
+    /// See [`Dice::plain_id`].
+    plain_id: Option<Uuid>,
 }
 
 impl Dice {
     /// Creates a generator. The same seed gives the same sequence.
     pub fn new(seed: u64) -> Self {
-        Dice { state: seed, plain: None }
+        Dice { state: seed, plain_id: None }
     }
 
     /// Generates one ordinary message: texts are `x`, ids are `id`, numbers are 1, flags are off, lists have one
     /// item, and nothing is null.
     pub fn plain(id: Uuid) -> Self {
-        Dice { state: 0, plain: Some(id) }
+        Dice { state: 0, plain_id: Some(id) }
     }
 
     /// Returns the next random number.
@@ -41,7 +41,7 @@ impl Dice {
 
     /// Returns a random number below `bound`.
     pub fn below(&mut self, bound: usize) -> usize {
-        if self.plain.is_some() {
+        if self.plain_id.is_some() {
             return 1;
         }
         let bound = u64::try_from(bound).unwrap_or(u64::MAX).max(1);
@@ -65,7 +65,7 @@ macro_rules! numbers {
             fn generate(dice: &mut Dice, _version: Version) -> Self {
                 // Codecs tend to fail at the limits of the range and at zero.
                 match dice.below(8) {
-                    _ if dice.plain.is_some() => 1,
+                    _ if dice.plain_id.is_some() => 1,
                     0 => <$ty>::MIN,
                     1 => <$ty>::MAX,
                     2 => 0,
@@ -86,8 +86,8 @@ numbers!(i8 i16 u16 i32 u32 i64);
 /// Never generates NaN, which is not equal to itself.
 impl Generate for f64 {
     fn generate(dice: &mut Dice, version: Version) -> Self {
-        let number = f64::from(i32::generate(dice, version));
-        if dice.below(2) == 0 { number / 1000.0 } else { number }
+        let value = f64::from(i32::generate(dice, version));
+        if dice.below(2) == 0 { value / 1000.0 } else { value }
     }
 }
 
@@ -101,7 +101,7 @@ impl Generate for Uuid {
     fn generate(dice: &mut Dice, _version: Version) -> Self {
         let high = dice.roll();
         let low = dice.roll();
-        dice.plain.unwrap_or(Uuid::from_u64_pair(high, low))
+        dice.plain_id.unwrap_or(Uuid::from_u64_pair(high, low))
     }
 }
 

@@ -70,6 +70,7 @@ pub trait Message: Value + Clone + Debug + Default + PartialEq {
     ///
     /// # Errors
     /// Like [`Message::decode`], or if the arrays need more memory.
+    #[deprecated = "RN:pub:9684371:decode_within:decode_with_array_limit"]
     fn decode_within(
         bytes: &mut Bytes,
         version: i16,
@@ -82,8 +83,8 @@ pub trait Message: Value + Clone + Debug + Default + PartialEq {
             return reader.fail(DecodeReason::Version(version));
         };
         let message = Self::decode_value(&mut reader, version)?;
-        let used = reader.position();
-        bytes.advance(used);
+        let bytes_read = reader.position();
+        bytes.advance(bytes_read);
         Ok(message)
     }
 

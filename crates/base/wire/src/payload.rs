@@ -52,6 +52,7 @@ impl Records {
     }
 
     /// Creates a payload from pieces, in their order.
+    #[deprecated = "RN:pub:7968282:external:from_pieces"]
     pub fn external(pieces: impl IntoIterator<Item = Piece>) -> Self {
         Records { pieces: pieces.into_iter().filter(|piece| !piece.is_empty()).collect() }
     }
@@ -74,7 +75,7 @@ impl Records {
     /// Returns the bytes, or `None` if a piece is external. Copies only if there is more than one
     /// piece.
     pub fn to_bytes(&self) -> Option<Bytes> {
-        gather(&self.pieces)
+        concat_pieces(&self.pieces)
     }
 }
 
@@ -87,22 +88,21 @@ impl From<Bytes> for Records {
     }
 }
 
-/// Concatenates the pieces, or returns `None` if one is external. Copies only if there is more than
-/// one.
-pub(crate) fn gather(pieces: &[Piece]) -> Option<Bytes> {
+/// Concatenates the pieces of a payload. `None` if one is external, such as a file region that only the sender can read. Copies only if there is more than one piece.
+pub(crate) fn concat_pieces(pieces: &[Piece]) -> Option<Bytes> {
     match pieces {
         [] => Some(Bytes::new()),
         [Piece::Bytes(bytes)] => Some(bytes.clone()),
         [Piece::External { .. }] => None,
         pieces => {
-            let mut all = Vec::with_capacity(pieces.iter().map(Piece::len).sum());
+            let mut buffer = Vec::with_capacity(pieces.iter().map(Piece::len).sum());
             for piece in pieces {
                 match piece {
-                    Piece::Bytes(bytes) => all.extend_from_slice(bytes),
+                    Piece::Bytes(bytes) => buffer.extend_from_slice(bytes),
                     Piece::External { .. } => return None,
                 }
             }
-            Some(Bytes::from(all))
+            Some(Bytes::from(buffer))
         }
     }
 }

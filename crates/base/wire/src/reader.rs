@@ -1,6 +1,6 @@
 //! [`Reader`]: reads the bytes of a message from an untrusted peer.
 //!
-//! Invariants: `at <= end <= frame.len()`. Every length is checked against `end` before it is used.
+//! Invariants: `position <= end <= frame.len()`. Every length is checked against `end` before it is used.
 //! The memory that arrays allocate is charged against a budget that depends only on the length of
 //! the frame.
 
@@ -24,10 +24,10 @@ pub const fn budget_of(len: usize) -> usize {
 #[derive(Debug)]
 pub struct Reader<'a> {
     frame: &'a Bytes,
-    at: usize,
+    position: usize,
     end: usize,
-    charged: usize,
-    budget: usize,
+    array_bytes: usize,
+    array_bytes_max: usize,
     field: &'static str,
 }
 
@@ -35,12 +35,19 @@ impl<'a> Reader<'a> {
     /// Starts at the first byte.
     pub fn new(frame: &'a Bytes) -> Self {
         let budget = budget_of(frame.len());
-        Reader { frame, at: 0, end: frame.len(), charged: 0, budget, field: "message" }
+        Reader {
+            frame,
+            position: 0,
+            end: frame.len(),
+            array_bytes: 0,
+            array_bytes_max: budget,
+            field: "message",
+        }
     }
 
     /// Limits the memory for arrays to `bytes`, however long the frame is.
     pub fn limit_arrays(&mut self, bytes: usize) {
-        self.budget = self.budget.min(bytes);
+        self.array_bytes_max = self.array_bytes_max.min(bytes);
     }
 
     /// Sets the field name for error messages.
@@ -50,26 +57,29 @@ impl<'a> Reader<'a> {
 
     /// The number of bytes read so far.
     pub fn position(&self) -> usize {
-        self.at
+        self.position
     }
 
     /// The number of remaining bytes.
+    #[deprecated = "RN:pub:8659373:left:remaining"]
     pub fn left(&self) -> usize {
-        self.end - self.at
+        self.end - self.position
     }
 
     /// Returns an error at the current position.
     pub fn fail<T>(&self, reason: DecodeReason) -> Result<T, DecodeError> {
-        Err(DecodeError { field: self.field, position: self.at, reason })
+        Err(DecodeError { field: self.field, position: self.position, reason })
     }
 
     /// Reads `len` bytes.
     pub fn take(&mut self, len: usize) -> Result<&'a [u8], DecodeError> {
         let left = self.left();
-        let taken = self.at.checked_add(len).filter(|end| *end <= self.end);
-        match taken.and_then(|end| self.frame.get(self.at..end).map(|bytes| (bytes, end))) {
+        let new_position = self.position.checked_add(len).filter(|end| *end <= self.end);
+        match new_position
+            .and_then(|end| self.frame.get(self.position..end).map(|bytes| (bytes, end)))
+        {
             Some((bytes, end)) => {
-                self.at = end;
+                self.position = end;
                 Ok(bytes)
             }
             None => self.fail(DecodeReason::Truncated { needed: len, left }),
@@ -77,6 +87,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads `N` bytes.
+    #[deprecated = "RN:pub:7036924:array:read_array"]
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         match self.take(N)?.first_chunk::<N>() {
             Some(bytes) => Ok(*bytes),
@@ -85,13 +96,15 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads `len` bytes, sharing the frame's memory.
+    #[deprecated = "RN:pub:1709865:slice:read_bytes"]
     pub fn slice(&mut self, len: usize) -> Result<Bytes, DecodeError> {
-        let start = self.at;
+        let start = self.position;
         self.take(len)?;
-        Ok(self.frame.slice(start..self.at))
+        Ok(self.frame.slice(start..self.position))
     }
 
     /// Reads `len` bytes as text, sharing the frame's memory.
+    #[deprecated = "RN:pub:4130113:text:read_str"]
     pub fn text(&mut self, len: usize) -> Result<Str, DecodeError> {
         match Str::from_utf8(self.slice(len)?) {
             Ok(text) => Ok(text),
@@ -100,11 +113,13 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads an unsigned variable-length integer.
+    #[deprecated = "RN:pub:8260088:uvarint:read_uvarint"]
     pub fn uvarint(&mut self) -> Result<u32, DecodeError> {
         let mut value = 0_u32;
         for shift in [0, 7, 14, 21, 28] {
             let [byte] = self.array()?;
             let bits = u32::from(byte & 0x7f);
+            // The fifth byte has only four bits left in a `u32`.
             if shift == 28 && bits > 0x0f {
                 break;
             }
@@ -138,36 +153,37 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Charges memory for array entries before it is allocated.
+    /// Counts the memory for decoded array entries before it is allocated. Fails once all arrays of the message exceed their limit, so that a small request cannot take much memory.
+    #[deprecated = "RN:pub:8604491:charge:charge_array_memory"]
     pub fn charge(&mut self, bytes: usize) -> Result<(), DecodeError> {
-        let budget = self.budget;
-        self.charged = self.charged.saturating_add(bytes);
-        if self.charged > budget {
+        let budget = self.array_bytes_max;
+        self.array_bytes = self.array_bytes.saturating_add(bytes);
+        if self.array_bytes > budget {
             return self.fail(DecodeReason::Budget { budget });
         }
         Ok(())
     }
 
-    /// Reads the tagged fields of a struct. `known` gets each tag. It either reads the field and
-    /// returns true, or returns false to have the field skipped.
+    /// Reads the tagged fields of a struct (KIP-482). `read_field` gets each tag. It either reads the field and returns true, or returns false to have the field skipped.
     pub fn tagged(
         &mut self,
-        mut known: impl FnMut(u32, &mut Self) -> Result<bool, DecodeError>,
+        mut read_field: impl FnMut(u32, &mut Self) -> Result<bool, DecodeError>,
     ) -> Result<(), DecodeError> {
         for _ in 0..self.uvarint()? {
             let tag = self.uvarint()?;
             let declared = self.uvarint()?;
             let declared = self.length(declared)?;
-            let start = self.at;
+            let start = self.position;
 
             // This also checks that the whole field is there.
             self.take(declared)?;
-            let outer_end = std::mem::replace(&mut self.end, self.at);
-            let after = std::mem::replace(&mut self.at, start);
-            let found = known(tag, self);
-            let read_up_to = std::mem::replace(&mut self.at, after);
+            // Confine the reader to this field while `read_field` runs, and then continue after it.
+            let outer_end = std::mem::replace(&mut self.end, self.position);
+            let field_end = std::mem::replace(&mut self.position, start);
+            let was_read = read_field(tag, self);
+            let read_up_to = std::mem::replace(&mut self.position, field_end);
             self.end = outer_end;
-            if found? && read_up_to != after {
+            if was_read? && read_up_to != field_end {
                 return self.fail(DecodeReason::TaggedSize { tag, declared });
             }
         }

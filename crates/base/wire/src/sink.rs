@@ -7,7 +7,7 @@
 use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 
-use crate::payload::{Piece, gather};
+use crate::payload::{Piece, concat_pieces};
 
 #[cfg(test)]
 mod tests;
@@ -44,13 +44,13 @@ pub trait Sink {
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Counter {
     copied: usize,
-    passed_on: usize,
+    zero_copy: usize,
 }
 
 impl Counter {
     /// The total number of bytes.
     pub fn total(&self) -> usize {
-        self.copied.saturating_add(self.passed_on)
+        self.copied.saturating_add(self.zero_copy)
     }
 
     /// The number of bytes that an [`Encoder`] copies into its buffer.
@@ -68,13 +68,13 @@ impl Sink for Counter {
         if bytes.len() < SHARE_MIN {
             self.put(bytes);
         } else {
-            self.passed_on = self.passed_on.saturating_add(bytes.len());
+            self.zero_copy = self.zero_copy.saturating_add(bytes.len());
         }
     }
 
     fn put_external(&mut self, token: u32, len: u32) {
         let len = Piece::External { token, len }.len();
-        self.passed_on = self.passed_on.saturating_add(len);
+        self.zero_copy = self.zero_copy.saturating_add(len);
     }
 }
 
@@ -187,6 +187,6 @@ impl Encoded {
     /// Returns the bytes, or `None` if a piece is external. Copies only if there is more than one
     /// piece.
     pub fn to_bytes(&self) -> Option<Bytes> {
-        gather(&self.pieces)
+        concat_pieces(&self.pieces)
     }
 }

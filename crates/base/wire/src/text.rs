@@ -13,7 +13,7 @@ use bytestring::ByteString;
 /// Text that is cheap to clone: a slice of [`Bytes`] that is valid UTF-8.
 ///
 /// After decoding, it is a slice of the receive buffer and keeps the whole buffer in memory. Call
-/// [`Str::detach`] to keep it for longer than the request.
+/// [`Str::deep_copy`] to keep it for longer than the request.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Str(ByteString);
 
@@ -46,6 +46,7 @@ impl Str {
 
     /// Returns a copy that does not keep the receive buffer in memory.
     #[must_use]
+    #[deprecated = "RN:pub:6036735:detach:deep_copy"]
     pub fn detach(&self) -> Self {
         Str::from(self.as_str())
     }

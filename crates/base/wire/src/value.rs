@@ -22,7 +22,7 @@ mod tests;
 const TEXT_LEN_MAX: usize = 0x7fff;
 
 /// Initial allocation for a long array, in bytes. It grows as entries are decoded.
-const FIRST_ROOM: usize = 4096;
+const INITIAL_ARRAY_BYTES: usize = 4096;
 
 /// The version of a message, and whether that version is flexible.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -112,8 +112,8 @@ pub trait Nullable: Value {
         reader: &mut Reader<'_>,
         version: Version,
     ) -> Result<Option<Self>, DecodeError> {
-        let mark = i8::from_be_bytes(reader.array()?);
-        if mark < 0 { Ok(None) } else { Self::decode_value(reader, version).map(Some) }
+        let null_marker = i8::from_be_bytes(reader.array()?);
+        if null_marker < 0 { Ok(None) } else { Self::decode_value(reader, version).map(Some) }
     }
 }
 
@@ -228,74 +228,78 @@ impl Value for Uuid {
 
 /// The width of a length that is not compact.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Width {
+enum LengthPrefix {
     /// Two bytes, for texts.
-    Two,
+    Int16,
     /// Four bytes, for everything else.
-    Four,
+    Int32,
 }
 
-impl Width {
+impl LengthPrefix {
     fn min_size(self, version: Version) -> usize {
         match (version.flexible(), self) {
             (true, _) => 1,
-            (false, Width::Two) => 2,
-            (false, Width::Four) => 4,
+            (false, LengthPrefix::Int16) => 2,
+            (false, LengthPrefix::Int32) => 4,
         }
     }
 
     /// Writes the length of a string, byte string or array, where `None` means null. Flexible versions write the length plus 1 as a varint.
     /// `what` names the value in an error.
-    fn put<S: Sink>(
+    fn write_len<S: Sink>(
         self,
         len: Option<usize>,
         sink: &mut S,
         version: Version,
         what: &'static str,
     ) -> Result<(), EncodeError> {
-        let number = match (len, self) {
+        let wire_len = match (len, self) {
             (None, _) => -1,
-            (Some(len), Width::Two) if len > TEXT_LEN_MAX => {
+            (Some(len), LengthPrefix::Int16) if len > TEXT_LEN_MAX => {
                 return Err(EncodeError::TooLong { what, len });
             }
             (Some(len), _) => i32::try_from(len).map_err(|_| EncodeError::TooLong { what, len })?,
         };
 
         if version.flexible() {
-            // The smallest number is -1, so the sum is never negative.
-            sink.put_uvarint(number.wrapping_add(1).cast_unsigned());
+            // The smallest length is -1, so the sum is never negative.
+            sink.put_uvarint(wire_len.wrapping_add(1).cast_unsigned());
             return Ok(());
         }
 
         match self {
-            Width::Two => match i16::try_from(number) {
-                Ok(number) => sink.put(&number.to_be_bytes()),
+            LengthPrefix::Int16 => match i16::try_from(wire_len) {
+                Ok(wire_len) => sink.put(&wire_len.to_be_bytes()),
                 Err(_) => return Err(EncodeError::TooLong { what, len: TEXT_LEN_MAX + 1 }),
             },
-            Width::Four => sink.put(&number.to_be_bytes()),
+            LengthPrefix::Int32 => sink.put(&wire_len.to_be_bytes()),
         }
         Ok(())
     }
 
     /// Reads the length of a string, byte string or array. `None` means null.
-    fn get(self, reader: &mut Reader<'_>, version: Version) -> Result<Option<usize>, DecodeError> {
+    fn read_len(
+        self,
+        reader: &mut Reader<'_>,
+        version: Version,
+    ) -> Result<Option<usize>, DecodeError> {
         let len = match (version.flexible(), self) {
             (true, _) => match reader.uvarint()?.checked_sub(1) {
                 None => return Ok(None),
                 Some(len) => reader.length(len)?,
             },
             (false, width) => {
-                let number = match width {
-                    Width::Two => i32::from(i16::from_be_bytes(reader.array()?)),
-                    Width::Four => i32::from_be_bytes(reader.array()?),
+                let wire_len = match width {
+                    LengthPrefix::Int16 => i32::from(i16::from_be_bytes(reader.array()?)),
+                    LengthPrefix::Int32 => i32::from_be_bytes(reader.array()?),
                 };
-                if number == -1 {
+                if wire_len == -1 {
                     return Ok(None);
                 }
-                reader.length(number)?
+                reader.length(wire_len)?
             }
         };
-        if self == Width::Two && len > TEXT_LEN_MAX {
+        if self == LengthPrefix::Int16 && len > TEXT_LEN_MAX {
             return reader.fail(DecodeReason::Length(i32::try_from(len).unwrap_or(i32::MAX)));
         }
         Ok(Some(len))
@@ -341,7 +345,7 @@ macro_rules! with_length {
                 $sink: &mut S,
                 $put_version: Version,
             ) -> Result<(), EncodeError> {
-                $width.put(value.map(|value| value.len()), $sink, $put_version, $what)?;
+                $width.write_len(value.map(|value| value.len()), $sink, $put_version, $what)?;
                 if let Some($value) = value {
                     $put
                 }
@@ -352,7 +356,7 @@ macro_rules! with_length {
                 $reader: &mut Reader<'_>,
                 $get_version: Version,
             ) -> Result<Option<Self>, DecodeError> {
-                match $width.get($reader, $get_version)? {
+                match $width.read_len($reader, $get_version)? {
                     Some($len) => $get.map(Some),
                     None => Ok(None),
                 }
@@ -361,15 +365,15 @@ macro_rules! with_length {
     };
 }
 
-with_length!([] Str, Width::Two, "text",
+with_length!([] Str, LengthPrefix::Int16, "text",
     |value, sink, _version| sink.put(value.as_str().as_bytes()),
     |len, reader, _version| reader.text(len));
 
-with_length!([] Bytes, Width::Four, "byte field",
+with_length!([] Bytes, LengthPrefix::Int32, "byte field",
     |value, sink, _version| sink.put_shared(value),
     |len, reader, _version| reader.slice(len));
 
-with_length!([] Records, Width::Four, "record payload",
+with_length!([] Records, LengthPrefix::Int32, "record payload",
     |value, sink, _version| {
         for piece in value.pieces() {
             match piece {
@@ -380,30 +384,29 @@ with_length!([] Records, Width::Four, "record payload",
     },
     |len, reader, _version| reader.slice(len).map(Records::from));
 
-with_length!([T: Value] Vec<T>, Width::Four, "array",
+with_length!([T: Value] Vec<T>, LengthPrefix::Int32, "array",
     |value, sink, version| {
         for entry in value {
             entry.encode_value(sink, version)?;
         }
     },
-    |len, reader, version| entries(len, reader, version));
+    |len, reader, version| decode_array_entries(len, reader, version));
 
-/// Decodes the entries of an array. Allocates a little at first and more as entries are decoded,
-/// and charges all of it to the reader's budget.
-fn entries<T: Value>(
+/// Decodes the `len` entries of an array. The peer declares `len`, so this allocates a little at first and doubles that as entries are decoded. All of it counts against the reader's memory limit.
+fn decode_array_entries<T: Value>(
     len: usize,
     reader: &mut Reader<'_>,
     version: Version,
 ) -> Result<Vec<T>, DecodeError> {
     reader.check_array(len, T::min_size(version))?;
     let mut entries = Vec::new();
-    let mut room = len.min(FIRST_ROOM / size_of::<T>().max(1)).max(1);
+    let mut growth = len.min(INITIAL_ARRAY_BYTES / size_of::<T>().max(1)).max(1);
     for _ in 0..len {
         if entries.len() == entries.capacity() {
-            let more = room.min(len - entries.len());
-            reader.charge(more.saturating_mul(size_of::<T>()))?;
-            entries.reserve_exact(more);
-            room = entries.capacity();
+            let additional = growth.min(len - entries.len());
+            reader.charge(additional.saturating_mul(size_of::<T>()))?;
+            entries.reserve_exact(additional);
+            growth = entries.capacity();
         }
         entries.push(T::decode_value(reader, version)?);
     }

@@ -11,7 +11,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = AddOffsetsToTxn, versions = "0-4", flexible = "3+")]
 pub struct AddOffsetsToTxnRequest {

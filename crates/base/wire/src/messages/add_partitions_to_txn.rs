@@ -16,7 +16,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = AddPartitionsToTxn, versions = "0-5", flexible = "3+")]
 pub struct AddPartitionsToTxnRequest {

@@ -1,8 +1,6 @@
 //! AllocateProducerIds (67), version 0: gives a broker a range of producer ids to hand out
 //! (KIP-730). Always flexible.
 
-
-
 use wire_derive::Message;
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]

@@ -8,7 +8,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Message)]
 #[message(api = AlterClientQuotas, versions = "0-1", flexible = "1+")]
 pub struct AlterClientQuotasRequest {

@@ -15,7 +15,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = ApiVersions, versions = "0-5", flexible = "3+")]
 pub struct ApiVersionsRequest {
@@ -23,11 +22,11 @@ pub struct ApiVersionsRequest {
     pub client_software_name: Str,
     #[field(versions = "3+", ignorable)]
     pub client_software_version: Str,
-#[field(versions = "5+", ignorable)]
-pub cluster_id: Option<Str>,
-/// -1 if the client does not know it.
-#[field(versions = "5+", default = -1, ignorable)]
-pub node_id: i32,
+    #[field(versions = "5+", ignorable)]
+    pub cluster_id: Option<Str>,
+    /// -1 if the client does not know it.
+    #[field(versions = "5+", default = -1, ignorable)]
+    pub node_id: i32,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]

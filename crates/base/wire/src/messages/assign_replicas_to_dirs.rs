@@ -4,7 +4,6 @@
 use uuid::Uuid;
 use wire_derive::Message;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = AssignReplicasToDirs, versions = "0", flexible = "0+")]
 pub struct AssignReplicasToDirsRequest {

@@ -9,7 +9,6 @@
 use uuid::Uuid;
 use wire_derive::Message;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = BrokerHeartbeat, versions = "0-2", flexible = "0+")]
 pub struct BrokerHeartbeatRequest {

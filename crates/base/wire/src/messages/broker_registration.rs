@@ -13,7 +13,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = BrokerRegistration, versions = "0-4", flexible = "0+")]
 pub struct BrokerRegistrationRequest {

@@ -91,23 +91,24 @@ fn from_payload<M: Message>(mut payload: Bytes) -> Result<M, DecodeError> {
     let mut reader = Reader::new(&payload);
     reader.enter(M::NAME);
     let version = i16::from_be_bytes(reader.array()?);
-    let used = reader.position();
-    payload.advance(used);
+    let version_len = reader.position();
+    payload.advance(version_len);
     M::decode(&mut payload, version.min(*M::VERSIONS.end()))
 }
 
+/// Encodes a consumer protocol payload: the version, followed by the message.
 fn to_payload<M: Message>(message: &M, version: i16) -> Result<Bytes, EncodeError> {
     let size = message.measure(version)?.total();
-    let mut payload = Whole(Vec::with_capacity(size + size_of::<i16>()));
+    let mut payload = VecSink(Vec::with_capacity(size + size_of::<i16>()));
     payload.put(&version.to_be_bytes());
     message.encode_to(version, &mut payload)?;
     Ok(Bytes::from(payload.0))
 }
 
 /// A sink that copies everything into one buffer.
-struct Whole(Vec<u8>);
+struct VecSink(Vec<u8>);
 
-impl Sink for Whole {
+impl Sink for VecSink {
     fn put(&mut self, bytes: &[u8]) {
         self.0.extend_from_slice(bytes);
     }

@@ -13,7 +13,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = CreateTopics, versions = "2-7", flexible = "5+")]
 pub struct CreateTopicsRequest {

@@ -9,7 +9,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = DeleteGroups, versions = "0-3", flexible = "2+")]
 pub struct DeleteGroupsRequest {

@@ -8,7 +8,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = DeleteRecords, versions = "0-2", flexible = "2+")]
 pub struct DeleteRecordsRequest {

@@ -6,7 +6,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = DeleteShareGroupOffsets, versions = "0", flexible = "0+")]
 pub struct DeleteShareGroupOffsetsRequest {

@@ -13,7 +13,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = DeleteTopics, versions = "1-6", flexible = "4+")]
 pub struct DeleteTopicsRequest {

@@ -10,7 +10,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = DescribeAcls, versions = "1-3", flexible = "2+")]
 pub struct DescribeAclsRequest {

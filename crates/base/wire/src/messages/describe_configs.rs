@@ -10,7 +10,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = DescribeConfigs, versions = "1-4", flexible = "4+")]
 pub struct DescribeConfigsRequest {

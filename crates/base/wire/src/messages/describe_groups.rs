@@ -13,7 +13,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = DescribeGroups, versions = "0-6", flexible = "5+")]
 pub struct DescribeGroupsRequest {

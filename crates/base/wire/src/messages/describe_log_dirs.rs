@@ -11,7 +11,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = DescribeLogDirs, versions = "1-5", flexible = "2+")]
 pub struct DescribeLogDirsRequest {

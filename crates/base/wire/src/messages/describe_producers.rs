@@ -5,7 +5,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = DescribeProducers, versions = "0", flexible = "0+")]
 pub struct DescribeProducersRequest {

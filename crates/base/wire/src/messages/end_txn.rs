@@ -12,7 +12,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = EndTxn, versions = "0-5", flexible = "3+")]
 pub struct EndTxnRequest {

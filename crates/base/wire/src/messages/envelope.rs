@@ -4,7 +4,6 @@
 use bytes::Bytes;
 use wire_derive::Message;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = Envelope, versions = "0", flexible = "0+")]
 pub struct EnvelopeRequest {

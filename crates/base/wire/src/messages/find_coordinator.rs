@@ -13,7 +13,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = FindCoordinator, versions = "0-6", flexible = "3+")]
 pub struct FindCoordinatorRequest {

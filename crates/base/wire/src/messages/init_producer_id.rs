@@ -13,7 +13,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = InitProducerId, versions = "0-5", flexible = "2+")]
 pub struct InitProducerIdRequest {

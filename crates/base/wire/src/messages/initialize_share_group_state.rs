@@ -9,7 +9,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = InitializeShareGroupState, versions = "0", flexible = "0+")]
 pub struct InitializeShareGroupStateRequest {

@@ -16,7 +16,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = JoinGroup, versions = "0-9", flexible = "6+")]
 pub struct JoinGroupRequest {

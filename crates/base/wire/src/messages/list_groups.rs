@@ -11,7 +11,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = ListGroups, versions = "0-5", flexible = "3+")]
 pub struct ListGroupsRequest {

@@ -18,7 +18,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = ListOffsets, versions = "1-11", flexible = "6+")]
 pub struct ListOffsetsRequest {

@@ -19,7 +19,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = Metadata, versions = "0-13", flexible = "9+")]
 pub struct MetadataRequest {

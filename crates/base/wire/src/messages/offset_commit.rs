@@ -16,7 +16,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = OffsetCommit, versions = "2-10", flexible = "8+")]
 pub struct OffsetCommitRequest {

@@ -17,7 +17,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = OffsetFetch, versions = "1-10", flexible = "6+")]
 pub struct OffsetFetchRequest {

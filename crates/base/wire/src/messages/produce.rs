@@ -21,7 +21,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = Produce, versions = "3-13", flexible = "9+")]
 pub struct ProduceRequest {

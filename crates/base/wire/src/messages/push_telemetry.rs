@@ -4,7 +4,6 @@ use bytes::Bytes;
 use uuid::Uuid;
 use wire_derive::Message;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = PushTelemetry, versions = "0", flexible = "0+")]
 pub struct PushTelemetryRequest {

@@ -7,7 +7,6 @@
 use bytes::Bytes;
 use wire_derive::Message;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = RenewDelegationToken, versions = "1-2", flexible = "2+")]
 pub struct RenewDelegationTokenRequest {

@@ -10,7 +10,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = SaslAuthenticate, versions = "0-2", flexible = "2+")]
 pub struct SaslAuthenticateRequest {

@@ -8,7 +8,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = SaslHandshake, versions = "0-1", flexible = "none")]
 pub struct SaslHandshakeRequest {

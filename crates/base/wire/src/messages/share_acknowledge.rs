@@ -11,7 +11,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = ShareAcknowledge, versions = "1-2", flexible = "0+")]
 pub struct ShareAcknowledgeRequest {

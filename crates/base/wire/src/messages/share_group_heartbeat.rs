@@ -10,7 +10,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = ShareGroupHeartbeat, versions = "1", flexible = "0+")]
 pub struct ShareGroupHeartbeatRequest {

@@ -4,7 +4,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = UnregisterBroker, versions = "0", flexible = "0+")]
 pub struct UnregisterBrokerRequest {

@@ -11,7 +11,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = Vote, versions = "0-2", flexible = "0+")]
 pub struct VoteRequest {

@@ -13,7 +13,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = WriteShareGroupState, versions = "0-1", flexible = "0+")]
 pub struct WriteShareGroupStateRequest {
@@ -62,9 +61,18 @@ pub struct StateBatch {
 pub type StateFields = (i64, i64, i8, i16, (i64, i64));
 
 impl StateBatch {
-    pub fn from_fields((first_offset, last_offset, delivery_state, delivery_count, hold): StateFields) -> StateBatch {
+    pub fn from_fields(
+        (first_offset, last_offset, delivery_state, delivery_count, hold): StateFields,
+    ) -> StateBatch {
         let (hold_token, hold_until_ms) = hold;
-        StateBatch { first_offset, last_offset, delivery_state, delivery_count, hold_token, hold_until_ms }
+        StateBatch {
+            first_offset,
+            last_offset,
+            delivery_state,
+            delivery_count,
+            hold_token,
+            hold_until_ms,
+        }
     }
 
     pub fn fields(&self) -> StateFields {

@@ -10,7 +10,6 @@ use wire_derive::Message;
 
 use crate::text::Str;
 
-
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = WriteTxnMarkers, versions = "1-2", flexible = "1+")]
 pub struct WriteTxnMarkersRequest {
