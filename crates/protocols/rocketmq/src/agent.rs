@@ -4,10 +4,10 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use crate::driver::serving::Driver;
-use crate::driver::trace::Event;
+use crate::driver::trace::TraceEvent;
 use gateway::Agent;
 
-/// An [`Agent`] that also has the operations of RocketMQ.
+/// The gateway's [`Agent`], which runs operations with one caller's permissions and quotas, extended by RocketMQ's operations.
 #[derive(Clone)]
 pub struct RocketAgent {
     agent: Agent,
@@ -29,8 +29,8 @@ impl RocketAgent {
         RocketAgent { driver: agent.gateway().part(), agent }
     }
 
-    /// Notes what the caller did to a message, if messages are traced.
-    pub(crate) fn record(&self, event: &Event<'_>) {
-        self.driver.trace.record(&Event { client: Some(&**self.client()), ..*event });
+    /// Records a trace event with the caller's client id, if message tracing is on.
+    pub(crate) fn record_trace(&self, event: &TraceEvent<'_>) {
+        self.driver.trace.record(&TraceEvent { client: Some(&**self.client()), ..*event });
     }
 }

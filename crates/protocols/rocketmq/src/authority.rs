@@ -17,31 +17,33 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use self::scanner::Scanner;
 
-/// A connection whose input passes a [`Scanner`].
-pub(crate) struct BlankingStream(Stream, Scanner);
+/// A connection whose incoming `:authority` headers are overwritten by a [`Scanner`].
+pub(crate) struct AuthorityMaskingStream(Stream, Scanner);
 
-impl BlankingStream {
-    pub(crate) fn new(stream: Stream) -> BlankingStream {
-        BlankingStream(stream, Scanner::new())
+impl AuthorityMaskingStream {
+    pub(crate) fn new(stream: Stream) -> AuthorityMaskingStream {
+        AuthorityMaskingStream(stream, Scanner::new())
     }
 }
 
-impl AsyncRead for BlankingStream {
+impl AsyncRead for AuthorityMaskingStream {
+    /// Reads from the socket, and overwrites the value of any HTTP/2 `:authority` header in the new bytes. gRPC's C core can send a value that hyper would reject.
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
+        let previously_filled = buffer.filled().len();
         ready!(Pin::new(&mut self.0).poll_read(cx, buffer))?;
-        self.1.scan(buffer.filled_mut().get_mut(before..).unwrap_or_default());
+        let scanner = &mut self.1;
+        scanner.scan(buffer.filled_mut().get_mut(previously_filled..).unwrap_or_default());
         Poll::Ready(Ok(()))
     }
 }
 
 type WriteResult = Poll<io::Result<usize>>;
 
-impl AsyncWrite for BlankingStream {
+impl AsyncWrite for AuthorityMaskingStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> WriteResult {
         Pin::new(&mut self.0).poll_write(cx, bytes)
     }

@@ -1,4 +1,4 @@
-//! Passes the gateway's questions about open transactions to the producers of this node.
+//! Sends transaction checks to the gRPC producers that are connected to this node.
 
 use broker::access::{Action, Resource};
 use futures_util::future::BoxFuture;
@@ -6,62 +6,69 @@ use gateway::Stored;
 use messages::{PRODUCER_GROUP_HEADER, is_owned_by, owner_of, text};
 use prost::Message;
 
-use crate::driver::rpc::Checker;
-use crate::handles::HiddenHandle;
-use crate::message::to_message;
+use crate::driver::rpc::{ProducerFilter, TransactionChecker};
+use crate::handles::PendingMessageHandle;
+use crate::message::{MessageGroupKeys, to_message};
 use crate::proto::{Command, TransactionCheck};
-use crate::shared::Shared;
+use crate::shared::GrpcServerState;
 use crate::status::Status;
 
-impl Checker for Shared {
-    fn ask<'a>(
+impl TransactionChecker for GrpcServerState {
+    fn send_check<'a>(
         &'a self,
         topic: &'a str,
         half: &'a Stored,
-        only_proven: bool,
+        filter: ProducerFilter,
     ) -> BoxFuture<'a, bool> {
-        Box::pin(async move { self.ask_producer(topic, half, only_proven).await.is_some() })
+        Box::pin(async move { self.send_check_to_producer(topic, half, filter).await.is_some() })
     }
 }
 
-impl Shared {
-    /// Asks one of this node's producers how the transaction of a half message has ended. `None` if no producer could be asked. The
-    /// producer answers with EndTransaction, at any node.
-    async fn ask_producer(&self, topic: &str, half: &Stored, only_proven: bool) -> Option<()> {
-        let guard = self.gateway.guard();
+impl GrpcServerState {
+    /// Asks a random eligible producer on this node for the outcome of the open transaction of `half`, an uncommitted message. The producer replies with EndTransaction, at any node. Returns `None` if no check was sent.
+    async fn send_check_to_producer(
+        &self,
+        topic: &str,
+        half_message: &Stored,
+        filter: ProducerFilter,
+    ) -> Option<()> {
+        let auth = self.gateway.guard();
         let now = self.now();
-        let entry = half.entry();
+        let entry = half_message.entry();
 
-        // This transaction belongs to a classic client, which the Remoting front end asks.
+        // A producer group marks the transaction of a classic client, which the Remoting listener checks instead.
         if text(&entry.record(), PRODUCER_GROUP_HEADER).is_some() {
             return None;
         }
 
         let producers = self.sessions.all().into_iter().filter_map(|session| {
             let session = session.lock();
-            let published =
-                session.published.get(topic).filter(|it| it.is_proven || !only_proven)?;
+            let published = session
+                .producer_topics
+                .get(topic)
+                .filter(|published| filter.accepts(published.has_checker))?;
             let (caller, commands) = session
-                .stream
+                .telemetry_stream
                 .as_ref()
-                .filter(|(_, it)| !it.is_closed() && now < session.alive_until)?;
-            let may_write = guard.is_current(caller)
-                && (guard.is_open() || is_owned_by(&entry.record(), &owner_of(caller)))
-                && guard.permits(caller, Action::Write, Resource::topic(topic));
+                .filter(|(_, commands)| !commands.is_closed() && now < session.alive_until)?;
+            // With authentication on, only the user who sent the message may see it and decide.
+            let may_write = auth.is_current(caller)
+                && (auth.is_open() || is_owned_by(&entry.record(), &owner_of(caller)))
+                && auth.permits(caller, Action::Write, Resource::topic(topic));
             may_write.then(|| (published.name.clone(), commands.clone()))
         });
 
         let producers: Vec<_> = producers.collect();
-        let (name, commands) = producers.get(self.random.below(producers.len()))?;
-        let all_keys = false;
-        let message = to_message(half, topic, name, all_keys);
-        let hidden = HiddenHandle {
-            partition: half.partition,
-            offset: half.offset,
-            due: 0,
+        let (client_topic_name, commands) = producers.get(self.random.below(producers.len()))?;
+        let message =
+            to_message(half_message, topic, client_topic_name, MessageGroupKeys::RocketMqOnly);
+        let handle = PendingMessageHandle {
+            partition: half_message.partition,
+            offset: half_message.offset,
+            deliver_at_ms: 0,
             message_id: &message.system.message_id,
         };
-        let check = Some(TransactionCheck { transaction_id: hidden.to_string(), message });
+        let check = Some(TransactionCheck { transaction_id: handle.to_string(), message });
         let command = Command { status: Status::ok(), settings: None, check }.encode_to_vec();
         commands.send(command).await.ok()
     }

@@ -13,47 +13,47 @@ use futures_util::{StreamExt, stream};
 
 use crate::agent::RocketAgent;
 use crate::sessions::table::Session;
-use crate::shared::Shared;
+use crate::shared::GrpcServerState;
 
 /// How often a node looks for new consumers, and how long it waits for a coordinator.
-const PERIOD: Duration = Duration::from_secs(1);
+const SCAN_PERIOD: Duration = Duration::from_secs(1);
 
 /// The shortest time between two scans. A scan reads all sessions, so many new consumers should share one.
-const PAUSE: Duration = Duration::from_millis(50);
+const SCAN_PAUSE: Duration = Duration::from_millis(50);
 
 const CALLS_AT_ONCE: usize = 64;
 
 /// A client may use several nodes, so its connections are not told apart.
-const CONNECTION: u64 = 0;
+const ANY_CONNECTION_ID: u64 = 0;
 
-/// A consumer in one group.
-pub(crate) struct Guest {
+/// A gRPC consumer in one group, as it is reported to the coordinator.
+pub(crate) struct ConsumerRegistration {
     agent: RocketAgent,
     group: Arc<str>,
     queues: Queues,
     filters: Filters,
 }
 
-/// Registers the living consumers at their coordinators, and keeps renewing them.
-pub(crate) async fn maintain(shared: Arc<Shared>) {
+/// Registers this node's live gRPC consumers at their group coordinators, and keeps renewing them. They join as *guests*: admin tools list them, but they take no part in partition assignment.
+pub(crate) async fn maintain_registrations(server: Arc<GrpcServerState>) {
     loop {
-        sleep(PAUSE).await;
-        timeout(PERIOD, shared.sessions.registered.notified()).await;
-        let now = shared.now();
-        let mut due = Vec::new();
-        for session in shared.sessions.all() {
+        sleep(SCAN_PAUSE).await;
+        timeout(SCAN_PERIOD, server.sessions.group_registered.notified()).await;
+        let now = server.now();
+        let mut due_registrations = Vec::new();
+        for session in server.sessions.all() {
             let mut state = session.lock();
             if now < state.alive_until
-                && now >= state.shown_until
+                && now >= state.next_registration_at
                 && !state.subscriptions.is_empty()
             {
-                state.shown_until = now + RENEWAL_PERIOD;
-                due.extend(groups(&shared, &state));
+                state.next_registration_at = now + RENEWAL_PERIOD;
+                due_registrations.extend(registrations_of(&server, &state));
             }
         }
 
-        let attend = |guest: Guest| async move {
-            let Guest { agent, group, queues, filters } = guest;
+        let register = |registration: ConsumerRegistration| async move {
+            let ConsumerRegistration { agent, group, queues, filters } = registration;
             let member = Member {
                 id: agent.client().clone(),
                 host: agent.caller().address().to_string().into(),
@@ -63,42 +63,46 @@ pub(crate) async fn maintain(shared: Arc<Shared>) {
                 member,
                 queues,
                 filters,
-                connection: CONNECTION,
+                connection: ANY_CONNECTION_ID,
                 is_renewal: false,
                 is_guest: true,
             };
-            drop(agent.call_member_list(&group, Call::Attend(attendance), PERIOD).await);
+            // After a failure, the next renewal registers the consumer.
+            drop(agent.call_coordinator(&group, Call::Attend(attendance), SCAN_PERIOD).await);
         };
-        stream::iter(due).for_each_concurrent(CALLS_AT_ONCE, attend).await;
+        stream::iter(due_registrations).for_each_concurrent(CALLS_AT_ONCE, register).await;
     }
 }
 
-/// The groups of a session, each with the partitions of its topics.
-pub(crate) fn groups(shared: &Shared, session: &Session) -> Vec<Guest> {
-    let mut guests = BTreeMap::<Arc<str>, Guest>::new();
+/// Builds one registration for each consumer group of a session, with all partitions and the filters of its subscribed topics.
+pub(crate) fn registrations_of(
+    server: &GrpcServerState,
+    session: &Session,
+) -> Vec<ConsumerRegistration> {
+    let mut by_group = BTreeMap::<Arc<str>, ConsumerRegistration>::new();
     for ((group, topic), subscription) in &session.subscriptions {
-        let partition_count = shared.topic(topic).map_or(0, |it| it.partitions.len());
-        let guest = guests.entry(group.clone()).or_insert_with(|| Guest {
+        let partition_count = server.topic(topic).map_or(0, |topic| topic.partitions.len());
+        let registration = by_group.entry(group.clone()).or_insert_with(|| ConsumerRegistration {
             agent: subscription.agent.clone(),
             group: group.clone(),
             queues: Queues::new(),
             filters: Filters::new(),
         });
 
-        guest.queues.push((topic.clone(), (0..).take(partition_count).collect()));
+        registration.queues.push((topic.clone(), (0..).take(partition_count).collect()));
         if let Some(text) = &subscription.filter {
             let filter = Filter { is_sql: false, text: text.to_string().into() };
-            guest.filters.push((topic.clone(), filter));
+            registration.filters.push((topic.clone(), filter));
         }
     }
-    guests.into_values().collect()
+    by_group.into_values().collect()
 }
 
-/// Removes a consumer that stops from the member lists of its groups.
-pub(crate) async fn leave(groups: Vec<Guest>) {
-    let leave = |guest: Guest| async move {
-        let call = Call::Leave(guest.agent.client().clone(), CONNECTION);
-        drop(guest.agent.call_member_list(&guest.group, call, PERIOD).await);
+/// Removes a stopping consumer from the member lists of its groups. Errors are ignored, since a membership expires without renewals.
+pub(crate) async fn leave_groups(registrations: Vec<ConsumerRegistration>) {
+    let leave = |registration: ConsumerRegistration| async move {
+        let call = Call::Leave(registration.agent.client().clone(), ANY_CONNECTION_ID);
+        drop(registration.agent.call_coordinator(&registration.group, call, SCAN_PERIOD).await);
     };
-    stream::iter(groups).for_each_concurrent(CALLS_AT_ONCE, leave).await;
+    stream::iter(registrations).for_each_concurrent(CALLS_AT_ONCE, leave).await;
 }

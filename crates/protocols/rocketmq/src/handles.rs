@@ -15,69 +15,77 @@ use crate::status::{Code, Result};
 pub(crate) struct Receipt {
     pub partition: i32,
     pub offset: i64,
-    /// Identifies the owner of the lease. It is a new random number for each answer.
+    /// Identifies the owner of the lease. It is a new random number for each response.
     pub token: i64,
     /// The delivery count if a push consumer has the message, else 0.
-    pub pushes: i16,
+    pub push_deliveries: i16,
     /// Set if a lite consumer has the message.
     pub lite_topic: Option<String>,
 }
 
 impl Receipt {
-    /// Parses a receipt handle. The name of a lite topic may follow it, after a slash.
+    /// Parses a receipt handle, which a consumer presents to acknowledge a message. The name of a lite topic (a record key) may follow it, after a slash.
     pub(crate) fn parse(text: &str) -> Result<Receipt> {
-        let (text, lite_topic) = text.split_once('/').map_or((text, None), |it| (it.0, Some(it.1)));
+        let (text, lite_topic) = match text.split_once('/') {
+            Some((handle, lite_topic)) => (handle, Some(lite_topic)),
+            None => (text, None),
+        };
         lite_topic.map(check_lite_topic).transpose()?;
-        let receipt = split(text).and_then(|(partition, offset, token, pushes)| {
+        let receipt = split_handle(text).and_then(|(partition, offset, token, push_deliveries)| {
             Some(Receipt {
                 partition,
                 offset,
                 token: token.parse().ok()?,
-                pushes: pushes.parse().ok()?,
+                push_deliveries: push_deliveries.parse().ok()?,
                 lite_topic: lite_topic.map(str::to_owned),
             })
         });
-        receipt.ok_or_else(|| Code::BadReceipt.because("the receipt handle is malformed"))
+        receipt.ok_or_else(|| Code::BadReceipt.with_message("the receipt handle is malformed"))
     }
 
     /// The name of the queue that has the lease.
-    pub(crate) fn queue(&self, group: &Arc<str>) -> Arc<str> {
+    pub(crate) fn queue_name(&self, group: &Arc<str>) -> Arc<str> {
         self.lite_topic.as_ref().map_or_else(|| group.clone(), |key| keyed::name(group, key))
     }
 }
 
 impl fmt::Display for Receipt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}-{}-{}", self.partition, self.offset, self.token, self.pushes)?;
+        write!(f, "{}-{}-{}-{}", self.partition, self.offset, self.token, self.push_deliveries)?;
         self.lite_topic.iter().try_for_each(|name| write!(f, "/{name}"))
     }
 }
 
-/// Names a hidden message: a transaction id, or a recall handle.
+/// Names a message that consumers cannot see yet: as a transaction id, or as the recall handle of a delayed message.
 #[derive(Debug)]
-pub(crate) struct HiddenHandle<'a> {
+pub(crate) struct PendingMessageHandle<'a> {
     pub partition: i32,
     pub offset: i64,
     /// When a delayed message is due; 0 for a transaction.
-    pub due: i64,
+    pub deliver_at_ms: i64,
     pub message_id: &'a str,
 }
 
-impl HiddenHandle<'_> {
-    pub(crate) fn parse(text: &str) -> Option<HiddenHandle<'_>> {
-        let (partition, offset, due, message_id) = split(text)?;
-        Some(HiddenHandle { partition, offset, due: due.parse().ok()?, message_id })
+impl PendingMessageHandle<'_> {
+    pub(crate) fn parse(text: &str) -> Option<PendingMessageHandle<'_>> {
+        let (partition, offset, deliver_at_ms, message_id) = split_handle(text)?;
+        Some(PendingMessageHandle {
+            partition,
+            offset,
+            deliver_at_ms: deliver_at_ms.parse().ok()?,
+            message_id,
+        })
     }
 }
 
-impl fmt::Display for HiddenHandle<'_> {
+impl fmt::Display for PendingMessageHandle<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}-{}-{}", self.partition, self.offset, self.due, self.message_id)
+        write!(f, "{}-{}-{}-{}", self.partition, self.offset, self.deliver_at_ms, self.message_id)
     }
 }
 
 /// Splits a handle into its partition, its offset and two more parts. The last may contain dashes.
-fn split(text: &str) -> Option<(i32, i64, &str, &str)> {
+fn split_handle(text: &str) -> Option<(i32, i64, &str, &str)> {
     let mut parts = text.splitn(4, '-');
     Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?, parts.next()?, parts.next()?))
 }

@@ -9,6 +9,7 @@ mod agent;
 mod authority;
 mod call;
 mod checks;
+mod connection_memory;
 mod dispatch;
 mod driver;
 mod executor;
@@ -16,7 +17,6 @@ mod grpc;
 mod guests;
 mod handlers;
 mod handles;
-mod inflow;
 mod limits;
 mod listener;
 mod login;
@@ -35,28 +35,30 @@ use std::sync::Arc;
 
 use gateway::Gateway;
 
-use self::driver::halves::{self, TransactionChecks};
 use self::driver::serving::Driver;
 use self::driver::trace::{self, Trace};
+use self::driver::transaction_checks::{self, TransactionChecks};
 pub use self::listener::Server;
 pub use self::remoting::RemotingServer;
 
-/// Starts what every node runs for RocketMQ. Any node may lead its partitions, so that does not depend on a listener.
+/// Starts what every node runs for RocketMQ: the handlers of requests between nodes, message tracing and transaction checks. Any node may lead a partition with RocketMQ messages, so this does not depend on a listener.
 pub fn attach(gateway: &Gateway) {
-    let remote = gateway.remote();
-    let node = remote.replicas.node.clone();
-    let delays = remote.drivers.delays.clone();
+    let internal_client = gateway.remote();
+    let node = internal_client.replicas.node.clone();
+    let delays = internal_client.drivers.delays.clone();
     let (trace, events) = Trace::new(node.clone());
     let driver = Arc::new(Driver {
-        remote: remote.clone(),
+        internal_client: internal_client.clone(),
         trace,
-        checkers: Default::default(),
+        transaction_checkers: Default::default(),
         notification_sink: Default::default(),
     });
 
-    remote.router.link().serve(&driver, Driver::answer);
-    remote.router.serve(&driver, Driver::ask_producer);
-    remote.spawn(trace::write(remote.clone(), events));
+    internal_client.router.link().serve(&driver, Driver::handle_node_request);
+    internal_client.router.serve(&driver, Driver::handle_check_request);
+    internal_client.spawn(trace::write_trace_events(internal_client.clone(), events));
     gateway.attach(&driver);
-    remote.spawn(halves::run(Arc::new(TransactionChecks { node, delays, driver })));
+    internal_client.spawn(transaction_checks::run_transaction_checks(Arc::new(
+        TransactionChecks { node, delays, driver },
+    )));
 }

@@ -20,64 +20,78 @@ use listeners::{Backlog, ConnectionPermit, Counts, Limits, Tasks, Tls};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::authority::BlankingStream;
+use crate::authority::AuthorityMaskingStream;
+use crate::connection_memory::ConnectionMemory;
 use crate::driver::serving::Driver;
 use crate::executor::Executor;
-use crate::inflow::Inflow;
 use crate::limits::STREAMS_MAX;
-use crate::peer::Peer;
+use crate::peer::GrpcConnection;
 use crate::sessions::table::Sessions;
-use crate::shared::{CheapRandom, Shared};
+use crate::shared::{CheapRandom, GrpcServerState};
 use crate::{dispatch, guests, sessions};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often a connection is pinged and examined. An answer that stays unread for so long closes it.
-const PATROL_PERIOD: Duration = Duration::from_secs(30);
+/// How often a connection is pinged and checked. A response that stays unread for so long closes it.
+const HEALTH_CHECK_PERIOD: Duration = Duration::from_secs(30);
 
 /// The reason for closing a connection on an isolated node. Closing matters, because a client tries its next address only when a
 /// connection fails.
-const ISOLATED: &str = "the node cannot reach a majority of the cluster";
+const NO_QUORUM_REASON: &str = "the node cannot reach a majority of the cluster";
 
 /// The RocketMQ front end of a node.
 pub struct Server {
-    shared: Arc<Shared>,
+    state: Arc<GrpcServerState>,
     tasks: Tasks,
-    counts: Arc<Counts>,
+    connection_counts: Arc<Counts>,
 }
 
 impl Server {
-    /// Starts a front end that does not listen yet.
+    /// Starts the gRPC server's background tasks, which renew message leases and group registrations. It does not listen yet.
     #[must_use]
     pub fn new(gateway: Arc<Gateway>) -> Server {
         let random = CheapRandom(gateway.env().random.next_u64().into());
-        let shared =
-            Arc::new(Shared { gateway: gateway.clone(), sessions: Sessions::default(), random });
-        gateway.part::<Driver>().checkers.lock().push(Arc::<Shared>::downgrade(&shared));
+        let state = Arc::new(GrpcServerState {
+            gateway: gateway.clone(),
+            sessions: Sessions::default(),
+            random,
+        });
+        gateway
+            .part::<Driver>()
+            .transaction_checkers
+            .lock()
+            .push(Arc::<GrpcServerState>::downgrade(&state));
         let tasks = Tasks::default();
-        let counts = Counts::new("rocketmq", move |_| Limits::of(&gateway.config()), None);
-        tasks
-            .spawn_supervised(&shared.gateway.env().supervisor, sessions::maintain(shared.clone()));
-        tasks.spawn_supervised(&shared.gateway.env().supervisor, guests::maintain(shared.clone()));
-        Server { shared, tasks, counts }
+        let connection_counts =
+            Counts::new("rocketmq", move |_| Limits::of(&gateway.config()), None);
+        tasks.spawn_supervised(
+            &state.gateway.env().supervisor,
+            sessions::maintain_sessions(state.clone()),
+        );
+        tasks.spawn_supervised(
+            &state.gateway.env().supervisor,
+            guests::maintain_registrations(state.clone()),
+        );
+        Server { state, tasks, connection_counts }
     }
 
     /// Serves the connections of a listener until the server stops.
     pub fn listen(&self, mut listener: Listener, tls: Tls) {
-        let shared = self.shared.clone();
-        let counts = self.counts.clone();
-        let serve = move |stream, peer: SocketAddr, place: ConnectionPermit| {
-            serve(shared.clone(), stream, place, tls).map(move |ended| {
-                if let Err(error) = ended {
+        let state = self.state.clone();
+        let connection_counts = self.connection_counts.clone();
+        let serve = move |stream, peer: SocketAddr, permit: ConnectionPermit| {
+            serve_connection(state.clone(), stream, permit, tls).map(move |result| {
+                if let Err(error) = result {
                     tracing::debug!(%peer, %error, "RocketMQ connection closed");
                 }
             })
         };
 
         Backlog::prepare(&listener);
-        let table = self.shared.gateway.connections().clone();
-        self.tasks.spawn_supervised(&self.shared.gateway.env().supervisor, async move {
-            listeners::accept(&mut listener, &counts, Some(&table), serve).await
+        let connection_table = self.state.gateway.connections().clone();
+        self.tasks.spawn_supervised(&self.state.gateway.env().supervisor, async move {
+            listeners::accept(&mut listener, &connection_counts, Some(&connection_table), serve)
+                .await
         });
     }
 
@@ -87,107 +101,114 @@ impl Server {
     }
 }
 
-/// Makes the TLS handshake, and serves HTTP/2 until the connection ends or has to be closed.
-async fn serve(
-    shared: Arc<Shared>,
+/// Makes the TLS handshake, and serves gRPC over HTTP/2 until the connection ends or has to be closed.
+async fn serve_connection(
+    server: Arc<GrpcServerState>,
     stream: Stream,
-    place: ConnectionPermit,
+    permit: ConnectionPermit,
     tls: Tls,
 ) -> io::Result<()> {
-    if shared.gateway.is_isolated() {
-        return Err(io::Error::other(ISOLATED));
+    // A node without quorum closes connections, because only then does a client try its next address.
+    if server.gateway.is_isolated() {
+        return Err(io::Error::other(NO_QUORUM_REASON));
     }
 
-    let guard = shared.gateway.guard();
-    let address = place.address();
-    let place = Mutex::new(Some(place));
-    let stranger = guard.count_stranger(address).ok_or(io::ErrorKind::QuotaExceeded)?;
-    let stranger = Mutex::new(Some(stranger));
+    let auth = server.gateway.guard();
+    let address = permit.address();
+    let permit = Mutex::new(Some(permit));
+    let unauthenticated_slot = auth.count_stranger(address).ok_or(io::ErrorKind::QuotaExceeded)?;
+    let unauthenticated_slot = Mutex::new(Some(unauthenticated_slot));
 
-    let mut entrance = Entrance::new(FrontEnd::RocketMq, address);
+    let mut connection_info = Entrance::new(FrontEnd::RocketMq, address);
     let stream =
-        listeners::secure(guard, stream, &mut entrance, (tls, &[b"h2"]), HANDSHAKE_TIMEOUT).await?;
-    let inflow = Inflow::new(shared.gateway.budget(), stream.socket());
-    let peer = Arc::new(Peer {
-        inflow,
-        shared,
-        entrance,
-        last_login: Mutex::new(None),
-        stranger,
+        listeners::secure(auth, stream, &mut connection_info, (tls, &[b"h2"]), HANDSHAKE_TIMEOUT)
+            .await?;
+    let memory = ConnectionMemory::new(server.gateway.budget(), stream.socket());
+    let connection = Arc::new(GrpcConnection {
+        memory,
+        server,
+        info: connection_info,
+        last_signature: Mutex::new(None),
+        unauthenticated_slot,
         is_active: AtomicBool::new(false),
-        period: Mutex::default(),
-        progress: Default::default(),
-        logout: Mutex::default(),
-        place,
+        period_token: Mutex::default(),
+        send_progress: Default::default(),
+        revocation: Mutex::default(),
+        permit,
     });
 
     let mut backlog = Backlog::default();
-    let isolated = Notify::new();
+    let quorum_lost = Notify::new();
     let service = hyper::service::service_fn(|request| {
-        if peer.shared.gateway.is_isolated() {
-            isolated.notify_one();
+        if connection.server.gateway.is_isolated() {
+            quorum_lost.notify_one();
         }
-        dispatch::answer(peer.clone(), request).map(Ok::<_, Infallible>)
+        dispatch::handle_call(connection.clone(), request).map(Ok::<_, Infallible>)
     });
 
     let executor = Executor::default();
-    let connection = http2::Builder::new(executor.clone())
+    let http2_connection = http2::Builder::new(executor.clone())
         .timer(TokioTimer::new())
         .auto_date_header(false)
-        .keep_alive_interval(PATROL_PERIOD)
+        .keep_alive_interval(HEALTH_CHECK_PERIOD)
         .max_concurrent_streams(STREAMS_MAX)
-        .serve_connection(TokioIo::new(BlankingStream::new(stream)), service);
+        .serve_connection(TokioIo::new(AuthorityMaskingStream::new(stream)), service);
 
     tokio::select! {
-        // The calls run first, and may add a login or an answer.
+        // The calls run first, because they may authenticate or queue a response, which the checks below look at.
         biased;
-        ended = executor.drive(connection) => ended.map_err(io::Error::other),
-        reason = std::future::poll_fn(|context| peer.poll_end(context, &mut backlog)) => Err(io::Error::other(reason)),
-        reason = peer.patrol() => Err(io::Error::other(reason)),
-        () = isolated.notified() => Err(io::Error::other(ISOLATED)),
+        result = executor.drive(http2_connection) => result.map_err(io::Error::other),
+        reason = std::future::poll_fn(|context| connection.poll_close_reason(context, &mut backlog)) => Err(io::Error::other(reason)),
+        reason = connection.run_health_checks() => Err(io::Error::other(reason)),
+        () = quorum_lost.notified() => Err(io::Error::other(NO_QUORUM_REASON)),
     }
 }
 
-impl Peer {
-    /// Ready with a reason once the connection has to be closed: for its user's limit, a stall, unread answers, or an ended login.
-    fn poll_end(&self, context: &mut Context<'_>, backlog: &mut Backlog) -> Poll<&'static str> {
-        if self.place.lock().is_none() {
+impl GrpcConnection {
+    /// Ready with a reason once the connection has to be closed: its user has too many connections, it stalls in a message, its unread responses hold memory that others need, or its credentials are no longer valid.
+    fn poll_close_reason(
+        &self,
+        context: &mut Context<'_>,
+        backlog: &mut Backlog,
+    ) -> Poll<&'static str> {
+        if self.permit.lock().is_none() {
             return Poll::Ready("its user has too many");
         }
 
-        if self.inflow.poll(context).is_err() {
+        if self.memory.poll(context).is_err() {
             return Poll::Ready("it stalls in a message");
         }
 
-        let budget = self.shared.gateway.budget();
-        if backlog.is_in_the_way(context, (budget, "rocketmq"), self.progress.unsent()) {
+        let budget = self.server.gateway.budget();
+        if backlog.is_in_the_way(context, (budget, "rocketmq"), self.send_progress.unsent()) {
             return Poll::Ready("it does not read its answers");
         }
-        self.logout.lock().poll(context).map(|()| "the authentication has ended")
+        self.revocation.lock().poll(context).map(|()| "the authentication has ended")
     }
 
-    /// Examines the connection periodically. Returns a reason once it has to be closed.
-    async fn patrol(&self) -> &'static str {
+    /// Checks the connection periodically. Returns a reason once it has to be closed: it is unauthenticated, does not read its responses, or is idle.
+    async fn run_health_checks(&self) -> &'static str {
         let mut idle = Duration::ZERO;
         loop {
-            let last_period = std::mem::take(&mut *self.period.lock());
-            sleep(PATROL_PERIOD).await;
+            // Each unsent response holds a clone of the token of the period in which it was made.
+            let period_token = std::mem::take(&mut *self.period_token.lock());
+            sleep(HEALTH_CHECK_PERIOD).await;
 
-            if self.stranger.lock().is_some() {
+            if self.unauthenticated_slot.lock().is_some() {
                 return "it has not authenticated";
             }
-            let has_old_unsent_answer = Arc::strong_count(&last_period) > 1;
-            if has_old_unsent_answer {
+            let has_old_unsent_response = Arc::strong_count(&period_token) > 1;
+            if has_old_unsent_response {
                 return "it does not read its answers";
             }
 
             idle = if self.is_active.swap(false, Ordering::Relaxed) {
                 Duration::ZERO
             } else {
-                idle + PATROL_PERIOD
+                idle + HEALTH_CHECK_PERIOD
             };
 
-            let idle_ms_max = self.shared.gateway.config().connections_max_idle_ms;
+            let idle_ms_max = self.server.gateway.config().connections_max_idle_ms;
             if idle_ms_max.is_some_and(|ms| idle > Duration::from_millis(ms)) {
                 return "it is idle";
             }

@@ -7,5 +7,5 @@ mod outgoing;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::incoming::{Kind, check_lite_topic, to_batch};
-pub(crate) use self::outgoing::to_message;
+pub(crate) use self::incoming::{MessageKind, check_lite_topic, to_batch};
+pub(crate) use self::outgoing::{MessageGroupKeys, to_message};

@@ -7,30 +7,30 @@ use broker::security::{Caller, Entrance, Logout, Stranger};
 use listeners::ConnectionPermit;
 use parking_lot::Mutex;
 
-use crate::inflow::Inflow;
-use crate::shared::Shared;
-use crate::unsent::Progress;
+use crate::connection_memory::ConnectionMemory;
+use crate::shared::GrpcServerState;
+use crate::unsent::SendProgress;
 
 /// One connection.
-pub(crate) struct Peer {
-    pub shared: Arc<Shared>,
-    pub entrance: Entrance,
-    pub last_login: Mutex<Option<Login>>,
+pub(crate) struct GrpcConnection {
+    pub server: Arc<GrpcServerState>,
+    pub info: Entrance,
+    pub last_signature: Mutex<Option<VerifiedSignature>>,
     /// Counts the connection as unauthenticated until its first valid call.
-    pub stranger: Mutex<Option<Stranger>>,
-    /// A call has logged in since the last patrol.
+    pub unauthenticated_slot: Mutex<Option<Stranger>>,
+    /// A call has authenticated since the last health check.
     pub is_active: AtomicBool,
-    /// Every unsent answer of this patrol period holds a clone.
-    pub period: Mutex<Arc<()>>,
-    pub progress: Progress,
-    pub inflow: Arc<Inflow>,
-    pub logout: Mutex<Logout>,
+    /// Every unsent response of this health check period holds a clone.
+    pub period_token: Mutex<Arc<()>>,
+    pub send_progress: SendProgress,
+    pub memory: Arc<ConnectionMemory>,
+    pub revocation: Mutex<Logout>,
     /// The connection's slot among those that the limits allow. `None` once its user has too many connections.
-    pub place: Mutex<Option<ConnectionPermit>>,
+    pub permit: Mutex<Option<ConnectionPermit>>,
 }
 
 /// A signature that has been checked, so that the next calls with the same headers need no check.
-pub(crate) struct Login {
+pub(crate) struct VerifiedSignature {
     /// The header `authorization`.
     pub authorization: String,
     /// The header `x-mq-date-time`.

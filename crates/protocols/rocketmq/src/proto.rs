@@ -46,7 +46,7 @@ impl From<Duration> for Time {
 }
 
 impl FilterExpression {
-    pub(crate) fn checked(&self) -> gateway::Result<gateway::Expression> {
+    pub(crate) fn validate(&self) -> gateway::Result<gateway::Expression> {
         let filter = gateway::Expression { kind: self.kind, expression: self.expression.clone() };
         filter.check().map(|()| filter)
     }

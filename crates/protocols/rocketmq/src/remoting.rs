@@ -1,27 +1,28 @@
 //! The Remoting protocol of RocketMQ's classic clients. One port is their name server and their broker.
 //!
 //! A connection splits its input into frames, checks their signatures, and runs each request in one of three ways: sends wait in the
-//! *lane* of their queue, which keeps their order, requests about groups run one at a time, and all others run concurrently.
+//! send queue of their partition, which keeps their order, requests about groups run one at a time, and all others run concurrently.
 //!
 //! Invariant: nothing here is durable. docs/design/rocketmq-remoting.md has the reasons.
 
 mod call;
 mod client;
 mod connection;
-mod directory;
 mod dispatch;
+mod error;
 mod frame;
 mod handlers;
 mod incoming;
-mod kept;
-mod lanes;
 mod limits;
 mod linger;
+mod notifications;
 mod outgoing;
 mod read_ahead;
-mod refusal;
+mod request_code;
+mod send_queues;
 mod server;
 mod signature;
+mod system_headers;
 #[cfg(test)]
 mod tests;
 mod wire;

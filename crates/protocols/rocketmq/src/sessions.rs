@@ -16,24 +16,25 @@ use gateway::{Disposition, Kind};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use self::table::{Generation, PublishedTopic, Registration, Session, SessionKey, Subscription};
+use self::table::{Generation, ProducerTopic, Registration, Session, SessionKey, Subscription};
 use crate::agent::RocketAgent;
 use crate::call::Call;
+use crate::driver::rpc::CheckerSupport;
 use crate::guests;
 use crate::handles::Receipt;
 use crate::limits::{BATCH_MAX, INVISIBLE_MIN, RENEWAL_MAX, SESSION_ITEMS_MAX, SESSIONS_MAX};
 use crate::proto::Name;
-use crate::shared::Shared;
+use crate::shared::GrpcServerState;
 use crate::status::{Code, Result};
 
 /// A client is alive for so long after a heartbeat. It sends one every 10 seconds.
-const ALIVE_FOR: Duration = Duration::from_secs(30);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A silent client without a stream is forgotten after this time.
-const KEPT_FOR: Duration = Duration::from_secs(120);
+const SESSION_RETENTION: Duration = Duration::from_secs(120);
 
 /// A registration may fail, and a group without members expires.
-const REGISTER_EVERY: Duration = Duration::from_secs(60);
+const GROUP_REGISTRATION_PERIOD: Duration = Duration::from_secs(60);
 
 pub(crate) const TOO_MANY_ITEMS: &str =
     "the clients of this node, or of this user, hold too many messages and topics";
@@ -42,40 +43,45 @@ const RENEWAL_PERIOD: Duration = Duration::from_secs(1);
 const RENEWALS_AT_ONCE: usize = 1_024;
 
 impl Call {
-    /// Reserves room for `count` entries in sessions, within the limits of the user and the node.
-    pub(crate) fn items(&self, count: usize) -> Result<Portion> {
-        let items = self.shared.sessions.items.take(self.agent.caller(), count, SESSION_ITEMS_MAX);
-        items.ok_or_else(|| Code::Busy.because(TOO_MANY_ITEMS))
+    /// Reserves `count` entries in the node's session state, within the limits of the user and the node.
+    pub(crate) fn reserve_session_entries(&self, count: usize) -> Result<Portion> {
+        let items =
+            self.server.sessions.entry_slots.take(self.agent.caller(), count, SESSION_ITEMS_MAX);
+        items.ok_or_else(|| Code::Busy.with_message(TOO_MANY_ITEMS))
     }
 
-    /// Finds or creates the caller's session, and marks it as alive.
-    pub(crate) fn session(&self) -> Result<Arc<Mutex<Session>>> {
+    /// Finds or creates the caller's session, which is this node's in-memory state of one client, and marks it as alive. Fails if the node or the user has too many sessions.
+    pub(crate) fn touch_session(&self) -> Result<Arc<Mutex<Session>>> {
         let key = self.session_key();
-        let mut table = self.shared.sessions.table.lock();
+        let mut table = self.server.sessions.table.lock();
         let session = match table.entry(key) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(free) => {
-                let share = self.shared.sessions.count.take(self.agent.caller(), 1, SESSIONS_MAX);
-                Code::Busy.unless(
-                    share.is_some(),
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(vacant) => {
+                let session_slot =
+                    self.server.sessions.session_slots.take(self.agent.caller(), 1, SESSIONS_MAX);
+                Code::Busy.ensure(
+                    session_slot.is_some(),
                     "this node has too many clients, or too many of this user",
                 )?;
-                free.insert(Arc::new(Mutex::new(Session { _share: share, ..Session::default() })))
+                vacant.insert(Arc::new(Mutex::new(Session {
+                    _slot: session_slot,
+                    ..Session::default()
+                })))
             }
         };
-        session.lock().alive_until = self.shared.now() + ALIVE_FOR;
+        session.lock().alive_until = self.server.now() + HEARTBEAT_TIMEOUT;
         Ok(session.clone())
     }
 
     /// The current [`Generation`] of a topic.
-    pub(crate) fn generation(&self, topic: &str) -> Result<Generation> {
+    pub(crate) fn state_generation(&self, topic: &str) -> Result<Generation> {
         Ok(Generation {
-            topic: self.shared.topic(topic)?.id,
-            queues_forgotten: self.shared.gateway.queues_forgotten(),
+            topic: self.server.topic(topic)?.id,
+            group_reset_count: self.server.gateway.queues_forgotten(),
         })
     }
 
-    /// Finds or creates a session's subscription to a topic in a group. Also keeps the group registered, so that tools see it.
+    /// Finds or creates a session's subscription to a topic in a group. Also registers the group at the broker in the background, so that admin tools list it. That is repeated periodically, and after the topic was recreated or a group was reset.
     pub(crate) fn subscription<'a>(
         &self,
         session: &'a mut Session,
@@ -85,77 +91,89 @@ impl Call {
         let subscription = match session.subscriptions.entry((group.clone(), topic.clone())) {
             Entry::Occupied(subscription) => subscription.into_mut(),
             Entry::Vacant(entry) => {
-                let _item = self.items(1)?;
-                session.shown_until = Duration::ZERO;
+                let _item = self.reserve_session_entries(1)?;
+                // Report the new subscription to the coordinator at the next scan.
+                session.next_registration_at = Duration::ZERO;
                 entry.insert(Subscription {
                     agent: self.agent.clone(),
-                    attempt: None,
+                    last_attempt: None,
                     filter: None,
                     lite_topics: watch::Sender::default(),
-                    lite_items: None,
-                    registered: None,
-                    marked: None,
-                    _item,
+                    lite_reservation: None,
+                    last_registration: None,
+                    marked_keyed_in: None,
+                    _reservation: _item,
                 })
             }
         };
 
-        let generation = self.generation(topic)?;
-        let now = self.shared.now();
-        let is_registered = subscription
-            .registered
-            .is_some_and(|last| last.generation == generation && now <= last.at + REGISTER_EVERY);
+        let generation = self.state_generation(topic)?;
+        let now = self.server.now();
+        let is_registered = subscription.last_registration.is_some_and(|last| {
+            last.generation == generation && now <= last.registered_at + GROUP_REGISTRATION_PERIOD
+        });
 
         if !is_registered {
             let agent = self.agent.clone();
             let group = group.clone();
             let topic = topic.clone();
-            let room = self.items(BATCH_MAX / 16)?;
-            let shared = self.shared.clone();
+            let reservation = self.reserve_session_entries(BATCH_MAX / 16)?;
+            let server = self.server.clone();
             env::spawn(async move {
+                // After a failure, the next period registers the group.
                 let _ = agent.register(group, topic).await;
-                drop(room);
-                shared.sessions.registered.notify_one();
+                drop(reservation);
+                server.sessions.group_registered.notify_one();
             });
-            subscription.registered = Some(Registration { generation, at: now });
+            subscription.last_registration = Some(Registration { generation, registered_at: now });
         }
         Ok(subscription)
     }
 
-    /// Notes that the caller can be asked about the transactions of a topic.
-    pub(crate) fn note_published_topic(
+    /// Records that the caller produces to a topic, so that it can get transaction checks for it. `name` is the client's name of the topic.
+    pub(crate) fn register_producer_topic(
         &self,
         topic: Arc<str>,
         name: &Name,
-        is_proven: bool,
+        support: CheckerSupport,
     ) -> Result<()> {
-        let new = PublishedTopic { name: name.clone(), is_proven, _item: self.items(1)? };
-        self.session()?.lock().published.entry(topic).or_insert(new).is_proven |= is_proven;
+        let has_checker = support == CheckerSupport::Confirmed;
+        let published = ProducerTopic {
+            name: name.clone(),
+            has_checker,
+            _reservation: self.reserve_session_entries(1)?,
+        };
+        self.touch_session()?
+            .lock()
+            .producer_topics
+            .entry(topic)
+            .or_insert(published)
+            .has_checker |= has_checker;
         Ok(())
     }
 
-    /// Forgets a client that stops. Its messages go to others after a moment, in which it can still settle them.
+    /// Removes the session of a client that shuts down, and leaves its groups. Its message leases are shortened to `INVISIBLE_MIN`: it can still acknowledge them for that moment, and then other consumers get them.
     pub(crate) async fn end_session(&self) {
-        let Some(session) = self.shared.sessions.table.lock().remove(&self.session_key()) else {
+        let Some(session) = self.server.sessions.table.lock().remove(&self.session_key()) else {
             return;
         };
-        let renewed = std::mem::take(&mut session.lock().renewed);
-        let groups = guests::groups(&self.shared, &session.lock());
+        let leases = std::mem::take(&mut session.lock().auto_renewed_leases);
+        let registrations = guests::registrations_of(&self.server, &session.lock());
 
-        let releasing = stream::iter(renewed).for_each_concurrent(
+        let releasing = stream::iter(leases).for_each_concurrent(
             RENEWALS_AT_ONCE,
             |(receipt, lease)| async move {
                 renew_lease(&lease.agent, &receipt, lease.group, lease.topic, INVISIBLE_MIN).await;
             },
         );
         releasing.await;
-        Box::pin(guests::leave(groups)).await;
+        Box::pin(guests::leave_groups(registrations)).await;
     }
 
     fn session_key(&self) -> SessionKey {
         SessionKey {
             principal: self.agent.caller().principal().to_string(),
-            client_id: self.client().to_owned(),
+            client_id: self.client_id().to_owned(),
         }
     }
 }
@@ -168,67 +186,71 @@ struct Renewal {
     group: Arc<str>,
     topic: Arc<str>,
     /// How long the renewed lease lasts.
-    time: Duration,
+    lease_duration: Duration,
 }
 
-/// Renews the leases of living push consumers, and forgets silent clients.
-pub(crate) async fn maintain(shared: Arc<Shared>) {
+/// Periodically renews the message leases (invisible durations) of live push consumers, and removes the sessions of silent clients.
+pub(crate) async fn maintain_sessions(server: Arc<GrpcServerState>) {
     loop {
         env::clock::sleep(RENEWAL_PERIOD).await;
-        let now = shared.now();
-        shared.sessions.table.lock().retain(|_, session| {
+        let now = server.now();
+        server.sessions.table.lock().retain(|_, session| {
             let is_in_use = Arc::strong_count(session) > 1;
-            is_in_use || now < session.lock().alive_until + KEPT_FOR
+            is_in_use || now < session.lock().alive_until + SESSION_RETENTION
         });
 
         let renew = |renewal: Renewal| async move {
-            let Renewal { session, agent, receipt, group, topic, time } = renewal;
-            if !renew_lease(&agent, &receipt, group, topic, time).await {
-                session.lock().renewed.remove(&receipt);
+            let Renewal { session, agent, receipt, group, topic, lease_duration } = renewal;
+            if !renew_lease(&agent, &receipt, group, topic, lease_duration).await {
+                session.lock().auto_renewed_leases.remove(&receipt);
             }
         };
-        stream::iter(due_renewals(&shared, now)).for_each_concurrent(RENEWALS_AT_ONCE, renew).await;
+        stream::iter(due_renewals(&server, now)).for_each_concurrent(RENEWALS_AT_ONCE, renew).await;
     }
 }
 
-/// Collects the leases of living clients that are due, and schedules their next renewal. Forgets leases after `RENEWAL_MAX`.
-fn due_renewals(shared: &Shared, now: Duration) -> Vec<Renewal> {
+/// Collects the message leases of live push consumers that are due for renewal, and schedules the next one after a third of the lease's duration. Stops renewing a lease after `RENEWAL_MAX`.
+fn due_renewals(server: &GrpcServerState, now: Duration) -> Vec<Renewal> {
     let mut renewals = Vec::new();
-    for session in shared.sessions.all() {
+    for session in server.sessions.all() {
         let mut state = session.lock();
-        state.renewed.retain(|_, lease| now < lease.since + RENEWAL_MAX);
+        state.auto_renewed_leases.retain(|_, lease| now < lease.leased_at + RENEWAL_MAX);
         if now >= state.alive_until {
             continue;
         }
 
-        for (receipt, lease) in state.renewed.iter_mut().filter(|(_, lease)| lease.next <= now) {
-            let time = shared.gateway.group_settings(&lease.group).leases.record_lock_duration;
-            lease.next = now + time / 3;
+        for (receipt, lease) in
+            state.auto_renewed_leases.iter_mut().filter(|(_, lease)| lease.next_renewal_at <= now)
+        {
+            let lease_duration =
+                server.gateway.group_settings(&lease.group).leases.record_lock_duration;
+            lease.next_renewal_at = now + lease_duration / 3;
             renewals.push(Renewal {
                 session: session.clone(),
                 agent: lease.agent.clone(),
                 receipt: receipt.clone(),
                 group: lease.group.clone(),
                 topic: lease.topic.clone(),
-                time,
+                lease_duration,
             });
         }
     }
     renewals
 }
 
-/// Makes a lease end `time` from now. Returns false if the lease is lost for good.
+/// Makes a consumer's lease (lock) on a message end `duration` from now. Returns false if the lease is lost for good, and true after success or a transient error.
 async fn renew_lease(
     agent: &RocketAgent,
     receipt: &Receipt,
     group: Arc<str>,
     topic: Arc<str>,
-    time: Duration,
+    duration: Duration,
 ) -> bool {
     let Receipt { partition, offset, token, .. } = *receipt;
-    let place = (topic, partition);
-    let queue = receipt.queue(&group);
-    let outcome =
-        agent.settle(queue, place, offset, token, Disposition::Renew(time), RENEWAL_PERIOD).await;
+    let topic_partition = (topic, partition);
+    let queue = receipt.queue_name(&group);
+    let outcome = agent
+        .settle(queue, topic_partition, offset, token, Disposition::Renew(duration), RENEWAL_PERIOD)
+        .await;
     !outcome.is_err_and(|error| matches!(error.kind, Kind::NotHeld | Kind::NoTopic | Kind::Denied))
 }

@@ -10,14 +10,14 @@ use gateway::Gateway;
 use crate::sessions::table::Sessions;
 
 /// What all connections of a node share.
-pub(crate) struct Shared {
+pub(crate) struct GrpcServerState {
     pub gateway: Arc<Gateway>,
     pub sessions: Sessions,
     /// Spreads consumers over partitions.
     pub random: CheapRandom,
 }
 
-impl Shared {
+impl GrpcServerState {
     pub(crate) fn now(&self) -> Duration {
         self.gateway.env().clock.monotonic()
     }

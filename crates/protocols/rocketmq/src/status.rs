@@ -54,7 +54,8 @@ pub(crate) struct Status {
 }
 
 impl Code {
-    pub(crate) fn because(self, message: impl Display) -> Status {
+    /// Builds a status with this code. A code that stands for an exceeded limit is also logged and counted.
+    pub(crate) fn with_message(self, message: impl Display) -> Status {
         if matches!(
             self,
             Code::BodyTooLarge | Code::PropertiesTooLarge | Code::TooManyLiteTopics | Code::Busy
@@ -65,27 +66,27 @@ impl Code {
     }
 
     /// Fails with this code unless a condition holds.
-    pub(crate) fn unless(self, holds: bool, message: impl Display) -> Result<()> {
-        if holds { Ok(()) } else { Err(self.because(message)) }
+    pub(crate) fn ensure(self, condition: bool, message: impl Display) -> Result<()> {
+        if condition { Ok(()) } else { Err(self.with_message(message)) }
     }
 }
 
 impl Status {
     pub(crate) fn ok() -> Status {
-        Code::Ok.because("")
+        Code::Ok.with_message("")
     }
 
     pub(crate) fn is(&self, code: Code) -> bool {
         self.code == code as i32
     }
 
-    /// The status of a call with several entries.
-    pub(crate) fn of_all<'a>(mut entries: impl Iterator<Item = &'a Status>) -> Status {
+    /// Combines the statuses of a call's entries: their common status, or `Mixed` if the codes differ.
+    pub(crate) fn combine<'a>(mut entries: impl Iterator<Item = &'a Status>) -> Status {
         let Some(first) = entries.next() else { return Status::ok() };
-        if entries.all(|it| it.code == first.code) {
+        if entries.all(|entry| entry.code == first.code) {
             first.clone()
         } else {
-            Code::Mixed.because("the entries have different results")
+            Code::Mixed.with_message("the entries have different results")
         }
     }
 }
@@ -109,6 +110,6 @@ impl From<gateway::Error> for Status {
             Kind::Unavailable | Kind::OutOfSequence => Code::Unavailable,
             Kind::TimedOut => Code::TimedOut,
         };
-        code.because(message)
+        code.with_message(message)
     }
 }

@@ -1,6 +1,6 @@
-//! The answers of a connection that its client has not taken.
+//! The responses of a connection that its client has not read.
 //!
-//! HTTP/2 takes the next piece of an answer only when flow control has room for it. So the pieces show the client's progress.
+//! HTTP/2 takes the next chunk of a response only when flow control allows it. So the chunks show the client's progress.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -18,81 +18,86 @@ use listeners::UnsentBytes;
 
 use crate::grpc::Response;
 
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
-/// The bytes that HTTP/2 has taken of a connection. Each unsent answer has a clone.
+/// The response bytes that HTTP/2 has taken on a connection. Each unsent response has a clone.
 #[derive(Clone, Default)]
-pub(crate) struct Progress(Arc<AtomicU64>);
+pub(crate) struct SendProgress(Arc<AtomicU64>);
 
-/// The bytes of an answer, until HTTP/2 has written the last of them.
-struct AnswerBytes {
+/// The bytes of a response, until HTTP/2 has written the last of them.
+struct ResponseBytes {
     bytes: Vec<u8>,
-    /// Counts the answer as unsent.
-    _progress: Progress,
-    /// Tells the connection's patrol in which period the answer was made.
+    /// Counts the response as unsent.
+    _progress: SendProgress,
+    /// Tells the connection's health check in which period the response was made.
     _period: Arc<()>,
 }
 
-struct Answer {
-    rest: Option<Bytes>,
-    progress: Progress,
+struct ResponseBody {
+    remaining: Option<Bytes>,
+    progress: SendProgress,
 }
 
-impl AsRef<[u8]> for AnswerBytes {
+impl AsRef<[u8]> for ResponseBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl Progress {
-    /// The connection's progress, if it has an unsent answer.
+impl SendProgress {
+    /// The connection's progress, if it has an unsent response.
     pub(crate) fn unsent(&self) -> Option<UnsentBytes> {
         (Arc::strong_count(&self.0) > 1).then(|| UnsentBytes { own: 0, sent: self.0.load(Relaxed) })
     }
 
-    /// A successful response with these encoded messages. It keeps `period` until it is sent.
-    pub(crate) fn answer(
+    /// Builds a successful gRPC response from encoded messages. Until it is sent, it counts against the memory budget, and holds `period_token`, by which the connection detects a client that does not read.
+    pub(crate) fn build_response(
         &self,
         messages: Vec<Vec<u8>>,
         budget: &Budget,
-        period: Arc<()>,
+        period_token: Arc<()>,
     ) -> Response {
-        let mut bytes = Vec::with_capacity(messages.iter().map(|it| 5 + it.len()).sum());
+        // Each message has a prefix of 5 bytes: the compression flag and the length.
+        let mut bytes = Vec::with_capacity(messages.iter().map(|message| 5 + message.len()).sum());
         for message in messages {
             bytes.put_u8(0);
             bytes.put_u32(message.len().try_into().unwrap_or(u32::MAX));
             bytes.extend_from_slice(&message);
         }
 
-        let written = AnswerBytes { bytes, _progress: self.clone(), _period: period };
-        let rest = Some(budget.deliveries().counted(Bytes::from_owner(written)));
-        let mut response =
-            Response::new(tonic::body::Body::new(Answer { rest, progress: self.clone() }));
+        let response_bytes =
+            ResponseBytes { bytes, _progress: self.clone(), _period: period_token };
+        let remaining = Some(budget.deliveries().counted(Bytes::from_owner(response_bytes)));
+        let mut response = Response::new(tonic::body::Body::new(ResponseBody {
+            remaining,
+            progress: self.clone(),
+        }));
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         response
     }
 }
 
-impl Body for Answer {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = Infallible;
 
+    /// Yields the response in chunks, counting each as the client's progress, and then the trailers with gRPC's status OK.
     fn poll_frame(
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let frame = match self.rest.take() {
+        let frame = match self.remaining.take() {
             None => return Poll::Ready(None),
-            Some(rest) if rest.is_empty() => {
+            Some(remaining) if remaining.is_empty() => {
                 let mut trailers = HeaderMap::new();
                 trailers.insert("grpc-status", HeaderValue::from_static("0"));
                 Frame::trailers(trailers)
             }
-            Some(mut rest) => {
-                let piece = rest.split_to(rest.len().min(PIECE_BYTES));
-                self.progress.0.fetch_add(piece.len() as u64, Relaxed);
-                self.rest = Some(rest);
-                Frame::data(piece)
+            Some(mut remaining) => {
+                let chunk = remaining.split_to(remaining.len().min(CHUNK_BYTES));
+                self.progress.0.fetch_add(chunk.len() as u64, Relaxed);
+                self.remaining = Some(remaining);
+                Frame::data(chunk)
             }
         };
         Poll::Ready(Some(Ok(frame)))

@@ -5,20 +5,20 @@ pub(super) const FRAME_HEAD_LEN: usize = 9;
 pub(super) const HEADERS: u8 = 1;
 
 /// The header's name, preceded by its length. That length is the byte of a line feed, which no header value may contain.
-pub(super) const NAME: &[u8] = b"\x0a:authority";
+pub(super) const AUTHORITY_NAME: &[u8] = b"\x0a:authority";
 
 /// Follows the frames of HTTP/2.
 pub(crate) struct Scanner {
-    head: Vec<u8>,
+    frame_header: Vec<u8>,
     /// The rest of the current payload.
-    left: usize,
+    payload_remaining: usize,
     /// `None` outside of a frame with headers.
     state: Option<ScanState>,
 }
 
 #[derive(Clone, Copy)]
 enum ScanState {
-    /// So many bytes of [`NAME`] have matched.
+    /// So many bytes of [`AUTHORITY_NAME`] have matched.
     Name(usize),
     /// In a length of several bytes: the sum so far, and the weight of the next byte.
     Length(usize, usize),
@@ -28,52 +28,61 @@ enum ScanState {
 
 impl Scanner {
     pub(crate) fn new() -> Scanner {
-        Scanner { head: Vec::new(), left: PREFACE_LEN, state: None }
+        Scanner { frame_header: Vec::new(), payload_remaining: PREFACE_LEN, state: None }
     }
 
-    /// Scans the next bytes of the connection, and overwrites the value of every `:authority` in them.
+    /// Scans the next bytes of an HTTP/2 connection, and overwrites the value of every `:authority` header in them. A frame may span several calls.
     pub(crate) fn scan(&mut self, mut bytes: &mut [u8]) {
-        while let Some(payload) = bytes.split_off_mut(..self.left.min(bytes.len())) {
-            self.left -= payload.len();
-            self.state = self.state.map(|state| payload.iter_mut().fold(state, ScanState::pass));
-            let wanted = (FRAME_HEAD_LEN - self.head.len()).min(bytes.len());
-            self.head.extend_from_slice(bytes.split_off_mut(..wanted).unwrap_or_default());
-            let Some(&[a, b, c, kind, ..]) = self.head.first_chunk::<FRAME_HEAD_LEN>() else {
+        while let Some(payload) = bytes.split_off_mut(..self.payload_remaining.min(bytes.len())) {
+            self.payload_remaining -= payload.len();
+            self.state = self.state.map(|state| payload.iter_mut().fold(state, ScanState::advance));
+            let header_missing = (FRAME_HEAD_LEN - self.frame_header.len()).min(bytes.len());
+            self.frame_header
+                .extend_from_slice(bytes.split_off_mut(..header_missing).unwrap_or_default());
+            let Some(&[a, b, c, frame_type, ..]) =
+                self.frame_header.first_chunk::<FRAME_HEAD_LEN>()
+            else {
                 return;
             };
-            self.left = usize::from(a) << 16 | usize::from(b) << 8 | usize::from(c);
-            self.state = (kind == HEADERS).then_some(ScanState::Name(0));
-            self.head.clear();
+            // A frame header begins with the payload's length, in 24 bits.
+            self.payload_remaining = usize::from(a) << 16 | usize::from(b) << 8 | usize::from(c);
+            self.state = (frame_type == HEADERS).then_some(ScanState::Name(0));
+            self.frame_header.clear();
         }
     }
 }
 
 impl ScanState {
-    /// Advances by one byte of a header block, and overwrites that byte if it belongs to the authority.
-    fn pass(self, byte: &mut u8) -> ScanState {
-        let low = usize::from(*byte & 0x7f);
-        let is_high = *byte > 0x7f;
+    /// Advances by one byte of an HPACK header block, and overwrites that byte if it belongs to the value of `:authority`.
+    fn advance(self, byte: &mut u8) -> ScanState {
+        let low_bits = usize::from(*byte & 0x7f);
+        let has_high_bit = *byte > 0x7f;
         match self {
-            ScanState::Name(seen) if NAME.get(seen) == Some(byte) => ScanState::Name(seen + 1),
+            ScanState::Name(matched_len) if AUTHORITY_NAME.get(matched_len) == Some(byte) => {
+                ScanState::Name(matched_len + 1)
+            }
             // The high bit would mean Huffman coding.
-            ScanState::Name(seen) if seen == NAME.len() && !is_high => {
-                if low == 0x7f {
-                    ScanState::Length(low, 1)
+            ScanState::Name(matched_len)
+                if matched_len == AUTHORITY_NAME.len() && !has_high_bit =>
+            {
+                // In HPACK, a length of 127 continues in the following bytes.
+                if low_bits == 0x7f {
+                    ScanState::Length(low_bits, 1)
                 } else {
-                    ScanState::Value(low)
+                    ScanState::Value(low_bits)
                 }
             }
             ScanState::Length(sum, weight) => {
-                let sum = sum.saturating_add(low.saturating_mul(weight));
-                if is_high {
+                let sum = sum.saturating_add(low_bits.saturating_mul(weight));
+                if has_high_bit {
                     ScanState::Length(sum, weight.saturating_mul(0x80))
                 } else {
                     ScanState::Value(sum)
                 }
             }
-            ScanState::Value(left @ 1..) => {
+            ScanState::Value(remaining @ 1..) => {
                 *byte = b'x';
-                ScanState::Value(left - 1)
+                ScanState::Value(remaining - 1)
             }
             ScanState::Name(_) | ScanState::Value(_) => ScanState::Name(0),
         }

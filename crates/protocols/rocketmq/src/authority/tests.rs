@@ -3,7 +3,7 @@
 use super::scanner::*;
 
 fn frame(kind: u8, length: &[u8], value: &[u8]) -> Vec<u8> {
-    let payload = [b"\x40", NAME, length, value, b"\x83"].concat();
+    let payload = [b"\x40", AUTHORITY_NAME, length, value, b"\x83"].concat();
     let [_, a, b, c] = u32::try_from(payload.len()).unwrap().to_be_bytes();
     [&[a, b, c, kind, 4, 0, 0, 0, 1], &payload[..]].concat()
 }

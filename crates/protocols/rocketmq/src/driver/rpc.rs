@@ -14,8 +14,23 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct CheckRequest {
     pub topic: Arc<str>,
-    pub half: Stored,
-    pub only_proven: bool,
+    pub half_message: Stored,
+    pub requires_checker: bool,
+}
+
+/// Which producers may get a transaction check.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum ProducerFilter {
+    /// Any producer of the topic or group.
+    Any,
+    /// Only those that have sent a transactional message, and so must have a transaction checker.
+    WithChecker,
+}
+
+impl ProducerFilter {
+    pub(crate) fn accepts(self, has_checker: bool) -> bool {
+        has_checker || self == ProducerFilter::Any
+    }
 }
 
 link::request!(CheckRequest, "rocketmq.check", Conditional, Data => gateway::Result<Response>);
@@ -33,7 +48,7 @@ pub(crate) enum NodeRequest {
 pub(crate) enum NodeReply {
     MemberList(member_list::Answer),
     Pulled(PullResult),
-    Bounds(Bounds),
+    Bounds(PartitionBounds),
     /// Whether a client got the notification.
     Delivered(bool),
 }
@@ -42,18 +57,19 @@ impl link::Request for NodeRequest {
     const NAME: &'static str = "rocketmq";
     type Response = gateway::Result<NodeReply>;
 
+    /// Classifies the request by what a repeated or late delivery between nodes could change.
     fn effect(&self) -> Effect {
         match self {
             NodeRequest::Pull(_) | NodeRequest::Bounds(_) => Effect::Read,
-            // A late one would move consumers that have gone on since.
-            NodeRequest::Notify(Notification::Moved(..)) => Effect::Write,
+            // A late offset reset would move consumers that have continued since.
+            NodeRequest::Notify(Notification::OffsetsReset(..)) => Effect::Write,
             NodeRequest::MemberList(..) | NodeRequest::Notify(_) => Effect::Conditional,
         }
     }
 }
 
 impl NodeReply {
-    /// Its messages, which count against the memory for deliveries.
+    /// The messages of a pull response, which count against the memory for deliveries.
     pub(crate) fn messages(&mut self) -> &mut [Stored] {
         match self {
             NodeReply::Pulled(pulled) => &mut pulled.messages,
@@ -62,9 +78,9 @@ impl NodeReply {
     }
 }
 
-/// The extent of a partition.
+/// The offset range and size of a partition.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub struct Bounds {
+pub struct PartitionBounds {
     /// The first offset of the log.
     pub start: i64,
     /// The end of what consumers can read.
@@ -77,10 +93,10 @@ pub struct Bounds {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Notification {
     /// A group has other members now, with this fingerprint.
-    Changed(Arc<str>, u64),
+    MembersChanged(Arc<str>, u64),
     /// An operator has moved a group to these offsets.
-    Moved(Arc<str>, Vec<(TopicAndPartition, i64)>),
-    /// Bytes for the connection with this number.
+    OffsetsReset(Arc<str>, Vec<(TopicAndPartition, i64)>),
+    /// A reply frame for the requester's connection with this id.
     Reply(u64, Bytes),
 }
 
@@ -91,13 +107,21 @@ pub trait NotificationSink: Send + Sync {
 }
 
 /// A front end whose producers can tell how a transaction has ended.
-pub trait Checker: Send + Sync {
-    /// Passes a half message to a producer that is connected to this node. Returns whether there was one.
-    /// With `only_proven`, it has to be one that has used transactions.
-    fn ask<'a>(
+pub trait TransactionChecker: Send + Sync {
+    /// Sends a transaction check for a half message to a producer on this node that passes `filter`. Returns whether there was one.
+    fn send_check<'a>(
         &'a self,
         topic: &'a str,
         half: &'a Stored,
-        only_proven: bool,
+        filter: ProducerFilter,
     ) -> BoxFuture<'a, bool>;
+}
+
+/// What a request shows about a producer's ability to answer transaction checks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CheckerSupport {
+    /// The producer has only announced itself.
+    Unknown,
+    /// The producer has sent a transactional message, so it has a transaction checker.
+    Confirmed,
 }

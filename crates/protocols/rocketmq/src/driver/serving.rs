@@ -1,4 +1,4 @@
-//! Answers the requests of other nodes: at the leader of a partition, the coordinator of a group, or the node of a client.
+//! Handles the requests of other nodes: at the leader of a partition, the coordinator of a group, or the node of a client.
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -7,64 +7,79 @@ use broker::groups::{GroupError, GroupReply, GroupRequest};
 use gateway::{Kind, Remote, Response, Result, TopicAndPartition, unavailable};
 use parking_lot::Mutex;
 
-use super::rpc::{Bounds, CheckRequest, Checker, NodeReply, NodeRequest, NotificationSink};
+use super::rpc::{
+    CheckRequest, NodeReply, NodeRequest, NotificationSink, PartitionBounds, ProducerFilter,
+    TransactionChecker,
+};
 use super::trace::Trace;
 
 /// What a node keeps for RocketMQ.
 pub(crate) struct Driver {
-    pub remote: Arc<Remote>,
+    pub internal_client: Arc<Remote>,
     pub trace: Trace,
     /// The servers whose producers are asked about open transactions.
-    pub checkers: Mutex<Vec<Weak<dyn Checker>>>,
+    pub transaction_checkers: Mutex<Vec<Weak<dyn TransactionChecker>>>,
     /// The server whose consumers pull.
     pub notification_sink: OnceLock<Weak<dyn NotificationSink>>,
 }
 
 impl Driver {
-    /// Carries out a request that a node's RocketMQ front end has sent to this node.
-    pub(crate) async fn answer(
+    /// Handles a RocketMQ request from a node of the cluster, as group coordinator, partition leader or host of a client's connection.
+    pub(crate) async fn handle_node_request(
         self: Arc<Driver>,
-        ask: NodeRequest,
+        request: NodeRequest,
         validity: gateway::link::Validity,
     ) -> Result<NodeReply> {
-        Ok(match ask {
+        Ok(match request {
             NodeRequest::MemberList(group, call) => {
                 Box::pin(self.call_member_list(group, call)).await?
             }
             NodeRequest::Pull(pull) => {
-                let read =
-                    async || Ok(NodeReply::Pulled(self.remote.read_led(pull.clone()).await?));
-                self.remote.router.relays().read(validity.sender, NodeReply::messages, read).await?
+                let read = async || {
+                    Ok(NodeReply::Pulled(self.internal_client.read_led(pull.clone()).await?))
+                };
+                // The messages count against the memory for reads that are relayed to the sending node.
+                self.internal_client
+                    .router
+                    .relays()
+                    .read(validity.sender, NodeReply::messages, read)
+                    .await?
             }
-            NodeRequest::Bounds(place) => Box::pin(self.bounds(place)).await?,
+            NodeRequest::Bounds(topic_partition) => {
+                Box::pin(self.partition_bounds(topic_partition)).await?
+            }
             NodeRequest::Notify(notification) => NodeReply::Delivered(
                 self.notification_sink
                     .get()
                     .and_then(Weak::upgrade)
-                    .is_some_and(|it| it.deliver(notification)),
+                    .is_some_and(|sink| sink.deliver(notification)),
             ),
         })
     }
 
-    /// Passes a half message to a producer on this node, through any front end. Fails if there is none.
-    pub(crate) async fn ask_producer(
+    /// Sends a transaction check for a half (uncommitted) message to a producer on this node, through the gRPC or the Remoting listener. Fails if there is none.
+    pub(crate) async fn handle_check_request(
         self: Arc<Driver>,
-        CheckRequest { topic, half, only_proven }: CheckRequest,
+        CheckRequest { topic, half_message, requires_checker }: CheckRequest,
     ) -> Result<Response> {
-        let checkers: Vec<_> = self.checkers.lock().iter().filter_map(Weak::upgrade).collect();
+        let filter =
+            if requires_checker { ProducerFilter::WithChecker } else { ProducerFilter::Any };
+        let checkers: Vec<_> =
+            self.transaction_checkers.lock().iter().filter_map(Weak::upgrade).collect();
         for checker in checkers {
-            if checker.ask(&topic, &half, only_proven).await {
+            if checker.send_check(&topic, &half_message, filter).await {
                 return Ok(Response::default());
             }
         }
         Err(unavailable("no producer"))
     }
 
-    /// Passes a call about a classic group's member list to the coordinator, and words its refusals for RocketMQ's clients.
+    /// Passes a membership, lock or commit request of a classic RocketMQ consumer group to this node's group coordinator. Rewords its errors for RocketMQ's clients.
     async fn call_member_list(&self, group: Arc<str>, call: Call) -> Result<NodeReply> {
         let request =
             GroupRequest::MemberList { group_id: group.to_string(), call: Box::new(call) };
-        let GroupReply::MemberList(outcome) = self.remote.drivers.groups.request(request).await
+        let GroupReply::MemberList(outcome) =
+            self.internal_client.drivers.groups.request(request).await
         else {
             unreachable!("a call to a member list got the reply of another request");
         };
@@ -79,14 +94,16 @@ impl Driver {
     }
 
     /// The log start offset, the last stable offset and the size of a partition that this node leads.
-    async fn bounds(&self, place: TopicAndPartition) -> Result<NodeReply> {
-        let partition = self.remote.led(&place)?;
+    async fn partition_bounds(&self, topic_partition: TopicAndPartition) -> Result<NodeReply> {
+        let partition = self.internal_client.led(&topic_partition)?;
         Kind::Unavailable
             .unless(partition.knows_high_watermark(), "the new leader is not ready")?;
-        let end = self.remote.replicas.stable_end(&partition).await.map_err(unavailable)?.0;
+        let end =
+            self.internal_client.replicas.stable_end(&partition).await.map_err(unavailable)?.0;
         let start = partition.log_start().0.min(end);
-        let bytes = self.remote.replicas.cold_reads.run(move || partition.size_bytes()).await;
-        Ok(NodeReply::Bounds(Bounds {
+        let bytes =
+            self.internal_client.replicas.cold_reads.run(move || partition.size_bytes()).await;
+        Ok(NodeReply::Bounds(PartitionBounds {
             start,
             end,
             bytes: bytes.map_err(unavailable)?.map_err(unavailable)?,

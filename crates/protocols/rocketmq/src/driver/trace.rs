@@ -27,12 +27,12 @@ pub(crate) struct EncodedEvent {
 
 pub(crate) struct Trace {
     node: Arc<Node>,
-    lines: mpsc::Sender<EncodedEvent>,
+    queue: mpsc::Sender<EncodedEvent>,
 }
 
 /// What has happened to a message.
 #[derive(Serialize)]
-pub struct Event<'a> {
+pub struct TraceEvent<'a> {
     /// The name of the event, such as `delivered`.
     pub event: &'static str,
     /// The id of the message.
@@ -51,7 +51,7 @@ pub struct Event<'a> {
     pub attempt: Option<i16>,
 }
 
-impl<'a> Event<'a> {
+impl<'a> TraceEvent<'a> {
     /// An event without a client.
     #[must_use]
     pub fn new(
@@ -60,41 +60,45 @@ impl<'a> Event<'a> {
         topic: &'a str,
         partition: i32,
         offset: i64,
-    ) -> Event<'a> {
-        Event { event, id, topic, partition, offset, client: None, group: None, attempt: None }
+    ) -> TraceEvent<'a> {
+        TraceEvent { event, id, topic, partition, offset, client: None, group: None, attempt: None }
     }
 }
 
 impl Trace {
     pub(crate) fn new(node: Arc<Node>) -> (Trace, mpsc::Receiver<EncodedEvent>) {
-        let (lines, receiver) = mpsc::channel(TRACE_EVENTS_MAX);
-        (Trace { node, lines }, receiver)
+        let (queue, receiver) = mpsc::channel(TRACE_EVENTS_MAX);
+        (Trace { node, queue }, receiver)
     }
 
-    /// Queues an event if tracing is on. Drops it if the queue is full.
-    pub(crate) fn record(&self, event: &Event<'_>) {
+    /// Queues a message trace event if tracing is on. Drops it if the queue is full, so that no request waits for tracing.
+    pub(crate) fn record(&self, event: &TraceEvent<'_>) {
+        // Events about the trace topic itself are left out, and so are those with an oversized id.
         if self.node.config().rocketmq.traces
             && event.topic != TRACE_TOPIC
             && event.id.len() <= ID_BYTES_MAX
             && let Ok(value) = serde_json::to_vec(event)
         {
             let time = Timestamp(self.node.env.clock.wall_ms());
-            let _ = self.lines.try_send(EncodedEvent { time, key: event.id.to_owned(), value });
+            let _ = self.queue.try_send(EncodedEvent { time, key: event.id.to_owned(), value });
         }
     }
 }
 
 /// Appends the queued events to the trace topic in batches. Warns once for each run of failures.
-pub(crate) async fn write(remote: Arc<Remote>, mut events: mpsc::Receiver<EncodedEvent>) {
-    let mut lines = Vec::new();
+pub(crate) async fn write_trace_events(
+    internal_client: Arc<Remote>,
+    mut events: mpsc::Receiver<EncodedEvent>,
+) {
+    let mut pending_events = Vec::new();
     let mut is_failing = false;
-    while events.recv_many(&mut lines, EVENTS_PER_BATCH).await > 0 {
+    while events.recv_many(&mut pending_events, EVENTS_PER_BATCH).await > 0 {
         let mut batch = BatchBuilder::new(Codec::Lz4);
-        for EncodedEvent { time, key, value } in lines.drain(..) {
+        for EncodedEvent { time, key, value } in pending_events.drain(..) {
             batch.push(time, Some(key.as_bytes()), Some(&value), &[]);
         }
 
-        let outcome = append(&remote, &batch).await;
+        let outcome = append_trace_batch(&internal_client, &batch).await;
         if let Err(error) = &outcome
             && !is_failing
         {
@@ -104,21 +108,22 @@ pub(crate) async fn write(remote: Arc<Remote>, mut events: mpsc::Receiver<Encode
     }
 }
 
-/// Appends a batch to this node's partition of the trace topic. Creates the topic if necessary.
-async fn append(remote: &Remote, batch: &BatchBuilder) -> Result<()> {
-    let node = remote.node();
-    if remote.topic(TRACE_TOPIC).is_err() {
+/// Appends a batch to the trace topic, in the partition that this node's id maps to. Creates the topic, with three days of retention, if necessary.
+async fn append_trace_batch(internal_client: &Remote, batch: &BatchBuilder) -> Result<()> {
+    let node = internal_client.node();
+    if internal_client.topic(TRACE_TOPIC).is_err() {
         let configs = [("retention.ms".to_owned(), (3 * 24 * 3_600_000).to_string())].into();
         let topic = CreateTopic { name: TRACE_TOPIC.to_owned(), configs, ..CreateTopic::default() };
-        remote.replicas.create_topics(vec![topic], &broker::Intent::Apply).await;
+        // If the creation fails, the lookup below reports the missing topic.
+        internal_client.replicas.create_topics(vec![topic], &broker::Intent::Apply).await;
     }
-    let topic = remote.topic(TRACE_TOPIC)?;
+    let topic = internal_client.topic(TRACE_TOPIC)?;
     let partition = (&*topic, node.id.0 % topic.partitions.len().try_into().unwrap_or(1).max(1));
     let batch = batch.build().map_err(unavailable)?;
     let is_delayed = false;
-    remote
+    internal_client
         .producer
-        .append(partition, batch, is_delayed, remote.router.within(CALL_TIME_MAX))
+        .append(partition, batch, is_delayed, internal_client.router.within(CALL_TIME_MAX))
         .await
         .map(drop)
 }

@@ -23,25 +23,26 @@ const REPLACE: i32 = 2;
 const CLEAR: i32 = 3;
 
 /// The values of `policy` that move a group.
-const FIRST: i32 = 1;
-const END: i32 = 2;
+const POLICY_FIRST: i32 = 1;
+const POLICY_END: i32 = 2;
 
-/// Changes the set of lite topics that the caller reads in a group. For added ones, it first moves the group to the requested start.
+/// Handles SyncLiteSubscription: changes the set of lite topics that the caller reads in a group. A lite topic is the records of one key in a topic. For added ones, this first moves the group to the requested start.
 pub(crate) async fn handle(call: &Call, request: LiteRequest) -> Result<()> {
-    let group = call.group(&request.group)?;
-    let topic = call.topic(&request.topic, Action::Read)?;
-    check_count(request.lite_topics.len())?;
+    let group = call.authorized_group(&request.group)?;
+    let topic = call.authorized_topic(&request.topic, Action::Read)?;
+    check_lite_topic_count(request.lite_topics.len())?;
     request.lite_topics.iter().try_for_each(|name| check_lite_topic(name))?;
 
     let names: BTreeSet<Arc<str>> = request.lite_topics.into_iter().map(Into::into).collect();
-    let session = call.session()?;
-    let generation = Some(call.generation(&topic.name)?);
-    if call.subscription(&mut session.lock(), &group, &topic.name)?.marked != generation {
+    let session = call.touch_session()?;
+    let generation = Some(call.state_generation(&topic.name)?);
+    // Store that the group reads by key, again after the topic was recreated or a group was reset.
+    if call.subscription(&mut session.lock(), &group, &topic.name)?.marked_keyed_in != generation {
         call.agent.mark_keyed(&group, &topic).await?;
-        call.subscription(&mut session.lock(), &group, &topic.name)?.marked = generation;
+        call.subscription(&mut session.lock(), &group, &topic.name)?.marked_keyed_in = generation;
     }
 
-    if let Some(start) = start(&request.start)?
+    if let Some(start) = parse_start(&request.start)?
         && request.action == ADD
     {
         for key in &names {
@@ -54,35 +55,34 @@ pub(crate) async fn handle(call: &Call, request: LiteRequest) -> Result<()> {
     let mut session = session.lock();
     session.is_lite = Some(true);
     let subscription = call.subscription(&mut session, &group, &topic.name)?;
-    let before = subscription.lite_topics.borrow().clone();
-    let after = match request.action {
-        ADD => &*before | &names,
-        REMOVE => &*before - &names,
+    let old_names = subscription.lite_topics.borrow().clone();
+    let new_names = match request.action {
+        ADD => &*old_names | &names,
+        REMOVE => &*old_names - &names,
         REPLACE => names,
         CLEAR => BTreeSet::new(),
-        _ => return Err(Code::BadRequest.because("the action is unknown")),
+        _ => return Err(Code::BadRequest.with_message("the action is unknown")),
     };
 
-    check_count(after.len())?;
-    let items = subscription.lite_items.get_or_insert(call.items(0)?);
-    Code::Busy.unless(
-        items.resize(after.len(), crate::limits::SESSION_ITEMS_MAX),
+    check_lite_topic_count(new_names.len())?;
+    let reservation = subscription.lite_reservation.get_or_insert(call.reserve_session_entries(0)?);
+    Code::Busy.ensure(
+        reservation.resize(new_names.len(), crate::limits::SESSION_ITEMS_MAX),
         crate::sessions::TOO_MANY_ITEMS,
     )?;
-    subscription.lite_topics.send_replace(Arc::new(after));
+    subscription.lite_topics.send_replace(Arc::new(new_names));
     Ok(())
 }
 
-/// Returns a watch on the caller's lite topics, or `None` for an ordinary consumer.
+/// Returns a watch on the lite topics (record keys) that the caller subscribes to, or `None` for an ordinary consumer.
 ///
-/// A receive does not say which kind of consumer sends it, and after a failover it can arrive before the client's settings. Then the
-/// stored mark of the group decides, so that a lite consumer never gets the messages of other lite topics.
-pub(super) async fn subscribed(
+/// A receive does not say which kind of consumer sends it, and after a failover it can arrive before the client's settings. Then the group's stored "reads by key" flag decides, so that a lite consumer never gets the messages of other lite topics.
+pub(super) async fn watch_lite_topics(
     call: &Call,
     group: &Arc<str>,
     topic: &TopicImage,
 ) -> Result<Option<watch::Receiver<LiteTopics>>> {
-    let session = call.session()?;
+    let session = call.touch_session()?;
     if session.lock().is_lite.is_none() {
         let is_keyed = Box::pin(call.agent.is_keyed(group, topic)).await?;
         session.lock().is_lite.get_or_insert(is_keyed);
@@ -92,21 +92,21 @@ pub(super) async fn subscribed(
     Ok((session.is_lite == Some(true)).then_some(topics))
 }
 
-fn check_count(count: usize) -> Result<()> {
-    Code::TooManyLiteTopics.unless(
+fn check_lite_topic_count(count: usize) -> Result<()> {
+    Code::TooManyLiteTopics.ensure(
         count <= LITE_TOPICS_MAX.into(),
         format_args!("a client can read {LITE_TOPICS_MAX} lite topics"),
     )
 }
 
-/// Where a new lite subscription begins. `None` if the group continues from its stored position.
-fn start(asked: &LiteStart) -> Result<Option<Start>> {
-    Ok(Some(match *asked {
+/// Parses where a new subscription to a lite topic (the records of one key) begins. `None` if the group continues from its stored position.
+fn parse_start(requested: &LiteStart) -> Result<Option<Start>> {
+    Ok(Some(match *requested {
         LiteStart { offset: Some(offset), .. } => Start::Offset(offset),
         LiteStart { time: Some(ms), .. } => Start::At(Position::Time(ms)),
         LiteStart { tail: Some(count), .. } => {
             let count = usize::try_from(count).unwrap_or(usize::MAX);
-            Code::BadOffset.unless(
+            Code::BadOffset.ensure(
                 count <= LITE_TAIL_MAX,
                 format_args!(
                     "a subscription can start with the last 0 to {LITE_TAIL_MAX} messages"
@@ -114,8 +114,8 @@ fn start(asked: &LiteStart) -> Result<Option<Start>> {
             )?;
             Start::Tail(count)
         }
-        LiteStart { policy: FIRST, .. } => Start::At(Position::Start),
-        LiteStart { policy: END, .. } => Start::At(Position::End),
+        LiteStart { policy: POLICY_FIRST, .. } => Start::At(Position::Start),
+        LiteStart { policy: POLICY_END, .. } => Start::At(Position::End),
         LiteStart { .. } => return Ok(None),
     }))
 }

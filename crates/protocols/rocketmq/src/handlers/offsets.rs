@@ -7,34 +7,44 @@ use crate::proto::{GroupOffsetRequest, OffsetResponse, QueryOffsetRequest, Queue
 use crate::status::{Code, Result};
 use gateway::{Position, TopicAndPartition};
 
-pub(crate) async fn update(call: &Call, request: GroupOffsetRequest) -> Result<()> {
-    let group = call.group(&request.group)?;
-    let place = place(call, &request.queue, Action::Read)?;
-    Code::BadOffset.unless(request.offset >= 0, "the offset is negative")?;
-    Ok(call.agent.commit_offset(group, place, request.offset, call.time_left()).await?)
+pub(crate) async fn update_offset(call: &Call, request: GroupOffsetRequest) -> Result<()> {
+    let group = call.authorized_group(&request.group)?;
+    let topic_partition = authorized_partition(call, &request.queue, Action::Read)?;
+    Code::BadOffset.ensure(request.offset >= 0, "the offset is negative")?;
+    Ok(call.agent.commit_offset(group, topic_partition, request.offset, call.time_left()).await?)
 }
 
-pub(crate) async fn get(call: &Call, request: GroupOffsetRequest) -> Result<OffsetResponse> {
-    let group = call.group(&request.group)?;
-    let place = place(call, &request.queue, Action::Describe)?;
+pub(crate) async fn get_offset(call: &Call, request: GroupOffsetRequest) -> Result<OffsetResponse> {
+    let group = call.authorized_group(&request.group)?;
+    let topic_partition = authorized_partition(call, &request.queue, Action::Describe)?;
     Ok(OffsetResponse {
-        offset: call.agent.committed_offset(group, place, call.time_left()).await?,
+        offset: call.agent.committed_offset(group, topic_partition, call.time_left()).await?,
     })
 }
 
-pub(crate) async fn query(call: &Call, request: QueryOffsetRequest) -> Result<OffsetResponse> {
-    let place = place(call, &request.queue, Action::Describe)?;
-    let at = match request.policy {
+/// Handles QueryOffset, RocketMQ's ListOffsets: returns a partition's start offset, its end offset, or the offset at a time.
+pub(crate) async fn query_offset(
+    call: &Call,
+    request: QueryOffsetRequest,
+) -> Result<OffsetResponse> {
+    let topic_partition = authorized_partition(call, &request.queue, Action::Describe)?;
+    let position = match request.policy {
         0 => Position::Start,
         1 => Position::End,
         2 => Position::Time(request.time.ms().max(0)),
-        _ => return Err(Code::BadRequest.because("the offset policy is unknown")),
+        _ => return Err(Code::BadRequest.with_message("the offset policy is unknown")),
     };
-    Ok(OffsetResponse { offset: call.agent.locate(place, at, call.time_left()).await? })
+    Ok(OffsetResponse {
+        offset: call.agent.locate(topic_partition, position, call.time_left()).await?,
+    })
 }
 
-fn place(call: &Call, queue: &QueueName, action: Action) -> Result<TopicAndPartition> {
-    let topic = call.topic(&queue.topic, action)?;
-    Code::BadRequest.unless(topic.partition(queue.id).is_some(), "the topic has no such queue")?;
+fn authorized_partition(
+    call: &Call,
+    queue: &QueueName,
+    action: Action,
+) -> Result<TopicAndPartition> {
+    let topic = call.authorized_topic(&queue.topic, action)?;
+    Code::BadRequest.ensure(topic.partition(queue.id).is_some(), "the topic has no such queue")?;
     Ok((topic.name.clone(), queue.id))
 }

@@ -19,22 +19,22 @@ use tokio::sync::watch;
 
 use super::lite;
 use crate::call::Call;
-use crate::driver::trace::Event;
+use crate::driver::trace::TraceEvent;
 use crate::handles::Receipt;
 use crate::limits::{BATCH_MAX, ID_BYTES_MAX, INVISIBLE_MAX, INVISIBLE_MIN, LONG_POLL_MAX};
-use crate::message::to_message;
+use crate::message::{MessageGroupKeys, to_message};
 use crate::proto::{ReceiveRequest, ReceiveResponse, Time};
-use crate::sessions::table::{Attempt, RenewedLease};
+use crate::sessions::table::{AutoRenewedLease, ReceiveAttempt};
 use crate::status::{Code, Result, Status};
 
 /// How long a leader may take for a lease, and how long a wait goes without looking for new leaders.
-const LEADER_WAIT: Duration = Duration::from_secs(2);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The pause after a wait that ended for nothing.
-const PAUSE: Duration = Duration::from_millis(2);
+const EMPTY_WAKEUP_BACKOFF: Duration = Duration::from_millis(2);
 
 /// A checked request for messages.
-struct CheckedReceive<'a> {
+struct ValidatedReceive<'a> {
     call: &'a Call,
     request: &'a ReceiveRequest,
     group: Arc<str>,
@@ -42,80 +42,82 @@ struct CheckedReceive<'a> {
     lite_topics: Option<watch::Receiver<LiteTopics>>,
     order: ConsumeOrder,
     filter: Expression,
-    count: usize,
+    max_messages: usize,
     invisible_for: Duration,
 }
 
-type LeasedMessages = Option<(Attempt, Vec<Stored>)>;
+type LeasedMessages = Option<(ReceiveAttempt, Vec<Stored>)>;
 
-/// Answers a receive: with the earlier messages if it repeats an attempt, and otherwise with newly leased ones.
+/// Handles ReceiveMessage. A retried request gets the messages of its earlier attempt again. Otherwise this leases new messages, which hides them from the group's other consumers for a time.
 pub(crate) async fn handle(call: &Call, request: ReceiveRequest) -> Result<Vec<ReceiveResponse>> {
-    let receiving = CheckedReceive::new(call, &request).await?;
+    let receive = ValidatedReceive::new(call, &request).await?;
     call.agent.throttle(QuotaKind::Fetch, call.time_left()).await?;
-    let mut found = receiving.repeat().await?;
-    if found.is_none() {
-        found = receiving.poll().await?;
+    let mut leased = receive.replay_earlier_attempt().await?;
+    if leased.is_none() {
+        leased = receive.long_poll().await?;
     }
-    let (attempt, messages) = found.ok_or_else(|| Code::NoMessage.because("no new message"))?;
-    receiving.answer(attempt, &messages)
+    let (attempt, messages) =
+        leased.ok_or_else(|| Code::NoMessage.with_message("no new message"))?;
+    receive.build_responses(attempt, &messages)
 }
 
 /// Validates the batch size that a client asks for, and caps it at `BATCH_MAX`.
-pub(super) fn batch_size(asked: i32) -> Result<usize> {
-    Code::BadRequest.unless(asked > 0, "the batch size must be positive")?;
-    Ok(usize::try_from(asked).unwrap_or(1).min(BATCH_MAX))
+pub(super) fn validate_batch_size(requested: i32) -> Result<usize> {
+    Code::BadRequest.ensure(requested > 0, "the batch size must be positive")?;
+    Ok(usize::try_from(requested).unwrap_or(1).min(BATCH_MAX))
 }
 
-impl<'a> CheckedReceive<'a> {
-    /// Checks the permissions and limits of a receive request, and combines it with the settings of its group.
-    async fn new(call: &'a Call, request: &'a ReceiveRequest) -> Result<CheckedReceive<'a>> {
-        let group = call.group(&request.group)?;
-        let topic = call.topic(&request.queue.topic, Action::Read)?;
-        let settings = call.shared.gateway.group_settings(&group);
+impl<'a> ValidatedReceive<'a> {
+    /// Checks the permissions and limits of a ReceiveMessage request, and combines it with the settings of its group. The *invisible duration* is how long delivered messages stay hidden from other consumers.
+    async fn new(call: &'a Call, request: &'a ReceiveRequest) -> Result<ValidatedReceive<'a>> {
+        let group = call.authorized_group(&request.group)?;
+        let topic = call.authorized_topic(&request.queue.topic, Action::Read)?;
+        let settings = call.server.gateway.group_settings(&group);
+        // A push consumer leaves the renewal to the broker, so the group's lock duration applies.
         let invisible_for = if request.auto_renew {
             settings.leases.record_lock_duration
         } else {
             request.invisible_for.duration()
         };
-        Code::BadInvisibleTime.unless(
+        Code::BadInvisibleTime.ensure(
             (INVISIBLE_MIN..=INVISIBLE_MAX).contains(&invisible_for),
             "the invisible duration must be 1 second to 12 hours",
         )?;
         Code::BadRequest
-            .unless(request.attempt_id.len() <= ID_BYTES_MAX, "the attempt id is too long")?;
+            .ensure(request.attempt_id.len() <= ID_BYTES_MAX, "the attempt id is too long")?;
 
-        let filter = request.filter.checked()?;
-        let count = batch_size(request.batch_size)?;
-        Ok(CheckedReceive {
+        let filter = request.filter.validate()?;
+        let count = validate_batch_size(request.batch_size)?;
+        Ok(ValidatedReceive {
             call,
             request,
-            lite_topics: lite::subscribed(call, &group, &topic).await?,
+            lite_topics: lite::watch_lite_topics(call, &group, &topic).await?,
             group,
             topic: topic.name.clone(),
             order: settings.consume_order,
             filter,
-            count,
+            max_messages: count,
             invisible_for,
         })
     }
 
-    /// Reads the messages of an earlier answer again, if the client repeats that request because it got no answer.
-    async fn repeat(&self) -> Result<LeasedMessages> {
-        let repeating = self.earlier_attempts()?.into_iter().map(async |attempt| {
-            let asking =
+    /// Fetches the messages that an earlier attempt has leased, if the client retries a request whose response was lost. `None` if there are none. A leader that fails or times out counts as having none.
+    async fn replay_earlier_attempt(&self) -> Result<LeasedMessages> {
+        let replays = self.earlier_attempts()?.into_iter().map(async |attempt| {
+            let request =
                 self.call.agent.repeat(attempt.node, attempt.source.clone(), attempt.token);
-            let done = timeout(LEADER_WAIT, asking).await;
-            (attempt, done.and_then(gateway::Result::ok).unwrap_or_default().messages)
+            let response = timeout(LEADER_TIMEOUT, request).await;
+            (attempt, response.and_then(gateway::Result::ok).unwrap_or_default().messages)
         });
-        let answers = futures_util::future::join_all(Vec::from_iter(repeating)).await;
-        Ok(answers.into_iter().find(|(_, messages)| !messages.is_empty()))
+        let results = futures_util::future::join_all(Vec::from_iter(replays)).await;
+        Ok(results.into_iter().find(|(_, messages)| !messages.is_empty()))
     }
 
-    /// The token of this request's leases. It follows from the attempt id, so that any node finds them again.
-    fn token(&self) -> i64 {
+    /// The token that identifies the owner of this request's message leases. It is derived from the client's attempt id, so that a retry finds the same leases at any node. Without an attempt id it is random.
+    fn lease_token(&self) -> i64 {
         let agent = &self.call.agent;
         let bits = match self.request.attempt_id.as_str() {
-            "" => self.call.shared.gateway.env().random.next_u64(),
+            "" => self.call.server.gateway.env().random.next_u64(),
             id => {
                 let key = agent.idempotency_key(format!("{}\0{id}", agent.client()).as_bytes(), 0);
                 u64::from_be_bytes(key.seed().first_chunk().copied().unwrap_or_default())
@@ -125,67 +127,73 @@ impl<'a> CheckedReceive<'a> {
         1 + (bits >> 2).cast_signed()
     }
 
-    /// Notes the consumer's filter in its session. Returns the attempts that this request may repeat.
-    fn earlier_attempts(&self) -> Result<Vec<Attempt>> {
-        let session = self.call.session()?;
+    /// Returns the earlier ReceiveMessage attempts that this request may be a retry of. Also records the consumer's filter in its session, for admin tools.
+    fn earlier_attempts(&self) -> Result<Vec<ReceiveAttempt>> {
+        let session = self.call.touch_session()?;
         let session = &mut *session.lock();
         let subscription = self.call.subscription(session, &self.group, &self.topic)?;
 
-        let text = match self.filter.expression.trim() {
+        let filter_text = match self.filter.expression.trim() {
             "*" => "",
-            text => text,
+            filter_text => filter_text,
         };
-        let text = &text[..text.floor_char_boundary(ID_BYTES_MAX)];
-        let is_first = subscription.filter.is_none();
-        if subscription.filter.as_deref() != Some(text) {
-            subscription.filter = Some(text.into());
+        let filter_text = &filter_text[..filter_text.floor_char_boundary(ID_BYTES_MAX)];
+        let is_first_request = subscription.filter.is_none();
+        if subscription.filter.as_deref() != Some(filter_text) {
+            subscription.filter = Some(filter_text.into());
         }
-        if is_first && !self.request.attempt_id.is_empty() {
+        if is_first_request && !self.request.attempt_id.is_empty() {
             // The client may come from a node that has failed, so any leader may have its leases.
             let lite_topics = self.lite_topics.as_ref().map(|topics| topics.borrow().clone());
-            let (id, token) = (&self.request.attempt_id, self.token());
-            let sources = self.sources(lite_topics.as_ref())?.into_iter();
+            let (id, token) = (&self.request.attempt_id, self.lease_token());
+            let sources = self.partitions_by_leader(lite_topics.as_ref())?.into_iter();
             return Ok(sources
-                .map(|(node, source)| Attempt { id: id.clone(), node, source, token })
+                .map(|(node, source)| ReceiveAttempt { id: id.clone(), node, source, token })
                 .collect());
         }
 
-        let attempt =
-            subscription.attempt.as_ref().filter(|it| it.id == self.request.attempt_id).cloned();
+        let attempt = subscription
+            .last_attempt
+            .as_ref()
+            .filter(|attempt| attempt.id == self.request.attempt_id)
+            .cloned();
         if let Some(attempt) = &attempt {
-            // If the repetition fails, nobody has these messages, and their leases must end.
-            session.renewed.retain(|receipt, _| receipt.token != attempt.token);
+            // Stop renewing these leases. If the replay fails, no consumer has the messages, and their leases must expire.
+            session.auto_renewed_leases.retain(|receipt, _| receipt.token != attempt.token);
         }
         Ok(attempt.into_iter().collect())
     }
 
-    /// Leases messages. While there are none, waits at all leaders until the long poll ends.
-    async fn poll(&self) -> Result<LeasedMessages> {
-        let shared = &self.call.shared;
+    /// Leases messages for the consumer. While there are none, waits at all partition leaders. Returns `None` when the long poll ends.
+    async fn long_poll(&self) -> Result<LeasedMessages> {
+        let server = &self.call.server;
         let wait = self.request.long_poll.as_ref().map_or(LONG_POLL_MAX, Time::duration);
-        let until = shared.now() + wait.min(LONG_POLL_MAX).min(self.call.time_left());
+        let deadline = server.now() + wait.min(LONG_POLL_MAX).min(self.call.time_left());
         let mut has_waited = false;
         let mut lite_topics = self.lite_topics.clone();
-        let mut room = self.call.agent.room(&self.topic);
+        let mut reservation = self.call.agent.room(&self.topic);
         loop {
             let sources = {
-                let subscribed = lite_topics.as_mut().map(|it| it.borrow_and_update().clone());
-                self.sources(subscribed.as_ref())?
+                let subscribed =
+                    lite_topics.as_mut().map(|topics| topics.borrow_and_update().clone());
+                self.partitions_by_leader(subscribed.as_ref())?
             };
-            if let Some(found) = self.lease(&sources, &mut room).await? {
-                return Ok(Some(found));
+            if let Some(leased) = self.lease_from_leaders(&sources, &mut reservation).await? {
+                return Ok(Some(leased));
             }
 
-            room.count(0);
-            if room.is_refused() {
-                match timeout(until.saturating_sub(shared.now()), room.turn()).await {
+            // Hold no delivery memory while waiting. If the lease was denied memory, wait for that first.
+            reservation.count(0);
+            if reservation.is_refused() {
+                match timeout(deadline.saturating_sub(server.now()), reservation.turn()).await {
                     Some(()) => continue,
                     None => return Ok(None),
                 }
             }
 
+            // The last wakeup brought no messages, so avoid a busy loop.
             if has_waited {
-                sleep(PAUSE).await;
+                sleep(EMPTY_WAKEUP_BACKOFF).await;
             }
             has_waited = true;
 
@@ -200,45 +208,52 @@ impl<'a> CheckedReceive<'a> {
                         return;
                     }
                 }
-                sleep(LEADER_WAIT / 10).await;
+                sleep(LEADER_TIMEOUT / 10).await;
             };
 
-            let resubscribed =
+            let subscription_changed =
                 OptionFuture::from(lite_topics.as_mut().map(watch::Receiver::changed));
             tokio::select! {
-                _ = timeout(until.saturating_sub(shared.now()).min(LEADER_WAIT), any_leader_ready) => {}
-                Some(Ok(())) = resubscribed => {}
+                _ = timeout(deadline.saturating_sub(server.now()).min(LEADER_TIMEOUT), any_leader_ready) => {}
+                Some(Ok(())) = subscription_changed => {}
             }
-            if shared.now() >= until {
+            if server.now() >= deadline {
                 return Ok(None);
             }
         }
     }
 
-    /// Groups the topic's partitions by their leaders, in the order in which they are read.
-    fn sources(&self, lite_topics: Option<&LiteTopics>) -> Result<Vec<(NodeId, Source)>> {
-        let topic = self.call.shared.topic(&self.topic)?;
+    /// Groups the topic's partitions by leader, in the order in which to read them: the highest index first for priority queues, else from a random partition on. Partitions without a leader are skipped.
+    fn partitions_by_leader(
+        &self,
+        lite_topics: Option<&LiteTopics>,
+    ) -> Result<Vec<(NodeId, Source)>> {
+        let topic = self.call.server.topic(&self.topic)?;
         let by_priority = self.order == ConsumeOrder::Priority;
-        let mut numbers: Vec<i32> = (0..).take(topic.partitions.len()).collect();
+        let mut partition_indexes: Vec<i32> = (0..).take(topic.partitions.len()).collect();
         if by_priority {
-            numbers.reverse();
+            partition_indexes.reverse();
         } else {
-            numbers.rotate_left(self.call.shared.random.below(topic.partitions.len()));
+            partition_indexes.rotate_left(self.call.server.random.below(topic.partitions.len()));
         }
 
         let mut sources: Vec<(NodeId, Source)> = Vec::new();
-        for number in numbers {
-            let Some(leader) = topic.partition(number).and_then(|it| it.leader) else { continue };
+        for partition_index in partition_indexes {
+            let Some(leader) =
+                topic.partition(partition_index).and_then(|partition| partition.leader)
+            else {
+                continue;
+            };
             // To keep the order of priorities, a partition may join only the last source.
-            let joinable = if by_priority { 1 } else { usize::MAX };
-            match sources.iter_mut().rev().take(joinable).find(|(node, _)| *node == leader) {
-                Some((_, source)) => source.partitions.push(number),
+            let candidate_count = if by_priority { 1 } else { usize::MAX };
+            match sources.iter_mut().rev().take(candidate_count).find(|(node, _)| *node == leader) {
+                Some((_, source)) => source.partitions.push(partition_index),
                 None => sources.push((
                     leader,
                     Source {
                         group: self.group.clone(),
                         topic: self.topic.clone(),
-                        partitions: vec![number],
+                        partitions: vec![partition_index],
                         lite_topics: lite_topics.cloned(),
                     },
                 )),
@@ -247,36 +262,45 @@ impl<'a> CheckedReceive<'a> {
         Ok(sources)
     }
 
-    /// Tries one source after the other, and returns the first messages. Returns a failure only if no source had any.
-    async fn lease(
+    /// Asks one partition leader after the other to lease (lock) messages for this consumer, and returns the first that are found. Returns an error only if no leader had any. Unavailable leaders are skipped.
+    async fn lease_from_leaders(
         &self,
         sources: &[(NodeId, Source)],
-        room: &mut DeliveryReservation,
+        reservation: &mut DeliveryReservation,
     ) -> Result<LeasedMessages> {
         let mut outcome = Ok(None);
         for (node, source) in sources {
-            let token = self.token();
+            let token = self.lease_token();
             // Go's lite push consumer asks for no renewal either.
-            let is_simple = !self.request.auto_renew && self.lite_topics.is_none();
-            let terms = LeaseOptions {
+            let is_simple_consumer = !self.request.auto_renew && self.lite_topics.is_none();
+            let options = LeaseOptions {
                 token,
                 time: self.invisible_for,
                 is_sequential: self.order == ConsumeOrder::Fifo
-                    && (is_simple || self.call.keeps_order()),
-                count: self.count,
+                    && (is_simple_consumer || self.call.client_preserves_order()),
+                count: self.max_messages,
                 filter: self.filter.clone(),
             };
 
-            match timeout(LEADER_WAIT, self.call.agent.lease(*node, source.clone(), terms, room))
-                .await
+            match timeout(
+                LEADER_TIMEOUT,
+                self.call.agent.lease(*node, source.clone(), options, reservation),
+            )
+            .await
             {
+                // A queue that must be read first is still opening, so do not read past it.
                 Some(Ok(Response { is_early: true, .. })) => break,
                 Some(Ok(Response { messages, .. })) if !messages.is_empty() => {
                     let mut source = source.clone();
-                    source.partitions = messages.iter().map(|it| it.partition).collect();
+                    source.partitions = messages.iter().map(|message| message.partition).collect();
                     source.partitions.dedup();
                     return Ok(Some((
-                        Attempt { id: self.request.attempt_id.clone(), node: *node, source, token },
+                        ReceiveAttempt {
+                            id: self.request.attempt_id.clone(),
+                            node: *node,
+                            source,
+                            token,
+                        },
                         messages,
                     )));
                 }
@@ -288,18 +312,24 @@ impl<'a> CheckedReceive<'a> {
         outcome
     }
 
-    /// Builds the stream of responses for leased messages. Notes the attempt, and the leases to renew, in the session.
-    fn answer(&self, attempt: Attempt, messages: &[Stored]) -> Result<Vec<ReceiveResponse>> {
-        let CheckedReceive { call, request, group, topic, .. } = self;
-        let session = call.session()?;
-        let now = call.shared.now();
-        let mut frames =
+    /// Builds the response stream for leased messages: a status, each message with its receipt handle, and the delivery time. Records in the session which leases the broker has to renew, and the attempt, in case the client retries.
+    fn build_responses(
+        &self,
+        attempt: ReceiveAttempt,
+        messages: &[Stored],
+    ) -> Result<Vec<ReceiveResponse>> {
+        let ValidatedReceive { call, request, group, topic, .. } = self;
+        let session = call.touch_session()?;
+        let now = call.server.now();
+        let mut responses =
             vec![ReceiveResponse { status: Some(Status::ok()), ..ReceiveResponse::default() }];
 
         for stored in messages {
-            let Stored { partition, offset, count, .. } = *stored;
+            let Stored { partition, offset, count: delivery_count, .. } = *stored;
             let lite_topic = match self.lite_topics {
-                Some(_) => stored.entry().record().key.map(|it| String::from_utf8_lossy(it).into()),
+                Some(_) => {
+                    stored.entry().record().key.map(|key| String::from_utf8_lossy(key).into())
+                }
                 None => None,
             };
             let receipt = Receipt {
@@ -307,45 +337,54 @@ impl<'a> CheckedReceive<'a> {
                 partition,
                 offset,
                 token: attempt.token,
-                pushes: if request.auto_renew { count } else { 0 },
+                push_deliveries: if request.auto_renew { delivery_count } else { 0 },
             };
 
-            // If the session has no room to track the renewal, the consumer has only the time of the first lease.
+            // If the session's limit leaves no entry to track the renewal, the consumer has only the time of the first lease.
             if request.auto_renew
-                && let Ok(_item) = call.items(1)
+                && let Ok(_item) = call.reserve_session_entries(1)
             {
-                let renewed = RenewedLease {
+                let lease = AutoRenewedLease {
                     agent: call.agent.clone(),
                     group: group.clone(),
                     topic: topic.clone(),
-                    since: now,
-                    next: now + self.invisible_for / 3,
-                    _item,
+                    leased_at: now,
+                    next_renewal_at: now + self.invisible_for / 3,
+                    _reservation: _item,
                 };
-                session.lock().renewed.insert(receipt.clone(), renewed);
+                session.lock().auto_renewed_leases.insert(receipt.clone(), lease);
             }
 
-            let mut message =
-                to_message(stored, topic, &request.queue.topic, self.order == ConsumeOrder::Fifo);
+            let group_keys = if self.order == ConsumeOrder::Fifo {
+                MessageGroupKeys::All
+            } else {
+                MessageGroupKeys::RocketMqOnly
+            };
+            let mut message = to_message(stored, topic, &request.queue.topic, group_keys);
             message.system.receipt_handle = Some(receipt.to_string());
             message.system.lite_topic = receipt.lite_topic.or(message.system.lite_topic);
             message.system.invisible_for = Some(self.invisible_for.into());
 
             let event =
-                Event::new("delivered", &message.system.message_id, topic, partition, offset);
-            call.agent.record(&Event { group: Some(group), attempt: Some(count), ..event });
-            frames.push(ReceiveResponse { message: Some(message), ..ReceiveResponse::default() });
+                TraceEvent::new("delivered", &message.system.message_id, topic, partition, offset);
+            call.agent.record_trace(&TraceEvent {
+                group: Some(group),
+                attempt: Some(delivery_count),
+                ..event
+            });
+            responses
+                .push(ReceiveResponse { message: Some(message), ..ReceiveResponse::default() });
         }
 
-        frames.push(ReceiveResponse {
-            delivered_at: Some(Time::from_ms(call.shared.wall_ms())),
+        responses.push(ReceiveResponse {
+            delivered_at: Some(Time::from_ms(call.server.wall_ms())),
             ..ReceiveResponse::default()
         });
         if let Some(subscription) =
             session.lock().subscriptions.get_mut(&(group.clone(), topic.clone()))
         {
-            subscription.attempt = if attempt.id.is_empty() { None } else { Some(attempt) };
+            subscription.last_attempt = if attempt.id.is_empty() { None } else { Some(attempt) };
         }
-        Ok(frames)
+        Ok(responses)
     }
 }

@@ -1,4 +1,4 @@
-//! AckMessage, ChangeInvisibleDuration and ForwardMessageToDeadLetterQueue. Each answers once its effect is stored.
+//! AckMessage, ChangeInvisibleDuration and ForwardMessageToDeadLetterQueue. Each responds once its effect is stored.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use gateway::Disposition;
 
 use crate::call::Call;
-use crate::driver::trace::Event;
+use crate::driver::trace::TraceEvent;
 use crate::handles::Receipt;
 use crate::limits::{BATCH_MAX, INVISIBLE_MAX};
 use crate::proto::{
@@ -18,7 +18,8 @@ use crate::proto::{
 };
 use crate::status::{Code, Result, Status};
 
-struct SettleScope<'a> {
+/// The group and the topic of a request that settles messages, with permissions checked.
+struct AckContext<'a> {
     call: &'a Call,
     group: Arc<str>,
     topic: Arc<str>,
@@ -26,27 +27,29 @@ struct SettleScope<'a> {
 
 /// Acknowledges the messages of a request concurrently. Returns the overall status, and a result for each message.
 pub(crate) async fn acknowledge(call: &Call, request: AckRequest) -> Result<(Status, AckResponse)> {
-    Code::BadRequest.unless(
+    Code::BadRequest.ensure(
         request.entries.len() <= BATCH_MAX,
         format_args!("a request can acknowledge {BATCH_MAX} messages"),
     )?;
 
-    let scope = &SettleScope::new(call, &request.group, &request.topic)?;
+    let context = &AckContext::new(call, &request.group, &request.topic)?;
     let acknowledge_one = |AckTarget { message_id, receipt_handle }| async move {
-        let outcome = scope.apply(&receipt_handle, &message_id, Disposition::Accept).await;
+        let outcome = context.settle(&receipt_handle, &message_id, Disposition::Accept).await;
         AckEntry { message_id, receipt_handle, status: outcome.err().unwrap_or_else(Status::ok) }
     };
     let entries = join_all(request.entries.into_iter().map(acknowledge_one)).await;
-    Ok((Status::of_all(entries.iter().map(|entry| &entry.status)), AckResponse { entries }))
+    Ok((Status::combine(entries.iter().map(|entry| &entry.status)), AckResponse { entries }))
 }
 
-pub(crate) async fn reject(call: &Call, request: DeadLetterRequest) -> Result<()> {
-    let scope = SettleScope::new(call, &request.group, &request.topic)?;
-    scope.apply(&request.receipt_handle, &request.message_id, Disposition::Reject).await
+pub(crate) async fn forward_to_dead_letter_queue(
+    call: &Call,
+    request: DeadLetterRequest,
+) -> Result<()> {
+    let context = AckContext::new(call, &request.group, &request.topic)?;
+    context.settle(&request.receipt_handle, &request.message_id, Disposition::Reject).await
 }
 
-/// Changes how long a message stays invisible. Clients take the answer's handle even after a failure, so a failure
-/// returns the old handle.
+/// Changes how long a received message stays invisible to other consumers. Clients adopt the response's receipt handle even after a failure, so a failure returns the old handle.
 pub(crate) async fn change_invisibility(
     call: &Call,
     request: InvisibilityRequest,
@@ -58,62 +61,75 @@ pub(crate) async fn change_invisibility(
     Ok((status, InvisibilityResponse { receipt_handle }))
 }
 
-/// Extends the lease of a message, and returns its new receipt. A push consumer's message waits at least its retry delay.
+/// Extends the lease (the invisible duration) of a received message, and returns its new receipt. A push consumer's message waits at least its retry delay.
 async fn extend_lease(call: &Call, request: &InvisibilityRequest) -> Result<Receipt> {
-    let scope = SettleScope::new(call, &request.group, &request.topic)?;
-    let old = Receipt::parse(&request.receipt_handle)?;
-    let asked = request.invisible_for.duration();
-    let settings = call.shared.gateway.group_settings(&scope.group);
-    Code::BadInvisibleTime
-        .unless(asked <= INVISIBLE_MAX, "the longest invisible duration is 12 hours")?;
+    let context = AckContext::new(call, &request.group, &request.topic)?;
+    let receipt = Receipt::parse(&request.receipt_handle)?;
+    let requested_duration = request.invisible_for.duration();
+    let settings = call.server.gateway.group_settings(&context.group);
+    Code::BadInvisibleTime.ensure(
+        requested_duration <= INVISIBLE_MAX,
+        "the longest invisible duration is 12 hours",
+    )?;
 
     // A push consumer makes this call only after a failure. Some misread the policy, and ask for no delay.
-    let disposition = match old.pushes {
-        _ if request.suspends => Disposition::Suspend(asked),
-        ..=0 => Disposition::Postpone(asked),
-        failed
-            if failed >= settings.leases.delivery_count_limit
-                && call.agent.may_dead_letter(&scope.group) =>
+    let disposition = match receipt.push_deliveries {
+        _ if request.suspends => Disposition::Suspend(requested_duration),
+        ..=0 => Disposition::Postpone(requested_duration),
+        // The attempts are used up, so release the message at once for the dead-letter topic.
+        failed_deliveries
+            if failed_deliveries >= settings.leases.delivery_count_limit
+                && call.agent.may_dead_letter(&context.group) =>
         {
             Disposition::Postpone(Duration::ZERO)
         }
-        failed => Disposition::Postpone(asked.max(retry_delay(&settings.leases, failed))),
+        failed_deliveries => Disposition::Postpone(
+            requested_duration.max(retry_delay(&settings.leases, failed_deliveries)),
+        ),
     };
-    scope.apply(&request.receipt_handle, &request.message_id, disposition).await?;
-    Ok(Receipt { token: old.token.saturating_add(1), ..old })
+    context.settle(&request.receipt_handle, &request.message_id, disposition).await?;
+    // Each extension increments the lease's token.
+    Ok(Receipt { token: receipt.token.saturating_add(1), ..receipt })
 }
 
-/// The wait of a push consumer's message after so many failed deliveries.
-pub(super) fn retry_delay(settings: &QueueSettings, failed: i16) -> Duration {
-    let factor = 2_u32.saturating_pow(failed.unsigned_abs().saturating_sub(1).into());
+/// The exponential backoff of a push consumer's message after so many failed deliveries.
+pub(super) fn retry_delay(settings: &QueueSettings, failed_deliveries: i16) -> Duration {
+    let factor = 2_u32.saturating_pow(failed_deliveries.unsigned_abs().saturating_sub(1).into());
     settings.retry_backoff.saturating_mul(factor).min(settings.retry_backoff_max).min(INVISIBLE_MAX)
 }
 
-impl<'a> SettleScope<'a> {
-    fn new(call: &'a Call, group: &Name, topic: &Name) -> Result<SettleScope<'a>> {
-        Ok(SettleScope {
+impl<'a> AckContext<'a> {
+    fn new(call: &'a Call, group: &Name, topic: &Name) -> Result<AckContext<'a>> {
+        Ok(AckContext {
             call,
-            group: call.group(group)?,
-            topic: call.topic(topic, Action::Read)?.name.clone(),
+            group: call.authorized_group(group)?,
+            topic: call.authorized_topic(topic, Action::Read)?.name.clone(),
         })
     }
 
-    /// Settles the message with a receipt handle, stops renewing its lease, and records a trace event.
-    async fn apply(&self, handle: &str, message_id: &str, disposition: Disposition) -> Result<()> {
-        let SettleScope { call, group, topic } = self;
+    /// Acknowledges, rejects or postpones the message with a receipt handle. Also stops renewing its lease, and records a trace event.
+    async fn settle(&self, handle: &str, message_id: &str, disposition: Disposition) -> Result<()> {
+        let AckContext { call, group, topic } = self;
         let receipt = Receipt::parse(handle)?;
-        let Receipt { partition, offset, token, pushes, .. } = receipt;
+        let Receipt { partition, offset, token, push_deliveries, .. } = receipt;
 
         // The renewals end even if the request fails, because the client may not try again.
-        if pushes > 0
-            && let Ok(session) = call.session()
+        if push_deliveries > 0
+            && let Ok(session) = call.touch_session()
         {
-            session.lock().renewed.remove(&receipt);
+            session.lock().auto_renewed_leases.remove(&receipt);
         }
 
-        let place = (topic.clone(), partition);
+        let topic_partition = (topic.clone(), partition);
         call.agent
-            .settle(receipt.queue(group), place, offset, token, disposition, call.time_left())
+            .settle(
+                receipt.queue_name(group),
+                topic_partition,
+                offset,
+                token,
+                disposition,
+                call.time_left(),
+            )
             .await?;
 
         let event = match disposition {
@@ -124,9 +140,9 @@ impl<'a> SettleScope<'a> {
             }
         };
 
-        call.agent.record(&Event {
+        call.agent.record_trace(&TraceEvent {
             group: Some(group),
-            ..Event::new(event, message_id, topic, partition, offset)
+            ..TraceEvent::new(event, message_id, topic, partition, offset)
         });
         Ok(())
     }

@@ -10,15 +10,29 @@ use messages::{
     PRIORITY_HEADER, TAG_HEADER, TRACE_HEADER, TRANSACTION_HEADER, id_of, message_group,
 };
 
-use super::encoding::{GZIP, IDENTITY, is_reserved};
-use crate::names::spelled;
+use super::encoding::{GZIP, IDENTITY, is_reserved_header};
+use crate::names::to_client_name;
 use crate::proto::{DeadLetterOrigin, Digest, Message, Name, SystemProperties, Time, message_type};
 
 /// Clients disagree on the text of a CRC-32, and log an error for each message without a digest.
 const MD5: i32 = 2;
 
-/// Converts a stored record to a message for a consumer. `asked` is the client's name of `topic`. See [`message_group`] for `all_keys`.
-pub(crate) fn to_message(stored: &Stored, topic: &str, asked: &Name, all_keys: bool) -> Message {
+/// Which record keys a consumer sees as the message group, RocketMQ's ordering key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MessageGroupKeys {
+    /// Only the keys of RocketMQ's producers, since most Kafka producers ask for no order.
+    RocketMqOnly,
+    /// The keys of all records.
+    All,
+}
+
+/// Converts a stored Kafka record to a RocketMQ gRPC message for a consumer. Known headers become system properties, and the others user properties. `client_topic` is the client's name of `topic`.
+pub(crate) fn to_message(
+    stored: &Stored,
+    topic: &str,
+    client_topic: &Name,
+    group_keys: MessageGroupKeys,
+) -> Message {
     let entry = stored.entry();
     let lossy = |bytes| String::from_utf8_lossy(bytes).into_owned();
     let record = entry.record();
@@ -32,7 +46,7 @@ pub(crate) fn to_message(stored: &Stored, topic: &str, asked: &Name, all_keys: b
         queue_id: stored.partition,
         queue_offset: Some(stored.offset),
         delivery_attempt: Some(stored.count.into()),
-        message_group: message_group(&record, all_keys).map(lossy),
+        message_group: message_group(&record, group_keys == MessageGroupKeys::All).map(lossy),
         ..SystemProperties::default()
     };
 
@@ -55,11 +69,12 @@ pub(crate) fn to_message(stored: &Stored, topic: &str, asked: &Name, all_keys: b
             GZIP_HEADER => system.body_encoding = GZIP,
             TRANSACTION_HEADER => is_transactional = true,
             DELIVER_AT => system.deliver_at = value.parse().ok().map(Time::from_ms),
-            name if is_reserved(name) => {}
+            name if is_reserved_header(name) => {}
             name => drop(properties.insert(name.to_owned(), value)),
         }
     }
 
+    // A record of another protocol has no message id, so derive one.
     if system.message_id.is_empty() {
         system.message_id =
             id_of(&record, (topic, stored.partition), stored.offset, stored.timestamp).into_owned();
@@ -69,6 +84,7 @@ pub(crate) fn to_message(stored: &Stored, topic: &str, asked: &Name, all_keys: b
     if is_transactional {
         system.deliver_at = None;
     }
+    // Both are stored as the record key, and a message has only one of them.
     if system.lite_topic.is_some() {
         system.message_group = None;
     }
@@ -81,7 +97,7 @@ pub(crate) fn to_message(stored: &Stored, topic: &str, asked: &Name, all_keys: b
         _ => message_type::NORMAL,
     };
     system.dead_letter_origin = properties.get("__dlq.errors.topic").map(|topic| {
-        DeadLetterOrigin { topic: spelled(topic), message_id: system.message_id.clone() }
+        DeadLetterOrigin { topic: to_client_name(topic), message_id: system.message_id.clone() }
     });
-    Message { topic: asked.clone(), properties, system, body }
+    Message { topic: client_topic.clone(), properties, system, body }
 }

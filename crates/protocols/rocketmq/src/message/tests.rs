@@ -5,9 +5,9 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use prost::Message as _;
 
-use super::{to_batch, to_message};
+use super::{MessageGroupKeys, to_batch, to_message};
 use crate::call::decode;
-use crate::handlers::send::check_shape;
+use crate::handlers::send::check_decoded_size;
 use crate::proto::{Message, SendRequest, SystemProperties, Time, message_type};
 use crate::status::Result;
 
@@ -29,13 +29,13 @@ fn request(kind: i32) -> Vec<u8> {
 
 /// The types of the messages that come back.
 fn round_trip(request: Vec<u8>) -> Result<Vec<i32>> {
-    check_shape(&request)?;
+    check_decoded_size(&request)?;
     let one = |sent: Message| {
         let (bytes, _) = to_batch(&sent, None, 1_000)?;
         let batch = records::batches(&bytes).next().unwrap().unwrap();
         let record = batch.uncompressed_records(usize::MAX).unwrap().to_vec().into();
         let stored = Stored { partition: 0, offset: 0, timestamp: 1_000, count: 1, record };
-        let got = to_message(&stored, "t", &sent.topic, false);
+        let got = to_message(&stored, "t", &sent.topic, MessageGroupKeys::RocketMqOnly);
         let essence = |Message { body, properties, system, .. }| {
             let lines = [system.message_group, system.lite_topic].map(Option::unwrap_or_default);
             (body, properties, lines, system.message_id, system.keys, system.priority)

@@ -17,7 +17,7 @@ use crate::limits::TELL_WAIT;
 
 impl RocketAgent {
     /// Fails unless the caller may read a topic as a group. The permission on the group covers its retry topic.
-    pub fn require_pulling(&self, group: &str, topic: &str) -> Result<()> {
+    pub fn authorize_pull(&self, group: &str, topic: &str) -> Result<()> {
         self.require(Action::Read, Resource::group(group))?;
         if topic == retry_topic_of(group) {
             Ok(())
@@ -26,12 +26,14 @@ impl RocketAgent {
         }
     }
 
-    /// Sends a call to the member list of a group. If that changes the members, all of them hear of it.
-    pub async fn call_member_list(
+    /// Checks the ACLs for a membership, queue lock or offset commit request of a classic RocketMQ consumer group, and sends it to the group's coordinator. If the membership changes, all consumers are told to rebalance.
+    ///
+    /// Filters of topics that the caller may not see are dropped in both directions.
+    pub async fn call_coordinator(
         &self,
         group: &Arc<str>,
         mut call: Call,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Answer> {
         let may_read = |topic: &str| {
             topic == retry_topic_of(group) || self.may(Action::Read, Resource::topic(topic))
@@ -41,88 +43,100 @@ impl RocketAgent {
             Call::Members | Call::Filters | Call::Guests => {
                 self.require_sight(Resource::group(group))?;
             }
+            // A member may always leave, even after it has lost its permissions.
             Call::Leave(..) => {}
             Call::Attend(attendance) => {
                 self.require(Action::Read, Resource::group(group))?;
-                attendance.filters.retain(|it| may_read(&it.0));
+                attendance.filters.retain(|(topic, _)| may_read(topic));
                 is_guest = attendance.is_guest;
             }
             Call::Lock(_, queues) | Call::Unlock(_, queues) => {
                 self.require(Action::Read, Resource::group(group))?;
-                queues.iter().try_for_each(|it| self.require_pulling(group, &it.0))?;
+                queues.iter().try_for_each(|(topic, _)| self.authorize_pull(group, topic))?;
             }
             Call::Commit(commits) => {
-                commits.iter().try_for_each(|it| self.require_pulling(group, &it.queue.0))?;
+                commits
+                    .iter()
+                    .try_for_each(|commit| self.authorize_pull(group, &commit.queue.0))?;
             }
         }
 
-        let router = &self.driver.remote.router;
-        let task = NodeRequest::MemberList(group.clone(), call);
-        let done = Box::pin(router.at_coordinator(group, &task, router.within(within))).await?;
-        let NodeReply::MemberList(mut answer) = done else {
+        let router = &self.driver.internal_client.router;
+        let request = NodeRequest::MemberList(group.clone(), call);
+        let reply =
+            Box::pin(router.at_coordinator(group, &request, router.within(timeout))).await?;
+        let NodeReply::MemberList(mut response) = reply else {
             return Err(incomplete());
         };
 
-        answer
-            .filters
-            .retain(|it| may_read(&it.0) || self.may(Action::Describe, Resource::topic(&it.0)));
-        if answer.is_changed && !is_guest {
+        response.filters.retain(|(topic, _)| {
+            may_read(topic) || self.may(Action::Describe, Resource::topic(topic))
+        });
+        // A guest is a gRPC consumer that is listed only for admin tools, so it causes no rebalance.
+        if response.is_changed && !is_guest {
             let agent = self.clone();
-            let notification = Notification::Changed(group.clone(), answer.fingerprint);
+            let notification = Notification::MembersChanged(group.clone(), response.fingerprint);
             // A dead node must not hold up the caller.
             env::spawn(async move { agent.notify_all_nodes(notification).await });
         }
-        Ok(answer)
+        Ok(response)
     }
 
-    /// The committed offset of a group that pulls, if it has one.
+    /// Returns a classic consumer group's committed offset in a partition, or `None` if it has none.
     pub async fn committed_pull_offset(
         &self,
         group: &Arc<str>,
-        place: TopicAndPartition,
-        within: Duration,
+        topic_partition: TopicAndPartition,
+        timeout: Duration,
     ) -> Result<Option<i64>> {
         self.require_sight(Resource::group(group))?;
-        self.require_sight_of_queue(&place.0)?;
-        match Box::pin(self.driver.remote.committed(group, place, within)).await {
+        self.require_sight_of_queue(&topic_partition.0)?;
+        match Box::pin(self.driver.internal_client.committed(group, topic_partition, timeout)).await
+        {
             Err(error) if error.is(Kind::NoOffset) => Ok(None),
             offset => offset.map(Some),
         }
     }
 
-    /// Sets the committed offsets of a group, and makes its running members continue from there.
-    pub async fn move_group(
+    /// Resets the committed offsets of a group, and makes its running consumers continue from there.
+    pub async fn reset_group_offsets(
         &self,
         group: &Arc<str>,
         commits: Vec<Commit>,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<()> {
-        let offsets = commits.iter().map(|it| (it.queue.clone(), it.offset)).collect();
-        let outcome = self.call_member_list(group, Call::Commit(commits), within).await;
+        let offsets = commits.iter().map(|commit| (commit.queue.clone(), commit.offset)).collect();
+        let outcome = self.call_coordinator(group, Call::Commit(commits), timeout).await;
+        // Refresh the cached cluster stats at once, so that admin tools see the new offsets.
         self.gateway().surveyor().note_change(true);
         self.audit("ResetOffsets", group, outcome)?;
-        self.notify_all_nodes(Notification::Moved(group.clone(), offsets)).await;
+        self.notify_all_nodes(Notification::OffsetsReset(group.clone(), offsets)).await;
         Ok(())
     }
 
-    /// Passes a reply to a requester's connection. Knowing the connection's random number is the permission, because only the consumers of
-    /// its requests know it.
-    pub async fn reply_to(&self, node: NodeId, connection: u64, bytes: Bytes) -> Result<()> {
+    /// Delivers the reply of RocketMQ's request-reply messaging to the requester's connection on `node`. No ACL applies: the connection id is random, and only the consumers of the request know it.
+    pub async fn send_reply(&self, node: NodeId, connection_id: u64, bytes: Bytes) -> Result<()> {
         self.pay(broker::access::QuotaKind::Produce, bytes.len()).await;
         let is_delivered = self.gateway().image().is_alive(node)
-            && self.notify_node(node, Notification::Reply(connection, bytes)).await;
+            && self.notify_node(node, Notification::Reply(connection_id, bytes)).await;
         Kind::NotFound
             .unless(is_delivered, "the requester is not connected, or does not take its replies")
     }
 
     async fn notify_all_nodes(&self, notification: Notification) {
-        let nodes: Vec<_> =
-            self.gateway().image().brokers().filter(|it| !it.fenced).map(|it| it.id).collect();
+        let nodes: Vec<_> = self
+            .gateway()
+            .image()
+            .brokers()
+            .filter(|broker| !broker.fenced)
+            .map(|broker| broker.id)
+            .collect();
         join_all(nodes.into_iter().map(|node| self.notify_node(node, notification.clone()))).await;
     }
 
+    /// Returns whether a client on that node got the notification.
     async fn notify_node(&self, node: NodeId, notification: Notification) -> bool {
-        let router = &self.driver.remote.router;
+        let router = &self.driver.internal_client.router;
         let request = NodeRequest::Notify(notification);
         matches!(router.at_node(node, &request, TELL_WAIT).await, Ok(NodeReply::Delivered(true)))
     }

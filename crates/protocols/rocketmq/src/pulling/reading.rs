@@ -7,64 +7,72 @@ use broker::access::{Action, QuotaKind, Resource};
 use gateway::{Position, Pull, PullResult, Result, TopicAndPartition, incomplete};
 use messages::{RETRY_HEADER, text};
 
-use super::retries::{RETRY_PREFIX, Retry};
-use crate::driver::rpc::{Bounds, NodeReply, NodeRequest};
+use super::retries::{RETRY_PREFIX, RetryInfo};
+use crate::driver::rpc::{NodeReply, NodeRequest, PartitionBounds};
 
 impl RocketAgent {
-    /// Reads messages without changing any offset. `within` is the time allowed in addition to the pull's own wait.
-    pub async fn pull_queue(&self, pull: Pull, within: Duration) -> Result<PullResult> {
-        let place = pull.place.clone();
+    /// Fetches messages from a partition's leader, within the caller's ACLs, fetch quota and the memory for deliveries. Commits nothing. `timeout` is the time allowed in addition to the pull's own wait.
+    pub async fn pull_queue(&self, pull: Pull, timeout: Duration) -> Result<PullResult> {
+        let topic_partition = pull.place.clone();
         let wait = pull.wait;
-        let resource =
-            place.0.strip_prefix(RETRY_PREFIX).map_or(Resource::topic(&place.0), Resource::group);
+        // The permission on a group covers its retry topic.
+        let resource = topic_partition
+            .0
+            .strip_prefix(RETRY_PREFIX)
+            .map_or(Resource::topic(&topic_partition.0), Resource::group);
         self.require(Action::Read, resource)?;
 
-        let within = self.throttle(QuotaKind::Fetch, within).await?;
+        let timeout = self.throttle(QuotaKind::Fetch, timeout).await?;
         let read = || async {
-            match self.ask_leader(&place, NodeRequest::Pull(pull.clone()), within + wait).await? {
+            match self
+                .call_leader(&topic_partition, NodeRequest::Pull(pull.clone()), timeout + wait)
+                .await?
+            {
                 NodeReply::Pulled(pulled) => Ok(pulled),
                 _ => Err(incomplete()),
             }
         };
 
         let mut pulled = gateway::stored::within(
-            self.room(&place.0),
-            |it: &mut PullResult| &mut it.messages,
+            self.room(&topic_partition.0),
+            |pulled: &mut PullResult| &mut pulled.messages,
             read,
         )
         .await?;
 
         // The ACLs may have changed during the wait.
         self.require(Action::Read, resource)?;
-        if place.0.starts_with(RETRY_PREFIX) {
-            self.require_not_denied(Action::Read, &place.0)?;
-            self.stop_at_forbidden(&mut pulled)?;
+        if topic_partition.0.starts_with(RETRY_PREFIX) {
+            self.require_not_denied(Action::Read, &topic_partition.0)?;
+            self.truncate_at_forbidden_retry(&mut pulled)?;
         }
 
-        self.charge(QuotaKind::Fetch, pulled.messages.iter().map(|it| it.record.len()).sum());
+        self.charge(
+            QuotaKind::Fetch,
+            pulled.messages.iter().map(|message| message.record.len()).sum(),
+        );
         Ok(pulled)
     }
 
-    /// Truncates the messages of a retry topic before the first one whose original topic the caller may not read. Fails if that is the
-    /// very first.
+    /// Truncates the messages pulled from a group's retry topic before the first one whose original topic the caller may not read. Fails if that is the very first.
     ///
     /// The permission on a group must not reveal the topics that its other members read. Skipping their retries would lose them.
-    fn stop_at_forbidden(&self, pulled: &mut PullResult) -> Result<()> {
+    fn truncate_at_forbidden_retry(&self, pulled: &mut PullResult) -> Result<()> {
         let forbidden = pulled.messages.iter().enumerate().find_map(|(index, stored)| {
-            let retry = text(&stored.entry().record(), RETRY_HEADER).and_then(Retry::parse)?;
-            (!self.may(Action::Read, Resource::topic(&retry.place.0))).then_some((
+            let retry = text(&stored.entry().record(), RETRY_HEADER).and_then(RetryInfo::parse)?;
+            (!self.may(Action::Read, Resource::topic(&retry.origin.0))).then_some((
                 index,
                 stored.offset,
-                retry.place.0,
+                retry.origin.0,
             ))
         });
 
         let Some((index, offset, topic)) = forbidden else { return Ok(()) };
         if index == 0 {
-            self.require(Action::Read, Resource::topic(&topic)).map_err(|it| {
-                it.kind.because(format_args!(
+            self.require(Action::Read, Resource::topic(&topic)).map_err(|error| {
+                error.kind.because(format_args!(
                     "{} Grant it, or move the group past its retry at the offset {offset}.",
-                    it.message
+                    error.message
                 ))
             })?;
         }
@@ -74,33 +82,43 @@ impl RocketAgent {
         Ok(())
     }
 
-    /// The extent of a partition.
-    pub async fn bounds(&self, place: &TopicAndPartition, within: Duration) -> Result<Bounds> {
-        self.require_sight_of_queue(&place.0)?;
-        match self.ask_leader(place, NodeRequest::Bounds(place.clone()), within).await? {
+    /// Asks a partition's leader for its start offset, end offset and size.
+    pub async fn partition_bounds(
+        &self,
+        topic_partition: &TopicAndPartition,
+        timeout: Duration,
+    ) -> Result<PartitionBounds> {
+        self.require_sight_of_queue(&topic_partition.0)?;
+        match self
+            .call_leader(topic_partition, NodeRequest::Bounds(topic_partition.clone()), timeout)
+            .await?
+        {
             NodeReply::Bounds(bounds) => Ok(bounds),
             _ => Err(incomplete()),
         }
     }
 
-    /// The first offset at or after a time, or the end.
-    pub async fn offset_at(
+    /// Returns the first offset at or after a timestamp, or else the end offset.
+    pub async fn offset_for_timestamp(
         &self,
-        place: &TopicAndPartition,
-        ms: i64,
-        within: Duration,
+        topic_partition: &TopicAndPartition,
+        timestamp_ms: i64,
+        timeout: Duration,
     ) -> Result<i64> {
-        self.require_sight_of_queue(&place.0)?;
-        self.driver.remote.offset_at(place, Position::Time(ms.max(0)), within).await
+        self.require_sight_of_queue(&topic_partition.0)?;
+        self.driver
+            .internal_client
+            .offset_at(topic_partition, Position::Time(timestamp_ms.max(0)), timeout)
+            .await
     }
 
-    async fn ask_leader(
+    async fn call_leader(
         &self,
-        place: &TopicAndPartition,
-        ask: NodeRequest,
-        within: Duration,
+        topic_partition: &TopicAndPartition,
+        request: NodeRequest,
+        timeout: Duration,
     ) -> Result<NodeReply> {
-        let router = &self.driver.remote.router;
-        router.at_leader(place, &ask, router.within(within)).await
+        let router = &self.driver.internal_client.router;
+        router.at_leader(topic_partition, &request, router.within(timeout)).await
     }
 }

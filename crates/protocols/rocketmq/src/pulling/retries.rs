@@ -12,7 +12,7 @@ use broker::access::{Action, QuotaKind, Resource};
 use broker::groups::queue::{Cause, DeadLetterBatch, DeadRange};
 use broker::{CreateTopic, TopicImage};
 use bytes::Bytes;
-use gateway::{Error, Kind, Result, TopicAndPartition, insist, unavailable};
+use gateway::{Deferral, Error, Kind, Result, TopicAndPartition, insist, unavailable};
 use records::{Offset, Record, Timestamp};
 
 use crate::limits::RETRY_BYTES_MAX;
@@ -27,104 +27,110 @@ pub fn retry_topic_of(group: &str) -> String {
 
 /// A failed message: how often it has failed, and where it was first stored. As a text, it is the value of the header `rocketmq.retry`.
 #[derive(Clone, Debug)]
-pub struct Retry {
+pub struct RetryInfo {
     /// The failed deliveries so far.
     pub failures: i32,
-    /// Its first partition.
-    pub place: TopicAndPartition,
+    /// The partition where it was first stored.
+    pub origin: TopicAndPartition,
     /// Its offset there, or -1 if that is not known.
     pub offset: i64,
     /// The name of that first topic, as the consumer spells it.
-    pub asked: String,
+    pub client_topic: String,
     /// The message is in the caller's request, and was not read from a topic. This is not stored.
     pub is_from_caller: bool,
 }
 
-impl Retry {
-    /// `None` if the text is malformed.
+impl RetryInfo {
+    /// Parses the value of the header `rocketmq.retry`: the failure count, the original topic, partition and offset, and the client's name of that topic. `None` if it is malformed.
     #[must_use]
-    pub fn parse(text: &str) -> Option<Retry> {
+    pub fn parse(text: &str) -> Option<RetryInfo> {
         let mut words = text.split(' ');
         let failures = words.next()?.parse().ok()?;
         let topic = words.next()?;
         let partition = words.next()?.parse().ok()?;
-        Some(Retry {
+        Some(RetryInfo {
             failures,
-            place: (topic.into(), partition),
+            origin: (topic.into(), partition),
             offset: words.next()?.parse().ok()?,
-            asked: words.next()?.to_owned(),
+            client_topic: words.next()?.to_owned(),
             is_from_caller: false,
         })
     }
 }
 
-impl fmt::Display for Retry {
+impl fmt::Display for RetryInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
             "{} {} {} {} {}",
-            self.failures, self.place.0, self.place.1, self.offset, self.asked
+            self.failures, self.origin.0, self.origin.1, self.offset, self.client_topic
         )
     }
 }
 
 impl RocketAgent {
-    /// Appends a delayed message to the retry topic of a group. Returns its offset.
+    /// Appends a failed message, as a delayed batch, to the retry topic of a group. Creates that topic if necessary. Returns the offset.
     pub async fn store_retry(
         &self,
         group: &str,
-        retry: &Retry,
+        retry: &RetryInfo,
         batch: Bytes,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<i64> {
-        self.require_reading(group, &retry.place.0)?;
-        let name = retry_topic_of(group);
-        self.require_not_denied(Action::Write, &name)?;
-        if self.gateway().topic(&name).is_err() {
-            Box::pin(insist(|| self.create_retry_topic(&name))).await?;
+        self.require_reading(group, &retry.origin.0)?;
+        let retry_topic_name = retry_topic_of(group);
+        self.require_not_denied(Action::Write, &retry_topic_name)?;
+        if self.gateway().topic(&retry_topic_name).is_err() {
+            Box::pin(insist(|| self.create_retry_topic(&retry_topic_name))).await?;
         }
 
-        let topic = self.await_topic(&name).await?;
-        // A client of another protocol may have created it by looking at it.
+        let topic = self.await_topic(&retry_topic_name).await?;
+        // A client of another protocol may have auto-created the topic, without delayed delivery.
         if !self.gateway().wait_for_config(topic.id).await?.delivery_delay {
-            Box::pin(self.driver.remote.replicas.allow_delays(&name)).await?;
+            Box::pin(self.driver.internal_client.replicas.allow_delays(&retry_topic_name)).await?;
         }
 
-        self.driver.remote.node().protect_copies(&retry.place.0, &name).await?;
+        // ACLs that deny reading the original topic must also apply to the copy.
+        self.driver
+            .internal_client
+            .node()
+            .protect_copies(&retry.origin.0, &retry_topic_name)
+            .await?;
         let batch = self.with_author(batch)?;
-        self.store_for_group((&topic, 0), batch, true, within).await
+        self.append_with_quota((&topic, 0), batch, Deferral::Delayed, timeout).await
     }
 
-    /// Writes a message to the dead-letter topic of a group. Returns its offset.
+    /// Writes a message whose retries are used up to the dead-letter topic of a group. Creates that topic if necessary. Returns the offset.
     pub async fn store_dead_letter(
         &self,
         group: &str,
-        retry: &Retry,
+        retry: &RetryInfo,
         record: &Record<'_>,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<i64> {
-        self.require_reading(group, &retry.place.0)?;
+        self.require_reading(group, &retry.origin.0)?;
         let gateway = self.gateway();
-        let Retry { place: (source, partition), offset, failures, .. } = retry;
+        let RetryInfo { origin: (source_topic, partition), offset, failures, .. } = retry;
         let deliveries = (*failures).try_into().unwrap_or(i16::MAX);
-        let configured = gateway.group_settings(group).leases.dead_letter_topic.clone();
-        let configured = configured.filter(|it| {
+        let configured_topic = gateway.group_settings(group).leases.dead_letter_topic.clone();
+        // Ignore the group's own choice of topic if it would leak records to a user who may not read the source.
+        let configured_topic = configured_topic.filter(|target| {
             !broker::security::Decision::reveals_letters(
                 &gateway.config().security,
                 gateway.guard().policy().acls(),
                 group,
-                source,
-                it,
+                source_topic,
+                target,
             )
         });
 
-        let name =
-            configured.unwrap_or_else(|| gateway.config().dead_letter_topic_of(group).into());
-        self.require_not_denied(Action::Write, &name)?;
-        let replicas = &self.driver.remote.replicas;
+        let topic_name =
+            configured_topic.unwrap_or_else(|| gateway.config().dead_letter_topic_of(group).into());
+        self.require_not_denied(Action::Write, &topic_name)?;
+        let replicas = &self.driver.internal_client.replicas;
         let is_required = true;
         let topic = insist(|| async {
-            replicas.dead_letter_topic(&name, is_required).await.map_err(unavailable)
+            replicas.dead_letter_topic(&topic_name, is_required).await.map_err(unavailable)
         });
         let config = Box::pin(topic).await?.config();
         let bytes_max = config
@@ -134,43 +140,43 @@ impl RocketAgent {
             .try_into()
             .unwrap_or(usize::MAX);
 
-        let dead = DeadRange {
+        let dead_range = DeadRange {
             offsets: Offset(*offset)..Offset(offset.saturating_add(1)),
             cause: Cause::Exhausted,
             deliveries,
         };
         let now = Timestamp(gateway.env().clock.latest_ms());
-        let mut letters = DeadLetterBatch::new(
-            (group.into(), source.clone(), *partition),
-            vec![dead],
+        let mut dead_letters = DeadLetterBatch::new(
+            (group.into(), source_topic.clone(), *partition),
+            vec![dead_range],
             now,
             bytes_max,
         );
-        // Without an offset, a consumer has supplied the message. A redrive must not take it to a
-        // topic that this consumer could not write to.
+        // The broker's stamp is a header that vouches for the record's origin, and lets a redrive copy it back there. Without an offset, a consumer has supplied the message. A redrive must not take it to a topic that this consumer could not write to.
         let is_from_source = *offset >= 0;
         let is_from_writer =
-            retry.is_from_caller && self.may(Action::Write, Resource::topic(source));
+            retry.is_from_caller && self.may(Action::Write, Resource::topic(source_topic));
         if !is_from_source && !is_from_writer {
-            letters = letters.without_stamp();
+            dead_letters = dead_letters.without_stamp();
         }
-        letters.add(Some(record));
+        dead_letters.add(Some(record));
 
-        let batch = letters.finish().0.build().map_err(|it| Kind::Invalid.because(it))?;
-        let topic = self.await_topic(&name).await?;
+        let batch =
+            dead_letters.finish().0.build().map_err(|error| Kind::Invalid.because(error))?;
+        let topic = self.await_topic(&topic_name).await?;
         let partition = partition.rem_euclid(topic.partitions.len().try_into().unwrap_or(1).max(1));
-        self.driver.remote.node().protect_copies(source, &name).await?;
-        let is_delayed = false;
-        self.store_for_group((&topic, partition), batch, is_delayed, within).await
+        // ACLs that deny reading the source topic must also apply to the copy.
+        self.driver.internal_client.node().protect_copies(source_topic, &topic_name).await?;
+        self.append_with_quota((&topic, partition), batch, Deferral::None, timeout).await
     }
 
     /// Deletes the retry topic of a group, if it has one.
-    pub async fn delete_retries(&self, group: &str) -> Result<()> {
+    pub async fn delete_retry_topic(&self, group: &str) -> Result<()> {
         self.require(Action::Delete, Resource::group(group))?;
         let Ok(topic) = self.gateway().topic(&retry_topic_of(group)) else { return Ok(()) };
         let outcome = self
             .driver
-            .remote
+            .internal_client
             .replicas
             .delete_topics(vec![topic.id], &broker::Intent::Apply)
             .await
@@ -195,8 +201,12 @@ impl RocketAgent {
             ..CreateTopic::default()
         };
 
-        let mut outcomes =
-            self.driver.remote.replicas.create_topics(vec![topic], &broker::Intent::Apply).await;
+        let mut outcomes = self
+            .driver
+            .internal_client
+            .replicas
+            .create_topics(vec![topic], &broker::Intent::Apply)
+            .await;
         match outcomes.pop().transpose().map_err(Error::from) {
             // Another call was faster.
             Err(error) if error.is(Kind::Conflict) => Ok(()),
@@ -207,26 +217,34 @@ impl RocketAgent {
     /// Looks up a topic that was just created, and retries while this node does not know it yet.
     async fn await_topic(&self, name: &str) -> Result<Arc<TopicImage>> {
         insist(|| {
-            std::future::ready(self.gateway().topic(name).map_err(|it| unavailable(it.message)))
+            std::future::ready(
+                self.gateway().topic(name).map_err(|error| unavailable(error.message)),
+            )
         })
         .await
     }
 
     /// Appends a batch to a partition of a group's retry or dead-letter topic, within the caller's produce quota. Returns its offset.
-    async fn store_for_group(
+    async fn append_with_quota(
         &self,
-        to: (&TopicImage, i32),
+        topic_partition: (&TopicImage, i32),
         batch: Bytes,
-        is_delayed: bool,
-        within: Duration,
+        deferral: Deferral,
+        timeout: Duration,
     ) -> Result<i64> {
-        let within = self.throttle(QuotaKind::Produce, within).await?;
+        let timeout = self.throttle(QuotaKind::Produce, timeout).await?;
         self.charge(QuotaKind::Produce, batch.len());
+        let is_delayed = deferral == Deferral::Delayed;
         Ok(self
             .driver
-            .remote
+            .internal_client
             .producer
-            .append(to, batch, is_delayed, self.driver.remote.router.within(within))
+            .append(
+                topic_partition,
+                batch,
+                is_delayed,
+                self.driver.internal_client.router.within(timeout),
+            )
             .await?
             .offset)
     }

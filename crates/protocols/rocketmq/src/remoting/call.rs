@@ -14,10 +14,10 @@ use messages::UNRESOLVED;
 use serde::de::DeserializeOwned;
 
 use super::client::Client;
+use super::error::{Code, Result};
 use super::frame::Request;
 use super::limits::{GROUP_BYTES_MAX, JSON_BYTES_MAX, TOPIC_BYTES_MAX};
-use super::refusal::{Code, Result};
-use crate::names::{DEAD_LETTER_PREFIX, translate};
+use crate::names::{DEAD_LETTER_PREFIX, to_broker_name};
 use crate::pulling::retries::retry_topic_of;
 
 /// What RocketMQ puts before a group to name its retry topic.
@@ -27,11 +27,11 @@ pub(crate) struct Call {
     pub client: Arc<Client>,
     pub agent: Arc<RocketAgent>,
     pub request: Request,
-    pub until: Duration,
+    pub deadline: Duration,
 }
 
 /// A topic that a caller may use.
-pub(crate) struct Topic {
+pub(crate) struct AuthorizedTopic {
     /// Walser's name.
     pub name: Arc<str>,
     /// `None` if it does not exist.
@@ -40,33 +40,34 @@ pub(crate) struct Topic {
     pub is_retry: bool,
 }
 
-impl Topic {
-    pub(crate) fn existing(&self) -> Result<&Arc<TopicImage>> {
-        self.image
-            .as_ref()
-            .ok_or_else(|| Code::NoTopic.because(format_args!("there is no topic {}", self.name)))
+impl AuthorizedTopic {
+    pub(crate) fn require_image(&self) -> Result<&Arc<TopicImage>> {
+        self.image.as_ref().ok_or_else(|| {
+            Code::NoTopic.with_message(format_args!("there is no topic {}", self.name))
+        })
     }
 
-    pub(crate) fn queues(&self) -> Result<usize> {
+    /// The number of queues (partitions) that clients see. A retry topic always has one, even before it exists.
+    pub(crate) fn queue_count(&self) -> Result<usize> {
         if self.is_retry {
             Ok(1)
         } else {
-            Ok(self.existing()?.partitions.len().min(super::limits::QUEUES_MAX))
+            Ok(self.require_image()?.partitions.len().min(super::limits::QUEUES_MAX))
         }
     }
 
-    /// The topic's name with the partition for a queue id. Fails if the topic has no such queue.
-    pub(crate) fn place(&self, queue: i32) -> Result<TopicAndPartition> {
-        let count = self.queues()?;
-        Code::Failed.unless(
-            usize::try_from(queue).is_ok_and(|it| it < count),
+    /// Converts a queue id, RocketMQ's partition index, to a topic and partition. Fails if the topic has no such queue.
+    pub(crate) fn partition(&self, queue_id: i32) -> Result<TopicAndPartition> {
+        let count = self.queue_count()?;
+        Code::Failed.ensure(
+            usize::try_from(queue_id).is_ok_and(|index| index < count),
             "the topic has no such queue",
         )?;
-        Ok((self.name.clone(), queue))
+        Ok((self.name.clone(), queue_id))
     }
 
-    pub(crate) fn places(&self) -> Result<Vec<TopicAndPartition>> {
-        Ok((0..).take(self.queues()?).map(|queue| (self.name.clone(), queue)).collect())
+    pub(crate) fn partitions(&self) -> Result<Vec<TopicAndPartition>> {
+        Ok((0..).take(self.queue_count()?).map(|queue| (self.name.clone(), queue)).collect())
     }
 }
 
@@ -81,120 +82,136 @@ impl Call {
     }
 
     pub(crate) fn time_left(&self) -> Duration {
-        self.until.saturating_sub(self.client.directory.now())
+        self.deadline.saturating_sub(self.client.registry.now())
     }
 
-    pub(crate) fn text(&self, name: &str) -> Result<&str> {
+    pub(crate) fn required_field(&self, name: &str) -> Result<&str> {
         self.request
             .fields
             .get(name)
-            .ok_or_else(|| Code::Illegal.because(format_args!("the field {name} is missing")))
+            .ok_or_else(|| Code::Illegal.with_message(format_args!("the field {name} is missing")))
     }
 
     /// Parses a field of the request. `None` if it is missing or empty.
-    pub(crate) fn optional<T: FromStr>(&self, name: &str) -> Result<Option<T>> {
-        let value =
-            self.request.fields.get(name).filter(|it| !it.is_empty()).map(str::parse).transpose();
-        value.map_err(|_| Code::Illegal.because(format_args!("the field {name} is malformed")))
+    pub(crate) fn parse_optional_field<T: FromStr>(&self, name: &str) -> Result<Option<T>> {
+        let value = self
+            .request
+            .fields
+            .get(name)
+            .filter(|value| !value.is_empty())
+            .map(str::parse)
+            .transpose();
+        value.map_err(|_| Code::Illegal.with_message(format_args!("the field {name} is malformed")))
     }
 
-    pub(crate) fn number<T: FromStr>(&self, name: &str) -> Result<T> {
-        self.optional(name)?
-            .ok_or_else(|| Code::Illegal.because(format_args!("the field {name} is missing")))
+    pub(crate) fn parse_field<T: FromStr>(&self, name: &str) -> Result<T> {
+        self.parse_optional_field(name)?
+            .ok_or_else(|| Code::Illegal.with_message(format_args!("the field {name} is missing")))
     }
 
-    pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T> {
+    pub(crate) fn parse_json_body<T: DeserializeOwned>(&self) -> Result<T> {
         let body = &self.request.body;
-        Code::Illegal.limit(
+        Code::Illegal.ensure_within_limit(
             body.len() <= JSON_BYTES_MAX,
             format_args!("this request can have {JSON_BYTES_MAX} bytes"),
         )?;
-        serde_json::from_slice(body)
-            .map_err(|error| Code::Illegal.because(format_args!("the body is malformed: {error}")))
+        serde_json::from_slice(body).map_err(|error| {
+            Code::Illegal.with_message(format_args!("the body is malformed: {error}"))
+        })
     }
 
-    /// Translates a client's name of a group to Walser's, and checks the caller's permission for `action`.
-    pub(crate) fn group(&self, asked: &str, action: Action) -> Result<Arc<str>> {
-        let name = group_name(asked)?;
-        self.require(action, Resource::group(&name))?;
+    /// Translates a client's group name to the broker's, and checks the caller's permission for `action`.
+    pub(crate) fn authorized_group(&self, client_name: &str, action: Action) -> Result<Arc<str>> {
+        let name = to_broker_group_name(client_name)?;
+        self.authorize(action, Resource::group(&name))?;
         Ok(name.into())
     }
 
-    /// Looks up a topic by a client's name, and checks the caller's permission for `action`. For a retry topic, the permission on its
-    /// group counts.
-    pub(crate) fn topic(&self, asked: &str, action: Action) -> Result<Topic> {
-        let name = topic_name(self.gateway(), asked)?;
+    /// Looks up a topic by the client's name of it, and checks the caller's permission for `action`. The topic need not exist. For a group's retry topic, the permission on that group counts.
+    pub(crate) fn authorized_topic(
+        &self,
+        client_name: &str,
+        action: Action,
+    ) -> Result<AuthorizedTopic> {
+        let name = to_broker_topic_name(self.gateway(), client_name)?;
         let group = name.strip_prefix(crate::pulling::retries::RETRY_PREFIX);
         match group {
+            // Consumers write their failed messages to the retry topic, so reading as the group suffices.
             Some(group) if action == Action::Write => {
-                self.require(Action::Read, Resource::group(group))?;
+                self.authorize(Action::Read, Resource::group(group))?;
             }
-            Some(group) => self.require(action, Resource::group(group))?,
-            None => self.require(action, Resource::topic(&name))?,
+            Some(group) => self.authorize(action, Resource::group(group))?,
+            None => self.authorize(action, Resource::topic(&name))?,
         }
 
         let image = self.gateway().image().topic(&name).cloned();
         let is_retry = group.is_some();
-        Ok(Topic {
-            name: image.as_ref().map_or_else(|| name.into(), |it| it.name.clone()),
+        Ok(AuthorizedTopic {
+            name: image.as_ref().map_or_else(|| name.into(), |image| image.name.clone()),
             image,
             is_retry,
         })
     }
 
-    /// The queue in the fields `topic` and `queueId`.
-    pub(crate) fn queue(&self, action: Action) -> Result<(Topic, TopicAndPartition)> {
-        let topic = self.topic(self.text("topic")?, action)?;
-        let place = topic.place(self.number("queueId")?)?;
-        Ok((topic, place))
+    /// Resolves the request's fields `topic` and `queueId` to a partition, and checks the caller's permission for `action`.
+    pub(crate) fn authorized_partition(
+        &self,
+        action: Action,
+    ) -> Result<(AuthorizedTopic, TopicAndPartition)> {
+        let topic = self.authorized_topic(self.required_field("topic")?, action)?;
+        let topic_partition = topic.partition(self.parse_field("queueId")?)?;
+        Ok((topic, topic_partition))
     }
 
-    fn require(&self, action: Action, resource: Resource<'_>) -> Result<()> {
+    fn authorize(&self, action: Action, resource: Resource<'_>) -> Result<()> {
         Ok(self.agent.require(action, resource)?)
     }
 }
 
-/// Translates a client's name of a group to Walser's. It checks no permission.
-pub(crate) fn group_name(asked: &str) -> Result<String> {
-    Code::Illegal.limit(
-        asked.len() <= GROUP_BYTES_MAX,
+/// Validates a client's group name, and translates it to the broker's. It checks no permission.
+pub(crate) fn to_broker_group_name(client_name: &str) -> Result<String> {
+    Code::Illegal.ensure_within_limit(
+        client_name.len() <= GROUP_BYTES_MAX,
         format_args!("the name of a group has at most {GROUP_BYTES_MAX} bytes"),
     )?;
-    let name = translate("", asked).map_err(|why| Code::Illegal.because(why))?;
-    Code::Illegal.unless(!name.starts_with(UNRESOLVED), "this name belongs to the broker")?;
+    let name =
+        to_broker_name("", client_name).map_err(|reason| Code::Illegal.with_message(reason))?;
+    Code::Illegal.ensure(!name.starts_with(UNRESOLVED), "this name belongs to the broker")?;
     Ok(name)
 }
 
-/// Translates a client's name of a topic to Walser's. It checks no permission.
-pub(crate) fn topic_name(gateway: &Gateway, asked: &str) -> Result<String> {
-    Code::Illegal.limit(
-        asked.len() <= TOPIC_BYTES_MAX,
+/// Validates a client's topic name, and translates it to the broker's. `%RETRY%<group>` and `%DLQ%<group>` stand for a group's retry and dead-letter topics. It checks no permission.
+pub(crate) fn to_broker_topic_name(gateway: &Gateway, client_name: &str) -> Result<String> {
+    Code::Illegal.ensure_within_limit(
+        client_name.len() <= TOPIC_BYTES_MAX,
         format_args!("the name of a topic has at most {TOPIC_BYTES_MAX} bytes"),
     )?;
-    if let Some(group) = asked.strip_prefix(RETRY_PREFIX) {
-        return Ok(retry_topic_of(&group_name(group)?));
+    if let Some(group) = client_name.strip_prefix(RETRY_PREFIX) {
+        return Ok(retry_topic_of(&to_broker_group_name(group)?));
     }
 
-    let group = asked.strip_prefix(DEAD_LETTER_PREFIX);
-    let name = translate("", group.unwrap_or(asked)).map_err(|why| Code::Illegal.because(why))?;
+    let group = client_name.strip_prefix(DEAD_LETTER_PREFIX);
+    let name = to_broker_name("", group.unwrap_or(client_name))
+        .map_err(|reason| Code::Illegal.with_message(reason))?;
     let name = if group.is_some() { gateway.config().dead_letter_topic_of(&name) } else { name };
-    let is_own = is_internal(&name) || name.starts_with(crate::pulling::retries::RETRY_PREFIX);
-    Code::Illegal.unless(!is_own, "this topic belongs to the broker")?;
+    let is_reserved = is_internal(&name) || name.starts_with(crate::pulling::retries::RETRY_PREFIX);
+    Code::Illegal.ensure(!is_reserved, "this topic belongs to the broker")?;
     Ok(name)
 }
 
-/// How clients spell one of Walser's topics.
-pub(crate) fn spelled_topic(gateway: &Gateway, name: &str) -> String {
+/// Converts the broker's name of a topic to the one that RocketMQ clients use, with `%RETRY%` or `%DLQ%` for a group's retry or dead-letter topic.
+pub(crate) fn to_client_topic_name(gateway: &Gateway, name: &str) -> String {
     let prefixes = [
         (crate::pulling::retries::RETRY_PREFIX.to_owned(), RETRY_PREFIX),
         (gateway.config().dead_letter_topic_of(""), DEAD_LETTER_PREFIX),
     ];
-    let special = prefixes.iter().find_map(|(ours, theirs)| {
-        if ours.is_empty() {
+    let prefixed = prefixes.iter().find_map(|(broker_prefix, client_prefix)| {
+        // An empty dead-letter prefix would match every topic.
+        if broker_prefix.is_empty() {
             return None;
         }
-        Some((*theirs, name.strip_prefix(ours)?))
+        Some((*client_prefix, name.strip_prefix(broker_prefix)?))
     });
-    let (prefix, rest) = special.unwrap_or(("", name));
-    [prefix, &crate::names::spelled(rest)].concat()
+    let (prefix, rest) = prefixed.unwrap_or(("", name));
+    [prefix, &crate::names::to_client_name(rest)].concat()
 }

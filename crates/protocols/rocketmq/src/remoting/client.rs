@@ -1,8 +1,8 @@
-//! What a node remembers of its connections: the groups of each, where it stands in its queues, and a directory of all.
+//! What a node remembers of its connections: the groups of each, its positions in its queues, and a registry of all.
 //!
 //! Losing it loses no message. The client repeats all of it with its next heartbeat and its next commits.
 //!
-//! Lock order: the state of a client, then the directory.
+//! Lock order: the state of a client, then the registry.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -22,14 +22,15 @@ use listeners::{Counts, Limits, Outlet};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 
-use super::frame::{Frame, Head, len32};
+use super::error::{Code, Result};
+use super::frame::{Frame, RequestHead, len32};
 use super::limits::{
     CLIENT_ITEMS_MAX, FREE_ITEMS, ITEM_BYTES, ITEMS_MAX, PARALLEL_MAX, READ_AHEAD_BYTES_MAX,
     UNSENT_BYTES_MAX,
 };
 use super::read_ahead::ReadAhead;
-use super::refusal::{Code, Result};
 use crate::agent::RocketAgent;
+use crate::driver::rpc::CheckerSupport;
 
 /// The request that tells a consumer to divide the queues again.
 const MEMBERS_CHANGED: i16 = 40;
@@ -38,12 +39,12 @@ const MEMBERS_CHANGED: i16 = 40;
 pub(crate) struct Endpoint {
     /// The address in routes.
     pub advertised: String,
-    /// The address in messages and ids, which have no room for a name.
+    /// The address in messages and ids, which cannot hold a host name.
     pub host: SocketAddrV4,
 }
 
 /// A request of the broker that waits for the connection's task.
-pub(crate) struct Notice {
+pub(crate) struct BrokerRequest {
     pub frame: Bytes,
     /// Counts the frame as unsent.
     _permit: OwnedSemaphorePermit,
@@ -51,70 +52,70 @@ pub(crate) struct Notice {
 
 /// One connection, as its handlers and other tasks see it.
 pub(crate) struct Client {
-    pub directory: Arc<Directory>,
-    pub endpoint: Arc<Endpoint>,
+    pub registry: Arc<ClientRegistry>,
+    pub listener_address: Arc<Endpoint>,
     /// Random, and known only to the nodes and to the readers of this client's requests.
-    pub number: u64,
+    pub connection_id: u64,
     pub address: SocketAddr,
     /// The client's IP address as text.
     pub host: String,
-    pub state: Mutex<State>,
+    pub state: Mutex<ClientState>,
     /// Notified when a filter or a position has changed.
-    pub changes: Notify,
+    pub state_changed: Notify,
     /// Limits how many failed messages are read at a time, to be sent back for a retry.
-    pub send_backs: Semaphore,
-    outlet: Outlet,
-    notices: mpsc::UnboundedSender<Notice>,
-    unsent: Arc<Semaphore>,
-    items: Arc<Semaphore>,
+    pub send_back_permits: Semaphore,
+    writer: Outlet,
+    broker_requests: mpsc::UnboundedSender<BrokerRequest>,
+    unsent_byte_permits: Arc<Semaphore>,
+    state_permits: Arc<Semaphore>,
 }
 
 #[derive(Default)]
-pub(crate) struct State {
+pub(crate) struct ClientState {
     pub groups: HashMap<Arc<str>, Membership>,
     pub producers: HashMap<Arc<str>, ProducerMembership>,
     /// By group and queue.
     pub cursors: HashMap<(Arc<str>, TopicAndPartition), Cursor>,
-    /// The client's entries in the directory, for the groups that have cursors.
-    pub as_reader: HashMap<Arc<str>, DirectoryEntry>,
+    /// The client's entries in the registry, for the groups that have cursors.
+    pub reader_entries: HashMap<Arc<str>, RegistryEntry>,
     /// A cursor may have an offset that is not stored.
-    pub has_unstored: bool,
-    pub as_requester: Option<DirectoryEntry>,
+    pub has_unflushed_offsets: bool,
+    pub requester_entry: Option<RegistryEntry>,
 }
 
 /// A reservation for state that the node keeps about a client. It counts until it is dropped.
 pub(crate) struct StateReservation {
-    _of_connection: OwnedSemaphorePermit,
-    _of_node: Portion,
+    _connection_permit: OwnedSemaphorePermit,
+    _node_permit: Portion,
 }
 
 /// A client's membership in one consumer group.
 pub(crate) struct Membership {
     pub agent: Arc<RocketAgent>,
     /// The client's name of the group.
-    pub asked: String,
+    pub client_group_name: String,
     pub member: Member,
     pub filters: Filters,
     /// The version of the subscription to each topic.
-    pub versions: HashMap<Arc<str>, i64>,
-    pub starts_at_time: bool,
+    pub subscription_versions: HashMap<Arc<str>, i64>,
+    pub starts_from_timestamp: bool,
     /// The client has asked for locks, so it consumes in order.
     pub is_orderly: bool,
-    pub heard: Duration,
+    pub last_heartbeat: Duration,
     /// The fingerprint of the group's members when the client was last told. `None` until the coordinator has this member.
-    pub fingerprint: Option<u64>,
-    pub items: StateReservation,
-    pub _listing: DirectoryEntry,
+    pub members_hash: Option<u64>,
+    pub reservation: StateReservation,
+    pub _registry_entry: RegistryEntry,
 }
 
 /// A client's membership in one producer group.
 pub(crate) struct ProducerMembership {
     pub agent: Arc<RocketAgent>,
     /// The client has sent a half message, so it has a transaction checker.
-    pub is_proven: bool,
-    pub heard: Duration,
-    _items: StateReservation,
-    _listing: DirectoryEntry,
+    pub has_checker: bool,
+    pub last_heartbeat: Duration,
+    _reservation: StateReservation,
+    _registry_entry: RegistryEntry,
 }
 
 /// A client's position in one queue, for one group.
@@ -122,274 +123,302 @@ pub(crate) struct Cursor {
     pub agent: Arc<RocketAgent>,
     /// The last offset that the client has committed.
     pub committed: Option<i64>,
-    pub is_stored: bool,
-    /// The offset that the group was moved to, until the client shows that it has followed.
-    pub moved: Option<i64>,
-    /// The offset before a move forwards. A lite pull consumer commits it until it gets a new message.
-    skipped: Option<i64>,
+    pub is_flushed: bool,
+    /// The offset that the group was reset to, until the client shows that it has followed.
+    pub pending_reset: Option<i64>,
+    /// The offset before a reset forwards. A lite pull consumer commits it until it gets a new message.
+    offset_before_reset: Option<i64>,
     /// The topic that the offsets belong to.
-    pub topic: Option<TopicId>,
-    /// The partition's last recovery when the cursor was made.
-    pub initial_recovery: i32,
-    /// The last recovery that a pull was checked against.
-    pub checked_recovery: i32,
-    /// The partition was recovered while the client read it, so its offsets may be those of other messages.
-    pub is_outdated: bool,
-    pub pulled: Option<Duration>,
-    pub used: Duration,
+    pub topic_id: Option<TopicId>,
+    /// The last leader epoch that may have truncated the partition, when the cursor was made.
+    pub initial_truncation_epoch: i32,
+    /// The last such epoch that a pull was checked against.
+    pub checked_truncation_epoch: i32,
+    /// The partition was truncated while the client read it, so its offsets may be those of other messages.
+    pub may_have_diverged: bool,
+    pub last_pull_at: Option<Duration>,
+    pub last_used_at: Duration,
     pub read_ahead: Option<Box<ReadAhead>>,
-    _items: StateReservation,
+    _reservation: StateReservation,
 }
 
 impl Client {
+    /// Creates the state of a new Remoting connection. Also returns the receiver of the requests that the broker sends to this client.
     pub(crate) fn new(
-        directory: Arc<Directory>,
-        endpoint: Arc<Endpoint>,
+        registry: Arc<ClientRegistry>,
+        listener_address: Arc<Endpoint>,
         address: SocketAddr,
-        outlet: Outlet,
-    ) -> (Arc<Client>, mpsc::UnboundedReceiver<Notice>) {
-        let (notices, receiver) = mpsc::unbounded_channel();
+        writer: Outlet,
+    ) -> (Arc<Client>, mpsc::UnboundedReceiver<BrokerRequest>) {
+        let (broker_requests, receiver) = mpsc::unbounded_channel();
         let client = Client {
-            number: directory.gateway.env().random.next_u64(),
-            directory,
-            endpoint,
+            connection_id: registry.gateway.env().random.next_u64(),
+            registry,
+            listener_address,
             address,
             host: address.ip().to_canonical().to_string(),
             state: Mutex::default(),
-            changes: Notify::new(),
-            send_backs: Semaphore::new(PARALLEL_MAX),
-            outlet,
-            notices,
-            unsent: Arc::new(Semaphore::new(UNSENT_BYTES_MAX)),
-            items: Arc::new(Semaphore::new(CLIENT_ITEMS_MAX)),
+            state_changed: Notify::new(),
+            send_back_permits: Semaphore::new(PARALLEL_MAX),
+            writer,
+            broker_requests,
+            unsent_byte_permits: Arc::new(Semaphore::new(UNSENT_BYTES_MAX)),
+            state_permits: Arc::new(Semaphore::new(CLIENT_ITEMS_MAX)),
         };
         (Arc::new(client), receiver)
     }
 
-    /// Writes the answer to a request. Only the connection's task may call this.
-    pub(crate) fn answer(&self, to: Head, outcome: Result<Frame>) {
-        let is_hidden =
-            to.hides_refusals && outcome.as_ref().is_err_and(|it| it.code != Code::NotFound);
-        let frame = outcome.unwrap_or_else(|refusal| {
-            tracing::debug!(peer = %self.address, code = ?refusal.code, refusal.remark, "RocketMQ request refused");
-            refusal.into()
+    /// Writes the response to a request, unless the request is one-way. Only the connection's task may call this.
+    pub(crate) fn respond(&self, request_head: RequestHead, outcome: Result<Frame>) {
+        // Some clients misread an error as a valid response. They get none, time out and retry. `NotFound` is a valid response.
+        let is_suppressed = request_head.suppresses_errors
+            && outcome.as_ref().is_err_and(|error| error.code != Code::NotFound);
+        let frame = outcome.unwrap_or_else(|error| {
+            tracing::debug!(peer = %self.address, code = ?error.code, error.remark, "RocketMQ request refused");
+            error.into()
         });
-        if !to.is_one_way() && !is_hidden {
-            self.outlet.write(|out| frame.answer(to, out.tail()));
+        if !request_head.is_one_way() && !is_suppressed {
+            self.writer.write(|out| frame.answer(request_head, out.tail()));
         }
     }
 
-    /// Waits until the connection can take an answer with messages.
-    pub(crate) async fn until_room(&self) {
+    /// Waits until the connection's write buffer can take a response with messages.
+    pub(crate) async fn wait_until_writable(&self) {
         poll_fn(
-            |context| if self.outlet.has_room(context) { Poll::Ready(()) } else { Poll::Pending },
+            |context| if self.writer.has_room(context) { Poll::Ready(()) } else { Poll::Pending },
         )
         .await;
     }
 
-    /// Keeps an answer until the connection can take it. Returns `None` if there was no memory to keep it so long.
-    pub(crate) async fn hold(&self, answer: Frame) -> Option<Frame> {
-        if poll_fn(|context| Poll::Ready(self.outlet.has_room(context))).await {
-            return Some(answer);
+    /// Holds a response until the connection's write buffer has space, and charges its memory to the connection and the node meanwhile. Returns `None` if there was no memory to hold it.
+    pub(crate) async fn hold_until_writable(&self, response: Frame) -> Option<Frame> {
+        if poll_fn(|context| Poll::Ready(self.writer.has_room(context))).await {
+            return Some(response);
         }
 
-        let own = self.unsent.try_acquire_many(len32(answer.body.len()));
-        let mut shared = self.directory.gateway.budget().deliveries().room();
-        let has_memory = own.is_ok() && shared.try_count(answer.body.len());
-        // Without memory, the answer is dropped before the wait.
-        let kept = has_memory.then_some(answer);
-        self.until_room().await;
-        kept
+        let connection_permit =
+            self.unsent_byte_permits.try_acquire_many(len32(response.body.len()));
+        let mut node_reservation = self.registry.gateway.budget().deliveries().room();
+        let has_memory =
+            connection_permit.is_ok() && node_reservation.try_count(response.body.len());
+        // Without memory, the response is dropped before the wait.
+        let retained = has_memory.then_some(response);
+        self.wait_until_writable().await;
+        retained
     }
 
     /// Sends a request of the broker, from any task. Returns false if too much is unsent.
-    pub(crate) fn notify(&self, frame: Bytes) -> bool {
+    pub(crate) fn send_request(&self, frame: Bytes) -> bool {
         let bytes = len32(frame.len() + ITEM_BYTES);
-        let Ok(_permit) = self.unsent.clone().try_acquire_many_owned(bytes) else { return false };
-        self.notices.send(Notice { frame, _permit }).is_ok()
-    }
-
-    /// Sends the client a reply to one of its request messages, from any task. The reply counts against the node's budget.
-    /// Returns false if there is no room for it.
-    pub(crate) fn pass_reply(&self, frame: &[u8]) -> bool {
-        let is_first = self.unsent.available_permits() == UNSENT_BYTES_MAX;
-        let counted = self.directory.gateway.budget().deliveries().admit_reply(frame, is_first);
-        counted.is_some_and(|it| self.notify(it))
-    }
-
-    /// Reserves room for `bytes` of state about this client, within the limits of the connection, the user and the node.
-    pub(crate) fn items(&self, agent: &RocketAgent, bytes: usize) -> Result<StateReservation> {
-        let count = 1 + bytes / ITEM_BYTES;
-        let Ok(_of_connection) = self.items.clone().try_acquire_many_owned(len32(count)) else {
-            return Err(Code::Busy.at_limit("this connection has too many groups and queues"));
+        let Ok(_permit) = self.unsent_byte_permits.clone().try_acquire_many_owned(bytes) else {
+            return false;
         };
-        let Some(_of_node) = self.directory.items.take(agent.caller(), count, ITEMS_MAX) else {
-            return Err(Code::Busy.at_limit(
+        self.broker_requests.send(BrokerRequest { frame, _permit }).is_ok()
+    }
+
+    /// Sends the client a reply to one of its request messages, from any task. The reply counts against the node's memory budget. Returns false if there is no memory for it.
+    pub(crate) fn send_reply(&self, frame: &[u8]) -> bool {
+        let is_first = self.unsent_byte_permits.available_permits() == UNSENT_BYTES_MAX;
+        let counted = self.registry.gateway.budget().deliveries().admit_reply(frame, is_first);
+        counted.is_some_and(|frame| self.send_request(frame))
+    }
+
+    /// Reserves `bytes` of memory for state about this client, within the limits of the connection, the user and the node.
+    pub(crate) fn reserve_state(
+        &self,
+        agent: &RocketAgent,
+        bytes: usize,
+    ) -> Result<StateReservation> {
+        let item_count = 1 + bytes / ITEM_BYTES;
+        let Ok(_connection_permit) =
+            self.state_permits.clone().try_acquire_many_owned(len32(item_count))
+        else {
+            return Err(Code::Busy.limit_error("this connection has too many groups and queues"));
+        };
+        let Some(_node_permit) =
+            self.registry.state_pool.take(agent.caller(), item_count, ITEMS_MAX)
+        else {
+            return Err(Code::Busy.limit_error(
                 "the clients of this node, or of this user, have too many groups and queues",
             ));
         };
-        Ok(StateReservation { _of_connection, _of_node })
+        Ok(StateReservation { _connection_permit, _node_permit })
     }
 
-    /// Reserves memory for a pull that may wait. A connection needs room in the budget once it holds `FREE_ITEMS` items.
-    pub(crate) fn reserve(&self, agent: &RocketAgent, bytes: usize) -> Result<Grant> {
-        let budget = self.directory.gateway.budget();
+    /// Reserves memory for a pull that may long-poll. It is charged to the node's memory budget only once the connection holds `FREE_ITEMS` state entries.
+    pub(crate) fn reserve_pull_memory(&self, agent: &RocketAgent, bytes: usize) -> Result<Grant> {
+        let budget = self.registry.gateway.budget();
         let mut grant = budget.grant_for(budget.payer(agent.caller(), "remoting"));
-        let items_held = CLIENT_ITEMS_MAX - self.items.available_permits();
-        if items_held < FREE_ITEMS || grant.try_keep(bytes) {
+        let items_in_use = CLIENT_ITEMS_MAX - self.state_permits.available_permits();
+        if items_in_use < FREE_ITEMS || grant.try_keep(bytes) {
             return Ok(grant);
         }
         Err(Code::Busy
-            .at_limit("waiting pulls have used up their part of queued.max.request.bytes"))
+            .limit_error("waiting pulls have used up their part of queued.max.request.bytes"))
     }
 
-    /// Notes that the client can be asked about the transactions of a producer group.
-    pub(crate) fn note_producer(
+    /// Registers or refreshes the client as a member of a producer group, so that it can get that group's transaction checks.
+    pub(crate) fn register_producer(
         self: &Arc<Client>,
         agent: &Arc<RocketAgent>,
         group: &str,
-        is_proven: bool,
+        support: CheckerSupport,
     ) -> Result<()> {
+        let has_checker = support == CheckerSupport::Confirmed;
         let mut state = self.state.lock();
-        let heard = self.directory.now();
-        if let Some(known) = state.producers.get_mut(group) {
-            known.agent = agent.clone();
-            known.heard = heard;
-            known.is_proven |= is_proven;
+        let now = self.registry.now();
+        if let Some(membership) = state.producers.get_mut(group) {
+            membership.agent = agent.clone();
+            membership.last_heartbeat = now;
+            membership.has_checker |= has_checker;
             return Ok(());
         }
 
-        let _items = self.items(agent, group.len())?;
-        let _listing = self.directory.list(self, Role::Producer(group.into()));
+        let _reservation = self.reserve_state(agent, group.len())?;
+        let _registry_entry = self.registry.register(self, Role::Producer(group.into()));
         state.producers.insert(
             group.into(),
-            ProducerMembership { agent: agent.clone(), is_proven, heard, _items, _listing },
+            ProducerMembership {
+                agent: agent.clone(),
+                has_checker,
+                last_heartbeat: now,
+                _reservation,
+                _registry_entry,
+            },
         );
         Ok(())
     }
 
-    /// Changes the cursor of a group in a queue, and creates it if necessary. Permissions must have been checked before.
+    /// Runs `update` on the cursor, this client's position in a partition for one group, and creates the cursor if necessary. Before that, it detects whether the topic was recreated or its log was truncated. Permissions must have been checked before.
     pub(crate) fn with_cursor<T>(
         self: &Arc<Client>,
         agent: &Arc<RocketAgent>,
         group: &Arc<str>,
-        place: &TopicAndPartition,
-        change: impl FnOnce(&mut Cursor) -> T,
+        topic_partition: &TopicAndPartition,
+        update: impl FnOnce(&mut Cursor) -> T,
     ) -> Result<T> {
-        let (topic_name, queue) = place;
-        let topic = self.directory.gateway.image().topic(topic_name).map(|it| it.id);
-        let recovery = topic.map_or(0, |id| agent.last_recovery(id, *queue));
+        let (topic_name, partition_index) = topic_partition;
+        let topic_id = self.registry.gateway.image().topic(topic_name).map(|topic| topic.id);
+        // The last leader epoch in which the partition may have lost the end of its log, or 0.
+        let truncation_epoch = topic_id.map_or(0, |id| agent.last_recovery(id, *partition_index));
 
         let state = &mut *self.state.lock();
-        let now = self.directory.now();
-        let cursor = match state.cursors.entry((group.clone(), place.clone())) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(free) => {
-                let _items = self.items(agent, 0)?;
+        let now = self.registry.now();
+        let cursor = match state.cursors.entry((group.clone(), topic_partition.clone())) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(vacant) => {
+                let _reservation = self.reserve_state(agent, 0)?;
                 state
-                    .as_reader
+                    .reader_entries
                     .entry(group.clone())
-                    .or_insert_with(|| self.directory.list(self, Role::Reader(group.clone())));
-                free.insert(Cursor {
+                    .or_insert_with(|| self.registry.register(self, Role::Reader(group.clone())));
+                vacant.insert(Cursor {
                     agent: agent.clone(),
                     committed: None,
-                    is_stored: true,
-                    moved: None,
-                    skipped: None,
-                    topic,
-                    initial_recovery: recovery,
-                    checked_recovery: 0,
-                    is_outdated: false,
-                    pulled: None,
-                    used: now,
+                    is_flushed: true,
+                    pending_reset: None,
+                    offset_before_reset: None,
+                    topic_id,
+                    initial_truncation_epoch: truncation_epoch,
+                    checked_truncation_epoch: 0,
+                    may_have_diverged: false,
+                    last_pull_at: None,
+                    last_used_at: now,
                     read_ahead: None,
-                    _items,
+                    _reservation,
                 })
             }
         };
 
         // The client does not know that its topic was deleted and created anew.
-        if let Some(current) = topic
-            && let Some(previous) = cursor.topic.replace(current)
+        if let Some(current) = topic_id
+            && let Some(previous) = cursor.topic_id.replace(current)
             && previous != current
         {
-            cursor.move_to(0);
-            cursor.initial_recovery = recovery;
-            cursor.checked_recovery = recovery;
+            cursor.reset_to(0);
+            cursor.initial_truncation_epoch = truncation_epoch;
+            cursor.checked_truncation_epoch = truncation_epoch;
         }
 
-        let known_recovery = cursor.initial_recovery.max(cursor.checked_recovery);
-        cursor.is_outdated = cursor.pulled.is_some() && recovery > known_recovery;
+        let seen_truncation_epoch =
+            cursor.initial_truncation_epoch.max(cursor.checked_truncation_epoch);
+        cursor.may_have_diverged =
+            cursor.last_pull_at.is_some() && truncation_epoch > seen_truncation_epoch;
         cursor.agent = agent.clone();
-        cursor.used = now;
+        cursor.last_used_at = now;
 
-        let outcome = change(cursor);
-        state.has_unstored |= !cursor.is_stored;
+        let outcome = update(cursor);
+        state.has_unflushed_offsets |= !cursor.is_flushed;
         Ok(outcome)
     }
 
-    /// Tells the client if the members of its group are not those that it was last told of.
-    pub(crate) fn note_members(&self, group: &str, fingerprint: u64) {
+    /// Tells the client to rebalance if the hash of its group's members differs from the one that it was last told of.
+    pub(crate) fn notify_if_members_changed(&self, group: &str, members_hash: u64) {
         if let Some(membership) = self.state.lock().groups.get_mut(group)
-            && membership.fingerprint.replace(fingerprint) != Some(fingerprint)
+            && membership.members_hash.replace(members_hash) != Some(members_hash)
         {
-            self.notify(
-                Frame::new(MEMBERS_CHANGED).with("consumerGroup", &membership.asked).notice(),
+            self.send_request(
+                Frame::new(MEMBERS_CHANGED)
+                    .with("consumerGroup", &membership.client_group_name)
+                    .notice(),
             );
         }
     }
 
-    /// Makes the next pull of each queue send the client to another offset.
-    pub(crate) fn move_to(&self, group: &Arc<str>, offsets: &[(TopicAndPartition, i64)]) {
+    /// Applies an offset reset of a group to this client's cursors, and wakes its waiting pulls. The next pull of each partition sends the client to the new offset.
+    pub(crate) fn reset_offsets(&self, group: &Arc<str>, offsets: &[(TopicAndPartition, i64)]) {
         let mut state = self.state.lock();
-        for (place, offset) in offsets {
-            if let Some(cursor) = state.cursors.get_mut(&(group.clone(), place.clone())) {
-                cursor.move_to(*offset);
-                state.has_unstored = true;
+        for (topic_partition, offset) in offsets {
+            if let Some(cursor) = state.cursors.get_mut(&(group.clone(), topic_partition.clone())) {
+                cursor.reset_to(*offset);
+                state.has_unflushed_offsets = true;
             }
         }
-        self.changes.notify_waiters();
+        self.state_changed.notify_waiters();
     }
 }
 
 impl Cursor {
-    /// Moves the cursor to an offset, to which the next pull sends the client.
+    /// Resets the cursor to an offset, to which the next pull sends the client.
     ///
-    /// A commit of the old offset may have overtaken the move, so the new one is stored once more.
-    pub(crate) fn move_to(&mut self, offset: i64) {
-        self.skipped = self.committed.filter(|it| *it < offset);
-        self.moved = Some(offset);
+    /// A commit of the old offset may have overtaken the reset, so the new one is flushed once more.
+    pub(crate) fn reset_to(&mut self, offset: i64) {
+        self.offset_before_reset = self.committed.filter(|committed| *committed < offset);
+        self.pending_reset = Some(offset);
         self.committed = Some(offset);
-        self.is_stored = false;
+        self.is_flushed = false;
     }
 
-    /// Notes an offset to store, unless the client has yet to follow a move. Older clients take 10 seconds for that.
+    /// Records a client's offset commit, to be flushed to the coordinator later. A commit from before an offset reset or a log truncation is ignored. Older clients take 10 seconds to follow a reset.
     pub(crate) fn commit(&mut self, offset: i64) {
-        if self.moved == Some(offset) {
-            self.moved = None;
+        // A commit of the new offset shows that the client has followed the reset.
+        if self.pending_reset == Some(offset) {
+            self.pending_reset = None;
         }
 
-        let is_stale = self.moved.is_some() || self.is_outdated || self.skipped == Some(offset);
+        let is_stale = self.pending_reset.is_some()
+            || self.may_have_diverged
+            || self.offset_before_reset == Some(offset);
         if !is_stale && offset >= 0 {
             self.committed = Some(offset);
-            self.is_stored = false;
-            self.skipped = None;
+            self.is_flushed = false;
+            self.offset_before_reset = None;
         }
     }
 }
 
 /// The Remoting connections of a node by their roles, and the limits that they share.
-pub(crate) struct Directory {
+pub(crate) struct ClientRegistry {
     pub gateway: Arc<Gateway>,
-    /// Room for what the node remembers of its clients.
-    pub items: Pool,
-    pub connections: Arc<Counts>,
+    /// Limits what the node remembers of its clients.
+    pub state_pool: Pool,
+    pub connection_counts: Arc<Counts>,
     /// The bytes left for messages that are read ahead.
-    pub read_ahead_room: Arc<Semaphore>,
-    listed: Mutex<HashMap<Role, HashMap<u64, Weak<Client>>>>,
+    pub read_ahead_permits: Arc<Semaphore>,
+    clients_by_role: Mutex<HashMap<Role, HashMap<u64, Weak<Client>>>>,
 }
 
-/// Why a connection is in the directory.
+/// Why a connection is in the registry.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Role {
     /// The client has sent a request that wants a reply.
@@ -401,35 +430,40 @@ pub(crate) enum Role {
     Producer(Arc<str>),
 }
 
-/// An entry of the directory, until it is dropped.
-pub(crate) struct DirectoryEntry {
-    directory: Arc<Directory>,
+/// An entry of the registry, until it is dropped.
+pub(crate) struct RegistryEntry {
+    registry: Arc<ClientRegistry>,
     role: Role,
-    client_number: u64,
+    connection_id: u64,
 }
 
-impl Drop for DirectoryEntry {
+impl Drop for RegistryEntry {
     fn drop(&mut self) {
-        let mut listed = self.directory.listed.lock();
-        if let Some(clients) = listed.get_mut(&self.role) {
-            clients.remove(&self.client_number);
+        let mut clients_by_role = self.registry.clients_by_role.lock();
+        if let Some(clients) = clients_by_role.get_mut(&self.role) {
+            clients.remove(&self.connection_id);
             if clients.is_empty() {
-                listed.remove(&self.role);
+                clients_by_role.remove(&self.role);
             }
         }
     }
 }
 
-impl Directory {
-    pub(crate) fn new(gateway: Arc<Gateway>) -> Directory {
+impl ClientRegistry {
+    /// Creates the empty registry of a node's Remoting connections. Messages that are read ahead for consumers may take up to an eighth of the node's memory budget.
+    pub(crate) fn new(gateway: Arc<Gateway>) -> ClientRegistry {
         let read_ahead_bytes =
             READ_AHEAD_BYTES_MAX.min(usize::try_from(gateway.budget().total() / 8).unwrap_or(0));
-        Directory {
+        ClientRegistry {
             gateway: gateway.clone(),
-            items: Pool::default(),
-            connections: Counts::new("remoting", move |_| Limits::of(&gateway.config()), None),
-            read_ahead_room: Arc::new(Semaphore::new(read_ahead_bytes)),
-            listed: Mutex::default(),
+            state_pool: Pool::default(),
+            connection_counts: Counts::new(
+                "remoting",
+                move |_| Limits::of(&gateway.config()),
+                None,
+            ),
+            read_ahead_permits: Arc::new(Semaphore::new(read_ahead_bytes)),
+            clients_by_role: Mutex::default(),
         }
     }
 
@@ -437,20 +471,24 @@ impl Directory {
         self.gateway.env().clock.monotonic()
     }
 
-    /// Lists a client under a role until the result is dropped. A client must not be listed twice in one role.
-    pub(crate) fn list(self: &Arc<Directory>, client: &Arc<Client>, role: Role) -> DirectoryEntry {
-        self.listed
+    /// Registers a client under a role until the result is dropped. A client must not be registered twice in one role.
+    pub(crate) fn register(
+        self: &Arc<ClientRegistry>,
+        client: &Arc<Client>,
+        role: Role,
+    ) -> RegistryEntry {
+        self.clients_by_role
             .lock()
             .entry(role.clone())
             .or_default()
-            .insert(client.number, Arc::downgrade(client));
-        DirectoryEntry { directory: self.clone(), role, client_number: client.number }
+            .insert(client.connection_id, Arc::downgrade(client));
+        RegistryEntry { registry: self.clone(), role, connection_id: client.connection_id }
     }
 
     /// The connected clients that are listed under a role.
-    pub(super) fn clients(&self, role: &Role) -> Vec<Arc<Client>> {
-        let listed = self.listed.lock();
-        let Some(clients) = listed.get(role) else { return Vec::new() };
+    pub(super) fn clients_with_role(&self, role: &Role) -> Vec<Arc<Client>> {
+        let clients_by_role = self.clients_by_role.lock();
+        let Some(clients) = clients_by_role.get(role) else { return Vec::new() };
         clients.values().filter_map(Weak::upgrade).collect()
     }
 }

@@ -1,4 +1,4 @@
-//! One connection: cuts frames, identifies their callers, and drives all its requests in one task.
+//! One connection: splits frames, authenticates their callers, and drives all its requests in one task.
 //!
 //! When the peer has gone, the requests that it has sent are still carried out. One-way requests rely on that.
 
@@ -22,37 +22,37 @@ use listeners::{Duplex, Input, Load, Outlet, Protocol, is_due};
 use tokio::sync::mpsc;
 
 use super::call::Call;
-use super::client::{Client, Directory, Endpoint, Notice};
+use super::client::{BrokerRequest, Client, ClientRegistry, Endpoint};
 use super::dispatch::RunningRequests;
+use super::error::{Result, client_misreads_errors};
 use super::frame::{self, Request};
 use super::handlers::{members, offsets};
 use super::limits::{
     CALL_TIME, FRAME_BYTES_MAX, SILENCE_MAX, STRANGER_FRAME_BYTES_MAX, STRANGER_TIME,
 };
-use super::refusal::{Result, misreads_refusals};
 use super::signature;
 use crate::agent::RocketAgent;
 
 /// About what a request takes beside its frame.
-const REQUEST_BYTES: usize = 1 << 10;
+const REQUEST_OVERHEAD_BYTES: usize = 1 << 10;
 
 /// The offsets that come with pulls are stored after this time.
-const COMMIT_PAUSE: Duration = Duration::from_secs(1);
+const OFFSET_FLUSH_DELAY: Duration = Duration::from_secs(1);
 
 /// A frame that waits to be decoded.
 struct ReceivedFrame {
     bytes: Bytes,
     /// The memory that the frame counts for.
-    load: Load,
+    memory: Load,
     /// The deadline of its request.
-    until: Duration,
+    deadline: Duration,
 }
 
 /// A decoded request whose signature has been checked.
 struct AuthenticatedRequest {
     request: Request,
-    load: Load,
-    until: Duration,
+    memory: Load,
+    deadline: Duration,
     caller: Result<Caller>,
 }
 
@@ -61,69 +61,71 @@ type CloseReason = &'static str;
 
 struct ClientConnection {
     client: Arc<Client>,
-    outlet: Outlet,
-    entrance: Entrance,
+    writer: Outlet,
+    info: Entrance,
     /// Counts the connection as unauthenticated until its first valid request.
-    stranger: Option<Stranger>,
+    unauthenticated_slot: Option<Stranger>,
     /// Counts the connection against the limit of its first user.
     user_slot: Option<Portion>,
     /// The first user, until the memory of the input is charged to that user.
-    payer: Option<Payer>,
-    logout: Logout,
+    quota_owner: Option<Payer>,
+    revocation: Logout,
     /// The agent of the last request.
     agent: Option<Arc<RocketAgent>>,
-    arrivals: VecDeque<ReceivedFrame>,
-    /// The check of a signature. A wrong one is answered after a pause, and holds up the requests behind it.
-    login: Option<BoxFuture<'static, AuthenticatedRequest>>,
-    work: RunningRequests,
-    notices: mpsc::UnboundedReceiver<Notice>,
-    stranger_timer: Option<Timer>,
+    received_frames: VecDeque<ReceivedFrame>,
+    /// The check of a signature. A wrong one is rejected after a pause, and holds up the requests behind it.
+    pending_authentication: Option<BoxFuture<'static, AuthenticatedRequest>>,
+    running_requests: RunningRequests,
+    broker_requests: mpsc::UnboundedReceiver<BrokerRequest>,
+    authentication_timer: Option<Timer>,
     renewal_timer: Option<Timer>,
-    commit_timer: Option<Timer>,
+    flush_timer: Option<Timer>,
 }
 
-/// Serves a connection until it ends. Then finishes its requests, stores its offsets and leaves its groups.
+/// Serves a connection of RocketMQ's Remoting protocol until it ends. Then finishes its requests, flushes its committed offsets and leaves its groups.
 pub(crate) async fn serve(
-    directory: Arc<Directory>,
-    endpoint: Arc<Endpoint>,
+    registry: Arc<ClientRegistry>,
+    listener_address: Arc<Endpoint>,
     stream: Stream,
     peer: SocketAddr,
-    entrance: Entrance,
-    stranger: Stranger,
+    connection_info: Entrance,
+    unauthenticated_slot: Stranger,
 ) {
     let mut duplex = Duplex::new(stream, Input::default());
+    // The broker sends no heartbeats, but closes a connection that stays silent.
     duplex.beat(&[], Duration::ZERO, SILENCE_MAX);
-    let outlet = duplex.outlet().clone();
-    let (client, notices) = Client::new(directory.clone(), endpoint, peer, outlet.clone());
+    let writer = duplex.outlet().clone();
+    let (client, broker_requests) =
+        Client::new(registry.clone(), listener_address, peer, writer.clone());
     let mut connection = ClientConnection {
         client: client.clone(),
-        outlet,
-        entrance,
-        stranger: Some(stranger),
+        writer,
+        info: connection_info,
+        unauthenticated_slot: Some(unauthenticated_slot),
         user_slot: None,
-        payer: None,
-        logout: Logout::default(),
+        quota_owner: None,
+        revocation: Logout::default(),
         agent: None,
-        arrivals: VecDeque::new(),
-        login: None,
-        work: RunningRequests::default(),
-        notices,
-        stranger_timer: None,
+        received_frames: VecDeque::new(),
+        pending_authentication: None,
+        running_requests: RunningRequests::default(),
+        broker_requests,
+        authentication_timer: None,
         renewal_timer: None,
-        commit_timer: None,
+        flush_timer: None,
     };
 
-    if let Some(reason) = duplex.run(directory.gateway.budget(), &mut connection).await {
+    if let Some(reason) = duplex.run(registry.gateway.budget(), &mut connection).await {
         tracing::debug!(%peer, reason, "RocketMQ connection closed");
     }
 
-    let finishing = Box::pin(async {
-        timeout(CALL_TIME, poll_fn(|context| connection.finish(context))).await;
+    let cleanup = Box::pin(async {
+        timeout(CALL_TIME, poll_fn(|context| connection.poll_drain(context))).await;
         // The next consumer of the queues needs their offsets.
-        offsets::store(&client, CALL_TIME).await;
-        members::leave_all(&client).await;
+        offsets::flush_commits(&client, CALL_TIME).await;
+        members::leave_all_groups(&client).await;
     });
-    duplex.finish(finishing).await;
+    duplex.finish(cleanup).await;
     drop(connection);
     duplex.close().await;
 }
@@ -135,26 +137,29 @@ impl Protocol for ClientConnection {
     const UNREAD_TIME_MAX: Duration = broker::limits::READER_STALL_MAX;
 
     fn check_login(&mut self, context: &mut Context<'_>) -> std::result::Result<(), CloseReason> {
-        if self.logout.poll(context).is_ready() {
+        if self.revocation.poll(context).is_ready() {
             Err("the authentication has ended")
         } else {
             Ok(())
         }
     }
 
+    /// Moves the next complete frame from the input to the queue of received frames. Returns whether there was one. An error closes the connection.
     fn take(&mut self, input: &mut Input) -> std::result::Result<bool, CloseReason> {
-        if let Some(payer) = self.payer.take() {
-            input.charge_to(payer);
+        // Once a user has authenticated, the input buffer counts against that user's memory quota.
+        if let Some(quota_owner) = self.quota_owner.take() {
+            input.charge_to(quota_owner);
         }
 
         let Some(len) = frame::frame_len(input.bytes()) else { return Ok(false) };
         // A client asks its next name server only when a connection fails.
-        if self.client.directory.gateway.is_isolated() {
+        if self.client.registry.gateway.is_isolated() {
             return Err("the node cannot reach a majority of the cluster");
         }
 
-        let is_known = self.stranger.is_none() || self.client.directory.gateway.guard().is_open();
-        let len_max = if is_known { FRAME_BYTES_MAX } else { STRANGER_FRAME_BYTES_MAX };
+        let is_trusted =
+            self.unauthenticated_slot.is_none() || self.client.registry.gateway.guard().is_open();
+        let len_max = if is_trusted { FRAME_BYTES_MAX } else { STRANGER_FRAME_BYTES_MAX };
         if len > len_max {
             broker::refusals::note(
                 Self::NAME,
@@ -164,10 +169,10 @@ impl Protocol for ClientConnection {
         }
 
         let Some(bytes) = input.take(len) else { return Ok(false) };
-        self.arrivals.push_back(ReceivedFrame {
+        self.received_frames.push_back(ReceivedFrame {
             bytes,
-            load: self.outlet.load(len + REQUEST_BYTES),
-            until: self.client.directory.now() + CALL_TIME,
+            memory: self.writer.load(len + REQUEST_OVERHEAD_BYTES),
+            deadline: self.client.registry.now() + CALL_TIME,
         });
         Ok(true)
     }
@@ -176,17 +181,23 @@ impl Protocol for ClientConnection {
         (0, frame::frame_len(input.bytes()).unwrap_or(0).min(FRAME_BYTES_MAX))
     }
 
+    /// Drives the connection's requests, writes the broker's own requests to the client, and runs the timers. An error closes the connection.
     fn work(&mut self, context: &mut Context<'_>) -> std::result::Result<(), CloseReason> {
-        self.advance(context)?;
+        self.drive_requests(context)?;
         self.check_login(context)?;
 
-        while self.outlet.has_room(context)
-            && let Poll::Ready(Some(notice)) = self.notices.poll_recv(context)
+        while self.writer.has_room(context)
+            && let Poll::Ready(Some(request)) = self.broker_requests.poll_recv(context)
         {
-            self.outlet.write(|out| out.put_payload(&notice.frame));
+            self.writer.write(|out| out.put_payload(&request.frame));
         }
 
-        if is_due(&mut self.stranger_timer, self.stranger.is_some(), STRANGER_TIME, context) {
+        if is_due(
+            &mut self.authentication_timer,
+            self.unauthenticated_slot.is_some(),
+            STRANGER_TIME,
+            context,
+        ) {
             return Err("it has sent no valid request");
         }
 
@@ -196,97 +207,107 @@ impl Protocol for ClientConnection {
 }
 
 impl ClientConnection {
-    /// Starts the requests that have arrived, and drives those that run.
-    fn advance(&mut self, context: &mut Context<'_>) -> std::result::Result<(), CloseReason> {
+    /// Starts the received requests while there is memory for them, and polls the running ones. Repeats if that has freed memory.
+    fn drive_requests(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> std::result::Result<(), CloseReason> {
         loop {
-            while self.work.has_room()
-                && let Some(identified) = self.next_request(context)?
+            while self.running_requests.has_capacity()
+                && let Some(request) = self.next_request(context)?
             {
-                self.start(identified)?;
+                self.start_request(request)?;
             }
 
-            let was_full = !self.work.has_room();
-            self.work.poll(context);
-            let has_regained_room = was_full && self.work.has_room();
-            if !has_regained_room {
+            let was_full = !self.running_requests.has_capacity();
+            self.running_requests.poll(context);
+            let has_regained_capacity = was_full && self.running_requests.has_capacity();
+            if !has_regained_capacity {
                 return Ok(());
             }
         }
     }
 
-    /// Starts a request, or refuses it if its signature was wrong.
-    fn start(&mut self, identified: AuthenticatedRequest) -> std::result::Result<(), CloseReason> {
-        let AuthenticatedRequest { request, load, until, caller } = identified;
+    /// Starts a request, or rejects it if its signature was wrong. Fails if the user has too many connections.
+    fn start_request(
+        &mut self,
+        authenticated: AuthenticatedRequest,
+    ) -> std::result::Result<(), CloseReason> {
+        let AuthenticatedRequest { request, memory, deadline, caller } = authenticated;
         let caller = match caller {
             Ok(caller) => caller,
-            Err(refusal) => {
-                self.client.answer(request.head, Err(refusal));
+            Err(error) => {
+                self.client.respond(request.head, Err(error));
                 return Ok(());
             }
         };
 
         // The connection and its memory count against the limits of its first user.
-        if self.stranger.is_some() && caller.is_user() {
-            let directory = &self.client.directory;
+        if self.unauthenticated_slot.is_some() && caller.is_user() {
+            let registry = &self.client.registry;
             let user_slot =
-                directory.connections.share_of(&caller).ok_or("its user has too many")?;
+                registry.connection_counts.share_of(&caller).ok_or("its user has too many")?;
             self.user_slot = Some(user_slot);
-            self.payer = Some(directory.gateway.budget().payer(&caller, Self::NAME));
+            self.quota_owner = Some(registry.gateway.budget().payer(&caller, Self::NAME));
         }
 
         let client = self.client.clone();
-        let agent = self.agent_of(caller);
-        self.work.start(Call { client, agent, request, until }, load);
+        let agent = self.agent_for_caller(caller);
+        self.running_requests.start(Call { client, agent, request, deadline }, memory);
         Ok(())
     }
 
-    /// Decodes the next frame and identifies its caller. `None` if no frame waits, or while its signature is being checked.
+    /// Decodes the next frame and authenticates it by its signature. `None` if no frame waits, or while a signature is being checked.
     fn next_request(
         &mut self,
         context: &mut Context<'_>,
     ) -> std::result::Result<Option<AuthenticatedRequest>, CloseReason> {
         loop {
-            if let Some(login) = &mut self.login {
-                let Poll::Ready(identified) = login.poll_unpin(context) else { return Ok(None) };
-                self.login = None;
-                return Ok(Some(identified));
+            if let Some(authentication) = &mut self.pending_authentication {
+                let Poll::Ready(authenticated) = authentication.poll_unpin(context) else {
+                    return Ok(None);
+                };
+                self.pending_authentication = None;
+                return Ok(Some(authenticated));
             }
 
-            let Some(ReceivedFrame { bytes, load, until }) = self.arrivals.pop_front() else {
-                self.arrivals.shrink_to(16);
+            let Some(ReceivedFrame { bytes, memory, deadline }) = self.received_frames.pop_front()
+            else {
+                self.received_frames.shrink_to(16);
                 return Ok(None);
             };
 
             let mut request = frame::decode(bytes).ok_or("a frame is malformed")?;
-            request.head.hides_refusals = misreads_refusals(&request);
-            // The broker's own requests need no answer, but Go's client sends some.
+            request.head.suppresses_errors = client_misreads_errors(&request);
+            // The broker's own requests need no response, but Go's client sends some.
             if request.head.is_response() {
                 continue;
             }
 
-            let guard = self.client.directory.gateway.guard();
-            let entrance = self.entrance;
-            if guard.is_open() {
-                let caller = Ok(guard.anonymous(entrance.address));
-                return Ok(Some(AuthenticatedRequest { request, load, until, caller }));
+            let auth = self.client.registry.gateway.guard();
+            let connection_info = self.info;
+            // No listener requires authentication.
+            if auth.is_open() {
+                let caller = Ok(auth.anonymous(connection_info.address));
+                return Ok(Some(AuthenticatedRequest { request, memory, deadline, caller }));
             }
 
-            let guard = guard.clone();
-            self.login = Some(Box::pin(async move {
-                let caller = signature::identify(&guard, entrance, &request).await;
-                AuthenticatedRequest { request, load, until, caller }
+            let auth = auth.clone();
+            self.pending_authentication = Some(Box::pin(async move {
+                let caller = signature::authenticate(&auth, connection_info, &request).await;
+                AuthenticatedRequest { request, memory, deadline, caller }
             }));
         }
     }
 
-    /// Marks the connection as logged in, and returns an agent for the caller. Reuses the last agent if it is still valid.
+    /// Marks the connection as authenticated, and returns the agent that runs operations with the caller's permissions. Reuses the last agent if it belongs to the same user and is still valid.
     ///
     /// The agent's client id is the client's address, because a send names no other.
-    fn agent_of(&mut self, caller: Caller) -> Arc<RocketAgent> {
-        let gateway = &self.client.directory.gateway;
+    fn agent_for_caller(&mut self, caller: Caller) -> Arc<RocketAgent> {
+        let gateway = &self.client.registry.gateway;
         let host = &self.client.host;
-        self.stranger = None;
-        self.logout.watch(gateway.guard(), &caller);
+        self.unauthenticated_slot = None;
+        self.revocation.watch(gateway.guard(), &caller);
 
         self.agent.take_if(|agent| {
             let is_other_user = agent.caller().principal() != caller.principal();
@@ -299,40 +320,47 @@ impl ClientConnection {
         agent.clone()
     }
 
-    /// Stores the client's offsets and renews its group memberships, each when its timer is due.
+    /// Flushes the client's committed offsets and renews its group memberships, each when its timer is due.
     fn run_timers(&mut self, context: &mut Context<'_>) {
         let state = self.client.state.lock();
-        let has_unstored = state.has_unstored;
-        let has_state =
-            !state.groups.is_empty() || !state.producers.is_empty() || !state.as_reader.is_empty();
+        let has_unflushed_offsets = state.has_unflushed_offsets;
+        let has_state = !state.groups.is_empty()
+            || !state.producers.is_empty()
+            || !state.reader_entries.is_empty();
         drop(state);
 
-        let can_commit = has_unstored && self.work.has_no_group_requests();
-        if is_due(&mut self.commit_timer, can_commit, COMMIT_PAUSE, context) {
+        let can_flush = has_unflushed_offsets && self.running_requests.has_no_group_requests();
+        if is_due(&mut self.flush_timer, can_flush, OFFSET_FLUSH_DELAY, context) {
             let client = self.client.clone();
-            self.commit_timer = None;
-            self.work.queue_group_request(async move {
-                drop(offsets::store(&client, COMMIT_PAUSE).await);
+            self.flush_timer = None;
+            self.running_requests.queue_group_request(async move {
+                // Offsets that fail with a transient error stay marked for the next flush.
+                drop(offsets::flush_commits(&client, OFFSET_FLUSH_DELAY).await);
             });
+            // Poll again, to start the queued request and to rearm the timer.
             context.waker().wake_by_ref();
         }
 
         if is_due(&mut self.renewal_timer, has_state, RENEWAL_PERIOD, context) {
             self.renewal_timer = None;
-            self.work.queue_group_request(members::renew(self.client.clone()));
+            self.running_requests
+                .queue_group_request(members::renew_memberships(self.client.clone()));
             context.waker().wake_by_ref();
         }
     }
 
     /// Drives the remaining requests after the peer has gone, and drops its pulls. Ready once all have ended.
-    fn finish(&mut self, context: &mut Context<'_>) -> Poll<()> {
+    fn poll_drain(&mut self, context: &mut Context<'_>) -> Poll<()> {
         // Nothing behind a malformed frame counts.
-        if self.advance(context).is_err() {
-            self.arrivals.clear();
+        if self.drive_requests(context).is_err() {
+            self.received_frames.clear();
         }
-        self.work.drop_pulls();
-        self.work.poll(context);
-        if self.arrivals.is_empty() && self.login.is_none() && self.work.is_idle() {
+        self.running_requests.drop_pulls();
+        self.running_requests.poll(context);
+        if self.received_frames.is_empty()
+            && self.pending_authentication.is_none()
+            && self.running_requests.is_idle()
+        {
             Poll::Ready(())
         } else {
             Poll::Pending

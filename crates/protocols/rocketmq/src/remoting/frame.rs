@@ -15,11 +15,11 @@ use super::limits::{FIELDS_MAX, HEADER_BYTES_MAX};
 /// The length before every frame.
 pub(crate) const PREFIX_LEN: usize = 4;
 
-/// The version that the broker reports, which is that of RocketMQ 5.0.0. Java's client refuses SQL filters with much older brokers.
+/// The version that the broker reports, which is that of RocketMQ 5.0.0. Java's client rejects SQL filters with much older brokers.
 const VERSION: i16 = 413;
 
-const RESPONSE: i32 = 1;
-const ONE_WAY: i32 = 2;
+const RESPONSE_FLAG: i32 = 1;
+const ONE_WAY_FLAG: i32 = 2;
 
 /// The names of languages, in the order of their numbers.
 const LANGUAGES: [&str; 13] = [
@@ -27,64 +27,71 @@ const LANGUAGES: [&str; 13] = [
     "OMS", "RUST",
 ];
 
-/// What the answer to a request needs of it.
+/// The parts of a request's header that its response needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Head {
+pub(crate) struct RequestHead {
+    /// The correlation id.
     opaque: i32,
     flag: i32,
     is_binary: bool,
-    /// The client would misread a refusal, so it gets none and times out.
-    pub hides_refusals: bool,
+    /// The client would misread an error response, so it gets none and times out.
+    pub suppresses_errors: bool,
 }
 
-impl Head {
+impl RequestHead {
     pub(crate) fn is_response(self) -> bool {
-        self.flag & RESPONSE != 0
+        self.flag & RESPONSE_FLAG != 0
     }
 
     pub(crate) fn is_one_way(self) -> bool {
-        self.flag & ONE_WAY != 0
+        self.flag & ONE_WAY_FLAG != 0
     }
 }
 
 /// A frame of a client.
 #[derive(Debug)]
 pub(crate) struct Request {
-    pub head: Head,
+    pub head: RequestHead,
     pub code: i32,
     pub language: &'static str,
     pub version: i32,
-    pub fields: Fields,
+    pub fields: HeaderFields,
     pub body: Bytes,
 }
 
 /// Names and values, one after the other in one text.
 #[derive(Debug, Default)]
-pub(crate) struct Fields {
+pub(crate) struct HeaderFields {
     text: String,
     /// Where each name begins, where its value begins, and where that ends.
     spans: Vec<[usize; 3]>,
 }
 
-impl Fields {
+impl HeaderFields {
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         let part = |range| self.text.get(range).unwrap_or_default();
         self.spans.iter().map(move |&[name, value, end]| (part(name..value), part(value..end)))
     }
 
+    /// Returns the value of the header field `name`.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
-        // A send looks up ten fields, whose names have one letter each.
+        // A send looks up ten fields, whose names have one letter each, so compare the lengths first and then byte by byte.
         let text = self.text.as_bytes();
         let name = name.as_bytes();
-        let is_it = |&&[start, value, _]: &&[usize; 3]| {
-            value - start == name.len() && text.iter().skip(start).zip(name).all(|(a, b)| a == b)
+        let has_name = |&&[start, value_start, _]: &&[usize; 3]| {
+            value_start - start == name.len()
+                && text.iter().skip(start).zip(name).all(|(a, b)| a == b)
         };
-        self.spans.iter().find(is_it).and_then(|&[_, value, end]| self.text.get(value..end))
+        self.spans
+            .iter()
+            .find(has_name)
+            .and_then(|&[_, value_start, end]| self.text.get(value_start..end))
     }
 
     /// Ends the field that was just appended to `text`, given where its name and its value begin. `None` if there are too many fields.
-    fn close(&mut self, name: usize, value: usize) -> Option<()> {
-        (self.spans.len() < FIELDS_MAX).then(|| self.spans.push([name, value, self.text.len()]))
+    fn finish_field(&mut self, name_start: usize, value_start: usize) -> Option<()> {
+        (self.spans.len() < FIELDS_MAX)
+            .then(|| self.spans.push([name_start, value_start, self.text.len()]))
     }
 }
 
@@ -94,47 +101,47 @@ pub(crate) fn frame_len(input: &[u8]) -> Option<usize> {
     Some(len.saturating_add(PREFIX_LEN))
 }
 
-/// Reads a whole frame. `None` if it is malformed.
+/// Decodes a whole frame of RocketMQ's Remoting protocol: its length, the header's encoding (JSON or binary) and length, the header, and the body. `None` if it is malformed.
 pub(crate) fn decode(mut frame: Bytes) -> Option<Request> {
     frame.try_get_u32().ok()?;
     let encoding = frame.try_get_u8().ok()?;
-    let len = usize::try_from(frame.try_get_uint(3).ok()?).ok()?;
-    let header = frame.get(..len).filter(|it| it.len() <= HEADER_BYTES_MAX)?;
+    let header_len = usize::try_from(frame.try_get_uint(3).ok()?).ok()?;
+    let header = frame.get(..header_len).filter(|header| header.len() <= HEADER_BYTES_MAX)?;
     let request = match encoding {
-        0 => json_header(header)?,
-        1 => binary_header(header)?,
+        0 => parse_json_header(header)?,
+        1 => parse_binary_header(header)?,
         _ => return None,
     };
-    Some(Request { body: frame.slice(len..), ..request })
+    Some(Request { body: frame.slice(header_len..), ..request })
 }
 
 /// Parses a header in RocketMQ's binary encoding into a request without a body. `None` if it is malformed.
-fn binary_header(mut header: &[u8]) -> Option<Request> {
-    /// Takes a string of bytes that follows its length, which has `len_len` bytes.
-    fn take<'a>(bytes: &mut &'a [u8], len_len: usize) -> Option<&'a [u8]> {
-        let len = bytes.try_get_uint(len_len).ok()?.try_into().ok()?;
+fn parse_binary_header(mut header: &[u8]) -> Option<Request> {
+    /// Takes a string of bytes that follows its length, which has `prefix_len` bytes.
+    fn take<'a>(bytes: &mut &'a [u8], prefix_len: usize) -> Option<&'a [u8]> {
+        let len = bytes.try_get_uint(prefix_len).ok()?.try_into().ok()?;
         bytes.split_off(..len)
     }
 
     let code = header.try_get_i16().ok()?.into();
     let language = usize::from(header.try_get_u8().ok()?);
     let version = header.try_get_i16().ok()?.into();
-    let head = Head {
+    let head = RequestHead {
         opaque: header.try_get_i32().ok()?,
         flag: header.try_get_i32().ok()?,
         is_binary: true,
-        hides_refusals: false,
+        suppresses_errors: false,
     };
 
     let _remark = take(&mut header, 4)?;
     let mut rest = take(&mut header, 4)?;
-    let mut fields = Fields::default();
+    let mut fields = HeaderFields::default();
     while !rest.is_empty() {
-        let name = fields.text.len();
+        let name_start = fields.text.len();
         fields.text.push_str(&String::from_utf8_lossy(take(&mut rest, 2)?));
-        let value = fields.text.len();
+        let value_start = fields.text.len();
         fields.text.push_str(&String::from_utf8_lossy(take(&mut rest, 4)?));
-        fields.close(name, value)?;
+        fields.finish_field(name_start, value_start)?;
     }
 
     let language = LANGUAGES.get(language).unwrap_or(&"OTHER");
@@ -153,43 +160,46 @@ struct JsonHeader<'a> {
     #[serde(default)]
     flag: i32,
     #[serde(rename = "extFields")]
-    fields: Option<Fields>,
+    fields: Option<HeaderFields>,
 }
 
-fn json_header(header: &[u8]) -> Option<Request> {
+/// Parses a header in RocketMQ's JSON encoding into a request without a body. `None` if it is malformed.
+fn parse_json_header(header: &[u8]) -> Option<Request> {
     let text =
         str::from_utf8(header).map_or_else(|_| String::from_utf8_lossy(header), Cow::Borrowed);
     let JsonHeader { code, language, version, opaque, flag, fields } =
         serde_json::from_str(&text).ok()?;
-    let language = LANGUAGES.iter().find(|it| **it == language).unwrap_or(&"OTHER");
-    let head = Head { opaque, flag, is_binary: false, hides_refusals: false };
+    let language = LANGUAGES.iter().find(|name| **name == language).unwrap_or(&"OTHER");
+    let head = RequestHead { opaque, flag, is_binary: false, suppresses_errors: false };
     let fields = fields.unwrap_or_default();
     Some(Request { head, code, language, version, fields, body: Bytes::new() })
 }
 
-impl<'de> Deserialize<'de> for Fields {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Fields, D::Error> {
-        deserializer.deserialize_map(Fields {
+impl<'de> Deserialize<'de> for HeaderFields {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<HeaderFields, D::Error> {
+        deserializer.deserialize_map(HeaderFields {
             text: String::with_capacity(384),
             spans: Vec::with_capacity(16),
         })
     }
 }
 
-impl<'de> Visitor<'de> for Fields {
-    type Value = Fields;
+impl<'de> Visitor<'de> for HeaderFields {
+    type Value = HeaderFields;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("fields")
     }
 
-    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Fields, A::Error> {
-        let mut name = 0;
+    /// Appends each name and value of a JSON object to one shared string, which avoids an allocation for each field.
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<HeaderFields, A::Error> {
+        let mut name_start = 0;
         while map.next_key_seed(TextAppender(&mut self.text))?.is_some() {
-            let value = self.text.len();
+            let value_start = self.text.len();
             map.next_value_seed(TextAppender(&mut self.text))?;
-            self.close(name, value).ok_or_else(|| A::Error::custom("too many fields"))?;
-            name = self.text.len();
+            self.finish_field(name_start, value_start)
+                .ok_or_else(|| A::Error::custom("too many fields"))?;
+            name_start = self.text.len();
         }
         Ok(self)
     }
@@ -226,8 +236,8 @@ impl Visitor<'_> for TextAppender<'_> {
         write!(self.0, "{number}").map_err(E::custom)
     }
 
-    fn visit_bool<E: Error>(self, truth: bool) -> Result<(), E> {
-        write!(self.0, "{truth}").map_err(E::custom)
+    fn visit_bool<E: Error>(self, value: bool) -> Result<(), E> {
+        write!(self.0, "{value}").map_err(E::custom)
     }
 
     fn visit_unit<E: Error>(self) -> Result<(), E> {
@@ -235,7 +245,7 @@ impl Visitor<'_> for TextAppender<'_> {
     }
 }
 
-/// A frame of the broker: an answer, or a request of its own.
+/// A frame of the broker: a response, or a request of its own.
 #[derive(Debug, Default)]
 pub(crate) struct Frame {
     pub code: i16,
@@ -255,28 +265,34 @@ impl Frame {
     }
 
     /// A success with a body.
-    pub(crate) fn of(body: impl fmt::Display) -> Frame {
+    pub(crate) fn with_body(body: impl fmt::Display) -> Frame {
         Frame { body: body.to_string().into_bytes(), ..Frame::default() }
     }
 
-    /// Writes the frame as the answer to a request, in the request's encoding.
-    pub(crate) fn answer(&self, to: Head, out: &mut Vec<u8>) {
-        self.write(Head { flag: RESPONSE, ..to }, out);
+    /// Writes the frame as the response to a request, in the request's encoding.
+    pub(crate) fn answer(&self, to: RequestHead, out: &mut Vec<u8>) {
+        self.write(RequestHead { flag: RESPONSE_FLAG, ..to }, out);
     }
 
-    /// The bytes of a request that needs no answer.
+    /// Encodes the frame as a one-way request from the broker to a client.
     pub(crate) fn notice(&self) -> Bytes {
         let mut out = Vec::new();
         self.write(
-            Head { opaque: 0, flag: ONE_WAY, is_binary: false, hides_refusals: false },
+            RequestHead {
+                opaque: 0,
+                flag: ONE_WAY_FLAG,
+                is_binary: false,
+                suppresses_errors: false,
+            },
             &mut out,
         );
         out.into()
     }
 
     /// Appends the frame to `out`: the two lengths, the header in the encoding of `head`, and the body.
-    fn write(&self, head: Head, out: &mut Vec<u8>) {
+    fn write(&self, head: RequestHead, out: &mut Vec<u8>) {
         let start = out.len();
+        // A placeholder for the two lengths, which are known only at the end.
         out.put_u64(0);
         if head.is_binary {
             self.write_binary(head, out);
@@ -285,6 +301,7 @@ impl Frame {
             drop(self.write_json(head, out));
         }
 
+        // The top byte of the header's length holds its encoding.
         let header_len =
             len32(out.len() - start - 2 * PREFIX_LEN) | u32::from(head.is_binary) << 24;
         out.extend_from_slice(&self.body);
@@ -296,8 +313,9 @@ impl Frame {
     }
 
     /// Appends the header in RocketMQ's binary encoding. Each field takes 6 bytes for the lengths of its name (2) and its value (4).
-    fn write_binary(&self, head: Head, out: &mut Vec<u8>) {
+    fn write_binary(&self, head: RequestHead, out: &mut Vec<u8>) {
         out.put_i16(self.code);
+        // The language: Java.
         out.put_u8(0);
         out.put_i16(VERSION);
         out.put_i32(head.opaque);
@@ -319,7 +337,7 @@ impl Frame {
     /// Appends the header as JSON. The names of the fields are written without escaping.
     fn write_json(
         &self,
-        Head { opaque, flag, .. }: Head,
+        RequestHead { opaque, flag, .. }: RequestHead,
         out: &mut Vec<u8>,
     ) -> std::io::Result<()> {
         write!(

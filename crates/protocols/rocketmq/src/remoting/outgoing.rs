@@ -14,79 +14,83 @@ use records::Codec;
 
 use super::call::Call;
 use super::frame::Frame;
-use super::incoming::{Field, IncomingSend, Kind, is_system, property};
-use super::kept;
-use super::wire::{self, Delivery, Position, Properties};
-use crate::driver::trace::Event;
-use crate::handles::HiddenHandle;
+use super::incoming::{IncomingSend, SendField, SendKind, find_property, is_system_property};
+use super::system_headers;
+use super::wire::{self, Delivery, MessagePosition, Properties};
+use crate::driver::trace::TraceEvent;
+use crate::handles::PendingMessageHandle;
 use crate::limits::BODY_BYTES_MAX;
-use crate::message::encoding::is_reserved;
-use crate::names::{BROKER, spelled};
-use crate::pulling::retries::{RETRY_PREFIX, Retry};
+use crate::message::encoding::is_reserved_header;
+use crate::names::{BROKER_NAME, to_client_name};
+use crate::pulling::retries::{RETRY_PREFIX, RetryInfo};
 
 /// The request that asks a producer about a transaction.
 const CHECK_TRANSACTION: i16 = 39;
 
-/// Where messages come from.
+/// Encodes the records of one topic as messages for classic clients.
 #[derive(Clone, Copy)]
-pub(crate) struct Source<'a> {
+pub(crate) struct MessageEncoder<'a> {
     /// Walser's name of the topic.
     pub topic: &'a str,
     /// The client's name of it.
-    pub asked: &'a str,
+    pub client_topic: &'a str,
     pub host: SocketAddrV4,
     /// The topic is a dead-letter topic. A dead letter that a client has sent to another topic is a new message there.
     pub is_dead_letter_topic: bool,
 }
 
-impl Source<'_> {
-    /// Encodes messages until they fill `bytes_max`. Returns the bytes, and the first message that is left.
+impl MessageEncoder<'_> {
+    /// Encodes messages for a response until they fill `bytes_max`. Returns the bytes, and the first message that did not fit.
     pub(crate) fn encode(
         self,
         messages: &[Stored],
         bytes_max: usize,
     ) -> (Vec<u8>, Option<&Stored>) {
         let mut out = Vec::with_capacity(
-            messages.iter().map(|it| it.record.len() + self.asked.len() + 128).sum(),
+            messages
+                .iter()
+                .map(|message| message.record.len() + self.client_topic.len() + 128)
+                .sum(),
         );
         for stored in messages {
             if out.len() >= bytes_max {
                 return (out, Some(stored));
             }
-            self.write(stored, None, &mut out);
+            self.write_message(stored, None, &mut out);
         }
         (out, None)
     }
 
-    /// Encodes one record as a message, and appends it to `out`. `transaction` is the transaction id if the record is a half message.
-    fn write(self, stored: &Stored, transaction: Option<&str>, out: &mut Vec<u8>) {
-        let is_half = transaction.is_some();
+    /// Encodes one Kafka record as a RocketMQ message, and appends it to `out`. Known headers become system properties, and the others user properties. `transaction_id` is set if the record is the half (uncommitted) message of a transaction check.
+    fn write_message(self, stored: &Stored, transaction_id: Option<&str>, out: &mut Vec<u8>) {
+        let is_half = transaction_id.is_some();
         let entry = stored.entry();
         let is_retry = self.topic.starts_with(RETRY_PREFIX);
         let record = entry.record();
-        let position = Position { is_retry, partition: stored.partition, offset: stored.offset };
+        let position =
+            MessagePosition { is_retry, partition: stored.partition, offset: stored.offset };
         let mut message = Delivery {
-            topic: self.asked,
+            topic: self.client_topic,
             position,
             flag: 0,
             system_flag: 0,
             born: (stored.timestamp, SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0)),
             stored: (stored.timestamp, self.host),
-            failures: 0,
+            reconsume_times: 0,
             body: record.value.unwrap_or_default(),
             properties: Properties::default(),
         };
 
         let mut id = None;
         let mut keys = String::new();
-        let mut due = None;
+        let mut deliver_at = None;
         let mut decompressed = None;
 
         // The partition and the offset of its first delivery, and what a client has said about that.
-        let mut first_partition = None;
-        let mut first_offset = None;
-        let mut origin = None;
-        let mut timer = None;
+        let mut origin_partition = None;
+        let mut origin_offset = None;
+        let mut origin_id = None;
+        let mut producer_timer = None;
 
         // The broker's properties come first, because those beyond the limit are left out.
         let properties = &mut message.properties;
@@ -113,35 +117,35 @@ impl Source<'_> {
                 }
                 TRANSACTION_HEADER => is_transactional = true,
                 PRODUCER_GROUP_HEADER => properties.add("PGROUP", &value),
-                DELIVER_AT => due = Some(value),
+                DELIVER_AT => deliver_at = Some(value),
                 RETRY_HEADER if is_retry => {
-                    if let Some(retry) = Retry::parse(&value) {
-                        first_partition = Some(retry.place.1);
-                        first_offset = Some(retry.offset);
-                        message.failures = retry.failures;
-                        properties.add("RETRY_TOPIC", &retry.asked);
+                    if let Some(retry) = RetryInfo::parse(&value) {
+                        origin_partition = Some(retry.origin.1);
+                        origin_offset = Some(retry.offset);
+                        message.reconsume_times = retry.failures;
+                        properties.add("RETRY_TOPIC", &retry.client_topic);
                     }
                 }
-                name if is_reserved(name) => match kept::property_of(name) {
-                    Some("ORIGIN_MESSAGE_ID") => origin = Some(value),
-                    Some("TIMER_DELIVER_MS") => timer = Some(value),
+                name if is_reserved_header(name) => match system_headers::property_of(name) {
+                    Some("ORIGIN_MESSAGE_ID") => origin_id = Some(value),
+                    Some("TIMER_DELIVER_MS") => producer_timer = Some(value),
                     Some(name) => properties.add(name, &value),
                     None => {}
                 },
-                name if is_system(name) => {}
+                name if is_system_property(name) => {}
                 _ => {
                     match &*name {
                         "__dlq.errors.topic" if !is_retry => {
-                            properties.add("RETRY_TOPIC", &spelled(&value));
+                            properties.add("RETRY_TOPIC", &to_client_name(&value));
                         }
                         "__dlq.errors.delivery.count" if self.is_dead_letter_topic && !is_retry => {
-                            message.failures = value.parse().unwrap_or(0);
+                            message.reconsume_times = value.parse().unwrap_or(0);
                         }
                         "__dlq.errors.partition" if self.is_dead_letter_topic && !is_retry => {
-                            first_partition = value.parse().ok();
+                            origin_partition = value.parse().ok();
                         }
                         "__dlq.errors.offset" if self.is_dead_letter_topic && !is_retry => {
-                            first_offset = value.parse().ok();
+                            origin_offset = value.parse().ok();
                         }
                         _ => {}
                     }
@@ -150,6 +154,7 @@ impl Source<'_> {
             }
         }
 
+        // The key of a RocketMQ message is its sharding key. That of another protocol's record, which has no id, becomes a search key.
         match (&id, record.key.map(lossy)) {
             (Some(_), Some(key)) => properties.add("__SHARDINGKEY", &key),
             (None, Some(key)) => keys.extend([if keys.is_empty() { "" } else { " " }, &key]),
@@ -162,31 +167,39 @@ impl Source<'_> {
         properties.add("UNIQ_KEY", &id);
 
         // A responder finds the topic for its reply by the cluster.
-        properties.add("CLUSTER", BROKER);
+        properties.add("CLUSTER", BROKER_NAME);
         if let Some(Ok(decompressed)) = &decompressed {
             message.body = decompressed;
         }
 
-        let due = if is_transactional || is_retry { timer } else { timer.or(due) };
-        let origin = origin.or_else(|| {
-            let partition = first_partition?;
-            let offset = first_offset.filter(|it| *it >= 0)?;
-            Some(Position { is_retry: false, partition, offset }.id(self.host).into())
+        let deliver_at = if is_transactional || is_retry {
+            producer_timer
+        } else {
+            producer_timer.or(deliver_at)
+        };
+        let origin_id = origin_id.or_else(|| {
+            let partition = origin_partition?;
+            let offset = origin_offset.filter(|offset| *offset >= 0)?;
+            Some(
+                MessagePosition { is_retry: false, partition, offset }
+                    .to_message_id(self.host)
+                    .into(),
+            )
         });
         if is_transactional && !is_half {
             message.system_flag = wire::COMMITTED;
         }
 
-        let marks = [
-            ("ORIGIN_MESSAGE_ID", origin.as_deref()),
-            ("TIMER_DELIVER_MS", due.as_deref()),
+        let system_properties = [
+            ("ORIGIN_MESSAGE_ID", origin_id.as_deref()),
+            ("TIMER_DELIVER_MS", deliver_at.as_deref()),
             ("TRAN_MSG", (is_half || is_transactional).then_some("true")),
             // Go's client takes the id from here.
-            ("__transactionId__", transaction.or(is_transactional.then_some(&*id))),
-            ("KEYS", Some(&*keys).filter(|it| !it.is_empty())),
+            ("__transactionId__", transaction_id.or(is_transactional.then_some(&*id))),
+            ("KEYS", Some(&*keys).filter(|keys| !keys.is_empty())),
         ];
 
-        marks
+        system_properties
             .into_iter()
             .filter_map(|(name, value)| Some((name, value?)))
             .for_each(|(name, value)| properties.add(name, value));
@@ -207,67 +220,94 @@ fn lossy(bytes: &[u8]) -> Cow<'_, str> {
     str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed)
 }
 
-/// The id of a transaction. Clients repeat it when they end one, and not all of them name the topic.
+/// Builds the id of a transaction. It includes the topic, because clients repeat the id when they end a transaction, and not all of them name the topic.
 pub(crate) fn transaction_id(topic: &str, partition: i32, offset: i64, message_id: &str) -> String {
-    format!("{}:{}", spelled(topic), HiddenHandle { partition, offset, due: 0, message_id })
+    format!(
+        "{}:{}",
+        to_client_name(topic),
+        PendingMessageHandle { partition, offset, deliver_at_ms: 0, message_id }
+    )
 }
 
-/// The request that asks a producer about a half message.
-pub(crate) fn check_of(half: &Stored, topic: &str, host: SocketAddrV4) -> Frame {
-    let entry = half.entry();
+/// Builds the request that asks a producer whether to commit `half_message`, the message of an open transaction.
+pub(crate) fn transaction_check_request(
+    half_message: &Stored,
+    topic: &str,
+    host: SocketAddrV4,
+) -> Frame {
+    let entry = half_message.entry();
     let mut body = Vec::new();
-    let asked = spelled(topic);
+    let client_topic = to_client_name(topic);
     let id = text(&entry.record(), ID_HEADER).unwrap_or_default();
-    let position = Position { is_retry: false, partition: half.partition, offset: half.offset };
-    let transaction = transaction_id(topic, half.partition, half.offset, id);
-    Source { topic, asked: &asked, host, is_dead_letter_topic: false }.write(
-        half,
-        Some(&transaction),
-        &mut body,
-    );
+    let position = MessagePosition {
+        is_retry: false,
+        partition: half_message.partition,
+        offset: half_message.offset,
+    };
+    let transaction = transaction_id(topic, half_message.partition, half_message.offset, id);
+    MessageEncoder { topic, client_topic: &client_topic, host, is_dead_letter_topic: false }
+        .write_message(half_message, Some(&transaction), &mut body);
     Frame { body, ..Frame::new(CHECK_TRANSACTION) }
-        .with("topic", &asked)
-        .with("commitLogOffset", position.number())
-        .with("tranStateTableOffset", half.offset)
+        .with("topic", &client_topic)
+        .with("commitLogOffset", position.to_commit_log_offset())
+        .with("tranStateTableOffset", half_message.offset)
         .with("msgId", id)
-        .with("offsetMsgId", position.id(host))
+        .with("offsetMsgId", position.to_message_id(host))
         .with("transactionId", transaction)
 }
 
-/// The answer to a send whose first message is at this partition and offset.
-pub(crate) fn sent(call: &Call, message: &IncomingSend, partition: i32, first: i64) -> Frame {
+/// Builds the response to a send whose first message was stored at this partition and offset. For a single message with an id, it also records a trace event, and adds a recall handle if the message is delayed.
+pub(crate) fn send_response(
+    call: &Call,
+    message: &IncomingSend,
+    partition: i32,
+    first_offset: i64,
+) -> Frame {
     let id_at = |offset| {
-        Position { is_retry: message.topic.is_retry, partition, offset }
-            .id(call.client.endpoint.host)
+        MessagePosition { is_retry: message.topic.is_retry, partition, offset }
+            .to_message_id(call.client.listener_address.host)
     };
-    let mut ids = id_at(first);
-    (first + 1..).take(message.count - 1).for_each(|offset| ids.extend([",", &id_at(offset)]));
+    let mut ids = id_at(first_offset);
+    (first_offset + 1..)
+        .take(message.count - 1)
+        .for_each(|offset| ids.extend([",", &id_at(offset)]));
 
     let mut frame = Frame { fields: vec![("msgId", ids)], ..Frame::default() }
         .with("queueId", partition)
-        .with("queueOffset", first);
+        .with("queueOffset", first_offset);
     if message.count != 1 {
         return frame;
     }
-    let Some(id) = property(Field::PROPERTIES.text(call), "UNIQ_KEY") else {
+    let Some(id) = find_property(SendField::PROPERTIES.value(call), "UNIQ_KEY") else {
         return frame;
     };
 
-    if let Kind::Delayed(due) = message.kind {
+    if let SendKind::Delayed(deliver_at_ms) = message.kind {
         frame = frame.with(
             "recallHandle",
             recall_handle(
-                Field::TOPIC.text(call),
-                &HiddenHandle { partition, offset: first, due, message_id: id },
+                SendField::TOPIC.value(call),
+                &PendingMessageHandle {
+                    partition,
+                    offset: first_offset,
+                    deliver_at_ms,
+                    message_id: id,
+                },
             ),
         );
     }
 
-    call.agent.record(&Event::new("stored", id, &message.topic.name, partition, first));
+    call.agent.record_trace(&TraceEvent::new(
+        "stored",
+        id,
+        &message.topic.name,
+        partition,
+        first_offset,
+    ));
     frame
 }
 
 /// Encodes a recall handle. The client parses it, so it has Apache RocketMQ's form, with Walser's handle in place of the message id.
-fn recall_handle(topic: &str, hidden: &HiddenHandle<'_>) -> String {
-    BASE64_URL_SAFE.encode(format!("v1 {topic} {BROKER} {} {hidden}", hidden.due))
+fn recall_handle(topic: &str, handle: &PendingMessageHandle<'_>) -> String {
+    BASE64_URL_SAFE.encode(format!("v1 {topic} {BROKER_NAME} {} {handle}", handle.deliver_at_ms))
 }

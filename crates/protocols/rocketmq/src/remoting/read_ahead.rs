@@ -17,16 +17,16 @@ use super::limits::READ_AHEAD_TIME;
 
 /// What the messages were read from, and what they match.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Origin {
+pub(crate) struct ReadKey {
     topic: TopicId,
     /// A hash, because a filter can be long.
-    filter: u64,
+    filter_hash: u64,
 }
 
-impl Origin {
-    pub(crate) fn new(topic: TopicId, filter: &Expression) -> Origin {
+impl ReadKey {
+    pub(crate) fn new(topic: TopicId, filter: &Expression) -> ReadKey {
         let hasher = BuildHasherDefault::<DefaultHasher>::new();
-        Origin { topic, filter: hasher.hash_one((filter.kind, &filter.expression)) }
+        ReadKey { topic, filter_hash: hasher.hash_one((filter.kind, &filter.expression)) }
     }
 }
 
@@ -39,17 +39,17 @@ pub(crate) struct PullLimit {
 
 /// The messages that follow the last pull of a queue. There may be none.
 pub(crate) struct ReadAhead {
-    origin: Origin,
+    key: ReadKey,
     /// All that matches from the end of that pull up to `next`.
     pub pulled: PullResult,
     read_at: Duration,
     /// The memory of the messages. `None` while they still share the buffers of their read.
-    room: Option<OwnedSemaphorePermit>,
+    memory_permit: Option<OwnedSemaphorePermit>,
 }
 
 impl ReadAhead {
-    pub(crate) fn new(origin: Origin, pulled: PullResult, read_at: Duration) -> ReadAhead {
-        ReadAhead { origin, pulled, read_at, room: None }
+    pub(crate) fn new(key: ReadKey, pulled: PullResult, read_at: Duration) -> ReadAhead {
+        ReadAhead { key, pulled, read_at, memory_permit: None }
     }
 
     pub(crate) fn is_fresh(&self, now: Duration) -> bool {
@@ -57,60 +57,60 @@ impl ReadAhead {
     }
 
     /// Whether these are the messages that a pull at `offset` would read now.
-    pub(crate) fn serves(&self, origin: Origin, offset: i64, now: Duration) -> bool {
-        self.is_fresh(now) && self.origin == origin && self.first() == offset
+    pub(crate) fn can_serve(&self, key: ReadKey, offset: i64, now: Duration) -> bool {
+        self.is_fresh(now) && self.key == key && self.first_offset() == offset
     }
 
-    fn first(&self) -> i64 {
-        self.pulled.messages.first().map_or(self.pulled.next, |it| it.offset)
+    fn first_offset(&self) -> i64 {
+        self.pulled.messages.first().map_or(self.pulled.next, |message| message.offset)
     }
 
     /// Whether further messages would not fit in a pull.
     pub(crate) fn fills(&self, limit: PullLimit) -> bool {
-        let fitting = self.fitting(limit);
+        let fitting = self.fitting_count(limit);
         fitting == limit.count || fitting < self.pulled.messages.len()
     }
 
     /// How many of the first messages fit in a pull. The first one fits whatever its size.
-    fn fitting(&self, limit: PullLimit) -> usize {
+    fn fitting_count(&self, limit: PullLimit) -> usize {
         let PullLimit { count, bytes } = limit;
-        let mut taken = 0;
+        let mut total_bytes = 0;
         let messages = self.pulled.messages.iter().take(count).enumerate();
         let fits = |(index, stored): &(usize, &Stored)| {
-            taken += stored.record.len();
-            *index == 0 || taken <= bytes
+            total_bytes += stored.record.len();
+            *index == 0 || total_bytes <= bytes
         };
         messages.take_while(fits).count()
     }
 
     /// Adds what was read from `next` on.
-    pub(crate) fn add(&mut self, mut more: PullResult, now: Duration) {
+    pub(crate) fn append(&mut self, mut more: PullResult, now: Duration) {
         more.messages.splice(..0, self.pulled.messages.drain(..));
         self.pulled = more;
         self.read_at = now;
-        self.room = None;
+        self.memory_permit = None;
     }
 
-    /// Takes the answer to a pull.
+    /// Takes the messages for one pull.
     pub(crate) fn take(&mut self, limit: PullLimit) -> PullResult {
-        let fitting = self.fitting(limit);
+        let fitting = self.fitting_count(limit);
         let messages = self.pulled.messages.drain(..fitting).collect();
-        PullResult { messages, next: self.first(), ..self.pulled }
+        PullResult { messages, next: self.first_offset(), ..self.pulled }
     }
 
-    /// Prepares the read-ahead to be retained until the next pull, and reserves its memory from `room`. `None` if there is not enough.
+    /// Prepares the read-ahead messages to be retained until the next pull, and reserves their memory from `memory_pool`, which has a permit for each byte. `None` if there is not enough.
     ///
     /// The messages are copied to a buffer of their own, because a few of them could keep a large batch alive.
-    pub(crate) fn into_retained(mut self, room: &Arc<Semaphore>) -> Option<ReadAhead> {
+    pub(crate) fn into_retained(mut self, memory_pool: &Arc<Semaphore>) -> Option<ReadAhead> {
         let messages = &mut self.pulled.messages;
         if messages.is_empty() {
             *messages = Vec::new();
-            self.room = None;
-        } else if self.room.is_none() {
+            self.memory_permit = None;
+        } else if self.memory_permit.is_none() {
             messages.shrink_to_fit();
-            let bytes = messages.iter().map(|it| it.record.len()).sum();
-            let weight = len32(bytes + size_of_val(messages.as_slice()));
-            self.room = Some(room.clone().try_acquire_many_owned(weight).ok()?);
+            let bytes = messages.iter().map(|message| message.record.len()).sum();
+            let permits = len32(bytes + size_of_val(messages.as_slice()));
+            self.memory_permit = Some(memory_pool.clone().try_acquire_many_owned(permits).ok()?);
             let mut buffer = BytesMut::with_capacity(bytes);
             for stored in messages {
                 buffer.extend_from_slice(&stored.record);

@@ -9,47 +9,53 @@ use env::net::Listener;
 use gateway::Gateway;
 use listeners::{Service, Serving, Tls};
 
-use super::client::{Directory, Endpoint};
+use super::client::{ClientRegistry, Endpoint};
 use super::connection;
 use super::limits::HANDSHAKE_TIME;
 use crate::driver::serving::Driver;
 
 /// The front end for RocketMQ's classic clients.
 pub struct RemotingServer {
-    directory: Arc<Directory>,
+    registry: Arc<ClientRegistry>,
     service: Service,
 }
 
 impl RemotingServer {
-    /// Starts a front end that does not listen yet.
+    /// Creates the server for RocketMQ's Remoting protocol, and registers it for transaction checks and group notifications. It does not listen yet.
     #[must_use]
     pub fn new(gateway: Arc<Gateway>) -> RemotingServer {
-        let directory = Arc::new(Directory::new(gateway));
-        let gateway = &directory.gateway;
+        let registry = Arc::new(ClientRegistry::new(gateway));
+        let gateway = &registry.gateway;
         let driver = gateway.part::<Driver>();
-        driver.checkers.lock().push(Arc::<Directory>::downgrade(&directory));
-        let _ = driver.notification_sink.set(Arc::<Directory>::downgrade(&directory));
-        let service = Service::new(directory.connections.clone(), gateway.connections())
+        driver.transaction_checkers.lock().push(Arc::<ClientRegistry>::downgrade(&registry));
+        let _ = driver.notification_sink.set(Arc::<ClientRegistry>::downgrade(&registry));
+        let service = Service::new(registry.connection_counts.clone(), gateway.connections())
             .supervised_by(gateway.env().supervisor.clone());
-        RemotingServer { directory, service }
+        RemotingServer { registry, service }
     }
 
-    /// Serves the connections of a listener until the server stops.
+    /// Accepts the connections of a listener until the server stops. Drops a connection if its address has too many unauthenticated ones, or if its TLS handshake fails.
     pub fn listen(&self, listener: Listener, tls: Tls) {
-        let Ok(bound) = listener.local_address() else { return };
-        let directory = self.directory.clone();
-        let endpoint = Arc::new(endpoint_of(&self.directory.gateway.config(), bound));
+        let Ok(bound_address) = listener.local_address() else { return };
+        let registry = self.registry.clone();
+        let endpoint =
+            Arc::new(advertised_endpoint(&self.registry.gateway.config(), bound_address));
         self.service.listen(listener, move |stream, peer| {
-            let directory = directory.clone();
+            let registry = registry.clone();
             let endpoint = endpoint.clone();
             async move {
-                let guard = directory.gateway.guard();
-                let mut entrance = Entrance::new(FrontEnd::RocketMq, peer.ip());
-                let stranger = guard.count_stranger(peer.ip())?;
-                let secured =
-                    listeners::secure(guard, stream, &mut entrance, (tls, &[]), HANDSHAKE_TIME)
-                        .await;
-                let stream = match secured {
+                let auth = registry.gateway.guard();
+                let mut connection_info = Entrance::new(FrontEnd::RocketMq, peer.ip());
+                let unauthenticated_slot = auth.count_stranger(peer.ip())?;
+                let handshake = listeners::secure(
+                    auth,
+                    stream,
+                    &mut connection_info,
+                    (tls, &[]),
+                    HANDSHAKE_TIME,
+                )
+                .await;
+                let stream = match handshake {
                     Ok(stream) => stream,
                     Err(error) => {
                         tracing::debug!(%peer, %error, "RocketMQ handshake failed");
@@ -57,8 +63,14 @@ impl RemotingServer {
                     }
                 };
 
-                let connection =
-                    connection::serve(directory, endpoint, stream, peer, entrance, stranger);
+                let connection = connection::serve(
+                    registry,
+                    endpoint,
+                    stream,
+                    peer,
+                    connection_info,
+                    unauthenticated_slot,
+                );
                 let serving: Serving = (Box::pin(connection), None);
                 Some(serving)
             }
@@ -74,7 +86,7 @@ impl RemotingServer {
 /// The addresses that clients are told for a listener that is bound to `bound`.
 ///
 /// Without a setting, routes name the bound address. A listener on all interfaces gets the host that Kafka clients are told.
-fn endpoint_of(config: &BrokerConfig, bound: SocketAddr) -> Endpoint {
+fn advertised_endpoint(config: &BrokerConfig, bound: SocketAddr) -> Endpoint {
     let advertised = config.rocketmq.remoting_address.clone().unwrap_or_else(|| {
         let listeners = || config.advertised_listeners.iter();
         let for_clients = listeners().find(|listener| listener.name != config.node_listener);
@@ -85,6 +97,7 @@ fn endpoint_of(config: &BrokerConfig, bound: SocketAddr) -> Endpoint {
             _ => bound.to_string(),
         }
     });
+    // Message ids can hold only an IPv4 address.
     let host = advertised.parse().unwrap_or(match bound.ip() {
         IpAddr::V4(ip) => SocketAddrV4::new(ip, bound.port()),
         IpAddr::V6(_) => SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, bound.port()),

@@ -6,42 +6,48 @@
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use broker::security::{Caller, Entrance, Guard, TurnedAway};
 
+use super::error::{Code, Result};
 use super::frame::Request;
-use super::refusal::{Code, Result};
 
 const SIGNATURE: &str = "Signature";
 
-/// Java's client adds this field after it has signed, up to this version, which is 4.9.3.
-const UNSIGNED: (&str, i32) = ("_UNIQUE_KEY_QUERY", 399);
+/// Java's client adds this field after it has signed, up to `UNSIGNED_FIELD_LAST_VERSION`.
+const UNSIGNED_FIELD: &str = "_UNIQUE_KEY_QUERY";
+/// RocketMQ 4.9.3.
+const UNSIGNED_FIELD_LAST_VERSION: i32 = 399;
 
 /// Authenticates a request by its signature, which covers its field values, sorted by name, and its body.
-pub(crate) async fn identify(
-    guard: &Guard,
-    entrance: Entrance,
+pub(crate) async fn authenticate(
+    auth: &Guard,
+    connection_info: Entrance,
     request: &Request,
 ) -> Result<Caller> {
     let (Some(user), Some(signature)) =
         (request.fields.get("AccessKey"), request.fields.get(SIGNATURE))
     else {
-        return Err(Code::Forbidden.because("this broker needs an access key and a secret key"));
+        return Err(
+            Code::Forbidden.with_message("this broker needs an access key and a secret key")
+        );
     };
 
+    // Go's client and older Java clients each leave one field out of the signature.
     let is_signed = |name: &str| {
         name != SIGNATURE
             && (name != "SecurityToken" || request.language != "GO")
-            && (name != UNSIGNED.0 || request.version > UNSIGNED.1)
+            && (name != UNSIGNED_FIELD || request.version > UNSIGNED_FIELD_LAST_VERSION)
     };
-    let mut fields: Vec<_> = request.fields.iter().filter(|it| is_signed(it.0)).collect();
+    let mut fields: Vec<_> = request.fields.iter().filter(|(name, _)| is_signed(name)).collect();
     fields.sort_unstable();
 
-    let parts: Vec<_> = fields.iter().map(|it| it.1.as_bytes()).chain([&*request.body]).collect();
+    let parts: Vec<_> =
+        fields.iter().map(|(_, value)| value.as_bytes()).chain([&*request.body]).collect();
     let signature = BASE64_STANDARD.decode(signature).unwrap_or_default();
-    guard.log_in_signed(user, &parts.concat(), &signature, entrance).await.map_err(
-        |why| match why {
-            TurnedAway::TooWeak(lack) => Code::Forbidden.because(lack),
+    auth.log_in_signed(user, &parts.concat(), &signature, connection_info).await.map_err(|error| {
+        match error {
+            TurnedAway::TooWeak(requirement) => Code::Forbidden.with_message(requirement),
             TurnedAway::Failed(_) => {
-                Code::Forbidden.because("the access key or the secret key is wrong")
+                Code::Forbidden.with_message("the access key or the secret key is wrong")
             }
-        },
-    )
+        }
+    })
 }

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::frame::{Frame, decode, frame_len};
-use super::kept;
-use super::outgoing::Source;
-use super::wire::{self, Position};
+use super::outgoing::MessageEncoder;
+use super::system_headers;
+use super::wire::{self, MessagePosition};
 
 fn json_frame(header: &str, body: &[u8]) -> Bytes {
     let len = |len: usize| u32::try_from(len).unwrap().to_be_bytes();
@@ -78,12 +78,12 @@ fn a_delivered_body_has_the_checksum_of_zlib() {
     let mut out = Vec::new();
     let message = wire::Delivery {
         topic: "t",
-        position: Position::from_number(0),
+        position: MessagePosition::from_commit_log_offset(0),
         flag: 0,
         system_flag: 0,
         born: time,
         stored: time,
-        failures: 0,
+        reconsume_times: 0,
         body: b"123456789",
         properties: wire::Properties::default(),
     };
@@ -101,8 +101,12 @@ fn delivered(topic: &str, headers: &[(&str, &str)]) -> (u8, BTreeMap<String, Str
     let record = batch.uncompressed_records(usize::MAX).unwrap().to_vec().into();
     let stored = gateway::Stored { partition: 0, offset: 0, timestamp: 1, count: 1, record };
     let host = "0.0.0.0:0".parse().unwrap();
-    let source =
-        Source { topic, asked: "t", host, is_dead_letter_topic: topic.starts_with("dlq.") };
+    let source = MessageEncoder {
+        topic,
+        client_topic: "t",
+        host,
+        is_dead_letter_topic: topic.starts_with("dlq."),
+    };
     let out = source.encode(&[stored], usize::MAX).0;
 
     // The body and the topic have one byte each.
@@ -113,10 +117,10 @@ fn delivered(topic: &str, headers: &[(&str, &str)]) -> (u8, BTreeMap<String, Str
 #[test]
 fn a_delay_arrives_as_its_producer_has_asked_for_it() {
     for name in ["DELAY", "TIMER_DELAY_SEC", "TIMER_DELAY_MS", "TIMER_DELIVER_MS"] {
-        let header = kept::header_of(name, false).unwrap();
+        let header = system_headers::header_of(name).unwrap();
         assert_eq!(delivered("t", &[(header, "3")]).1[name], "3");
     }
-    assert_eq!(kept::header_of("ORIGIN_MESSAGE_ID", false), None);
+    assert_eq!(system_headers::header_of("ORIGIN_MESSAGE_ID"), None);
 }
 
 #[test]
@@ -132,8 +136,8 @@ fn a_committed_message_names_its_transaction() {
 #[test]
 fn retries_and_dead_letters_name_their_first_delivery() {
     let origin = |topic, headers: &[_]| delivered(topic, headers).1.remove("ORIGIN_MESSAGE_ID");
-    let first =
-        Position { is_retry: false, partition: 2, offset: 7 }.id("0.0.0.0:0".parse().unwrap());
+    let first = MessagePosition { is_retry: false, partition: 2, offset: 7 }
+        .to_message_id("0.0.0.0:0".parse().unwrap());
     let letter = [("__dlq.errors.partition", "2"), ("__dlq.errors.offset", "7")];
     assert_eq!(origin("dlq.g", &letter), Some(first.clone()));
     assert_eq!(origin("t", &letter), None);
@@ -160,10 +164,10 @@ proptest! {
 
     #[test]
     fn a_position_survives_its_number(is_retry: bool, partition in 0..1 << 16, offset in 0..1_i64 << 46) {
-        let position = Position { is_retry, partition, offset };
-        prop_assert!(position.number() >= 0);
-        prop_assert_eq!(Position::from_number(position.number()), position);
-        let id = position.id("10.0.171.1:9876".parse().unwrap());
-        prop_assert_eq!(id, format!("0A00AB0100002694{:016X}", position.number()));
+        let position = MessagePosition { is_retry, partition, offset };
+        prop_assert!(position.to_commit_log_offset() >= 0);
+        prop_assert_eq!(MessagePosition::from_commit_log_offset(position.to_commit_log_offset()), position);
+        let id = position.to_message_id("10.0.171.1:9876".parse().unwrap());
+        prop_assert_eq!(id, format!("0A00AB0100002694{:016X}", position.to_commit_log_offset()));
     }
 }

@@ -11,8 +11,8 @@ use super::frame::len32;
 use super::limits::PROPERTY_BYTES_MAX;
 
 const MAGIC: u32 = 0xDAA3_20A7;
-const AFTER_NAME: char = '\u{1}';
-const AFTER_VALUE: char = '\u{2}';
+const NAME_TERMINATOR: char = '\u{1}';
+const VALUE_TERMINATOR: char = '\u{2}';
 
 /// The bits of `sysFlag` for a compressed body, and for the message of a committed transaction.
 pub(crate) const COMPRESSED: i32 = 1;
@@ -25,14 +25,16 @@ const IN_RETRY_TOPIC: i64 = 1 << 62;
 
 /// The names and values in a text of properties.
 pub(crate) fn properties(text: &str) -> impl Iterator<Item = (&str, &str)> {
-    text.split(AFTER_VALUE).filter_map(|it| it.split_once(AFTER_NAME)).filter(|it| !it.0.is_empty())
+    text.split(VALUE_TERMINATOR)
+        .filter_map(|pair| pair.split_once(NAME_TERMINATOR))
+        .filter(|(name, _)| !name.is_empty())
 }
 
 /// A text of properties that is being written.
 pub(crate) struct Properties(String);
 
 impl Default for Properties {
-    /// Reserves room for the properties of a usual message.
+    /// Reserves capacity for the properties of a usual message.
     fn default() -> Properties {
         Properties(String::with_capacity(256))
     }
@@ -42,15 +44,15 @@ impl Properties {
     /// Appends a property. One with a separator byte, or beyond the size limit, is left out, because it would corrupt the message or the
     /// rest of its pull.
     pub(crate) fn add(&mut self, name: &str, value: &str) {
-        let is_clean = |text: &str| !text.bytes().any(|it| matches!(it, 1 | 2));
-        if is_clean(name)
-            && is_clean(value)
+        let has_no_separator = |text: &str| !text.bytes().any(|byte| matches!(byte, 1 | 2));
+        if has_no_separator(name)
+            && has_no_separator(value)
             && self.0.len() + name.len() + value.len() + 2 <= PROPERTY_BYTES_MAX
         {
             self.0.push_str(name);
-            self.0.push(AFTER_NAME);
+            self.0.push(NAME_TERMINATOR);
             self.0.push_str(value);
-            self.0.push(AFTER_VALUE);
+            self.0.push(VALUE_TERMINATOR);
         }
     }
 }
@@ -62,7 +64,7 @@ pub(crate) struct ProducerMessage<'a> {
     pub properties: Cow<'a, str>,
 }
 
-/// Takes the next message of a batch. `None` if it is malformed.
+/// Decodes the next message of a RocketMQ producer's batch, and advances `batch` past it. `None` if it is malformed.
 pub(crate) fn next_draft<'a>(batch: &mut &'a [u8]) -> Option<ProducerMessage<'a>> {
     // The size, a magic number and a checksum. Clients leave the last two at 0.
     batch.split_off(..12)?;
@@ -77,8 +79,9 @@ pub(crate) fn next_draft<'a>(batch: &mut &'a [u8]) -> Option<ProducerMessage<'a>
     })
 }
 
-/// The plain body. `None` if it is damaged, or longer than `bytes_max`.
+/// Decompresses a message body as RocketMQ's `sysFlag` says. `None` if it is damaged, or longer than `bytes_max`.
 pub(crate) fn unpack(body: &[u8], system_flag: i32, bytes_max: usize) -> Option<Cow<'_, [u8]>> {
+    // Bits 8 to 10 name the codec: 1 is LZ4, 2 is Zstandard, and 0 or 3 is zlib.
     let plain = match (system_flag & COMPRESSED != 0, system_flag >> 8 & 7) {
         (false, _) => Cow::Borrowed(body),
         (true, 0 | 3) => {
@@ -91,40 +94,44 @@ pub(crate) fn unpack(body: &[u8], system_flag: i32, bytes_max: usize) -> Option<
         (true, 2) => records::codec::decompress(Codec::Zstd, body, bytes_max).ok()?.into(),
         (true, _) => return None,
     };
-    Some(plain).filter(|it| it.len() <= bytes_max)
+    Some(plain).filter(|body| body.len() <= bytes_max)
 }
 
 /// The partition and the offset of a message, which clients know as one number, `commitLogOffset`. The topic does not fit in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Position {
+pub(crate) struct MessagePosition {
     pub is_retry: bool,
     pub partition: i32,
     pub offset: i64,
 }
 
-impl Position {
-    pub(crate) fn from_number(number: i64) -> Position {
-        Position {
-            is_retry: number & IN_RETRY_TOPIC != 0,
-            partition: (number >> OFFSET_BITS & 0xFFFF).try_into().unwrap_or(0),
-            offset: number & ((1 << OFFSET_BITS) - 1),
+impl MessagePosition {
+    /// Unpacks a `commitLogOffset`: bit 62 marks the retry topic, the next 16 bits hold the partition, and the rest the offset.
+    pub(crate) fn from_commit_log_offset(packed: i64) -> MessagePosition {
+        MessagePosition {
+            is_retry: packed & IN_RETRY_TOPIC != 0,
+            partition: (packed >> OFFSET_BITS & 0xFFFF).try_into().unwrap_or(0),
+            offset: packed & ((1 << OFFSET_BITS) - 1),
         }
     }
 
-    pub(crate) fn number(self) -> i64 {
-        let topic = if self.is_retry { IN_RETRY_TOPIC } else { 0 };
-        topic
+    pub(crate) fn to_commit_log_offset(self) -> i64 {
+        let retry_bit = if self.is_retry { IN_RETRY_TOPIC } else { 0 };
+        retry_bit
             | i64::from(self.partition & 0xFFFF) << OFFSET_BITS
             | self.offset & ((1 << OFFSET_BITS) - 1)
     }
 
-    /// The message id that encodes this position and a broker's address. Tools connect to that address.
-    pub(crate) fn id(self, host: SocketAddrV4) -> String {
+    /// Builds RocketMQ's offset message id: a broker's address and this position, as 32 hexadecimal digits. Tools connect to that address.
+    pub(crate) fn to_message_id(self, host: SocketAddrV4) -> String {
         let address = u128::from(host.ip().to_bits()) << 32 | u128::from(host.port());
-        let bits = address << 64 | u128::from(self.number().cast_unsigned());
+        let bits = address << 64 | u128::from(self.to_commit_log_offset().cast_unsigned());
         let mut id = String::with_capacity(32);
         let digits = bits.to_be_bytes().into_iter().flat_map(|byte| [byte >> 4, byte & 15]);
-        id.extend(digits.map(|it| char::from(if it < 10 { b'0' + it } else { b'A' + it - 10 })));
+        id.extend(
+            digits
+                .map(|digit| char::from(if digit < 10 { b'0' + digit } else { b'A' + digit - 10 })),
+        );
         id
     }
 }
@@ -132,18 +139,18 @@ impl Position {
 /// A message as consumers get it.
 pub(crate) struct Delivery<'a> {
     pub topic: &'a str,
-    pub position: Position,
+    pub position: MessagePosition,
     pub flag: i32,
     pub system_flag: i32,
     pub born: (i64, SocketAddrV4),
     pub stored: (i64, SocketAddrV4),
-    pub failures: i32,
+    pub reconsume_times: i32,
     pub body: &'a [u8],
     pub properties: Properties,
 }
 
 impl Delivery<'_> {
-    /// Appends the message in the binary layout in which classic clients receive it.
+    /// Appends the message in the binary layout in which RocketMQ's classic clients receive it.
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         /// All but the body, the topic and the properties.
         const FIXED_LEN: usize = 91;
@@ -158,7 +165,7 @@ impl Delivery<'_> {
         out.put_i32(self.position.partition);
         out.put_i32(self.flag);
         out.put_i64(self.position.offset);
-        out.put_i64(self.position.number());
+        out.put_i64(self.position.to_commit_log_offset());
         out.put_i32(self.system_flag);
 
         for (time, host) in [self.born, self.stored] {
@@ -167,12 +174,12 @@ impl Delivery<'_> {
             out.put_u32(host.port().into());
         }
 
-        out.put_i32(self.failures);
-        // The position of the half message.
+        out.put_i32(self.reconsume_times);
+        // The position of the transaction's half message, which is not reported.
         out.put_i64(0);
 
-        for (len_len, bytes) in [(4, self.body), (1, self.topic.as_bytes()), (2, properties)] {
-            out.put_uint(len32(bytes.len()).into(), len_len);
+        for (prefix_len, bytes) in [(4, self.body), (1, self.topic.as_bytes()), (2, properties)] {
+            out.put_uint(len32(bytes.len()).into(), prefix_len);
             out.put_slice(bytes);
         }
     }

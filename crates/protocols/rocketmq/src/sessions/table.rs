@@ -26,35 +26,35 @@ pub(super) type Table = HashMap<SessionKey, Arc<Mutex<Session>>>;
 #[derive(Default)]
 pub(crate) struct Sessions {
     pub(super) table: Mutex<Table>,
-    pub(super) count: Pool,
-    pub(super) items: Pool,
+    pub(super) session_slots: Pool,
+    pub(super) entry_slots: Pool,
     /// A consumer has begun to read, and its group is known.
-    pub registered: Notify,
+    pub group_registered: Notify,
 }
 
 #[derive(Default)]
 pub(crate) struct Session {
     pub alive_until: Duration,
     /// When the node next renews the client's membership in its groups.
-    pub shown_until: Duration,
+    pub next_registration_at: Duration,
     /// Takes encoded commands for the telemetry stream that this caller opened.
-    pub stream: Option<(Caller, mpsc::Sender<Vec<u8>>)>,
+    pub telemetry_stream: Option<(Caller, mpsc::Sender<Vec<u8>>)>,
     /// The topics that a producer can be asked about.
-    pub published: HashMap<Arc<str>, PublishedTopic>,
+    pub producer_topics: HashMap<Arc<str>, ProducerTopic>,
     /// Whether the client reads lite topics. `None` until that is known, as after a failover.
     pub is_lite: Option<bool>,
     /// By group and topic.
     pub subscriptions: HashMap<(Arc<str>, Arc<str>), Subscription>,
-    pub renewed: HashMap<Receipt, RenewedLease>,
-    pub(super) _share: Option<Portion>,
+    pub auto_renewed_leases: HashMap<Receipt, AutoRenewedLease>,
+    pub(super) _slot: Option<Portion>,
 }
 
-pub(crate) struct PublishedTopic {
+pub(crate) struct ProducerTopic {
     /// The client's name of the topic.
     pub name: Name,
     /// The producer has used transactions on the topic, so it has a checker.
-    pub is_proven: bool,
-    pub(super) _item: Portion,
+    pub has_checker: bool,
+    pub(super) _reservation: Portion,
 }
 
 /// Changes when a topic is created anew, or a group is reset or deleted. What was stored before a change may be gone.
@@ -62,36 +62,36 @@ pub(crate) struct PublishedTopic {
 pub(crate) struct Generation {
     pub(super) topic: TopicId,
     /// How many resets and deletions of groups the node has heard of.
-    pub(super) queues_forgotten: u64,
+    pub(super) group_reset_count: u64,
 }
 
 /// When a group was made known to tools.
 #[derive(Clone, Copy)]
 pub(super) struct Registration {
     pub generation: Generation,
-    pub at: Duration,
+    pub registered_at: Duration,
 }
 
 /// What a session knows about one topic that it consumes in one group.
 pub(crate) struct Subscription {
     pub agent: RocketAgent,
-    /// The last answer. A consumer has one assignment in a topic, so it can repeat only that one.
-    pub attempt: Option<Attempt>,
+    /// The last receive that returned messages. A consumer has one assignment in a topic, so it can retry only that one.
+    pub last_attempt: Option<ReceiveAttempt>,
     /// The beginning of the consumer's last filter, once it has asked for messages.
     pub filter: Option<Box<str>>,
     pub lite_topics: watch::Sender<LiteTopics>,
-    /// Room for the lite topics, from the first subscription on.
-    pub lite_items: Option<Portion>,
+    /// The session entries reserved for the lite topics, from the first subscription on.
+    pub lite_reservation: Option<Portion>,
     /// The group's last registration.
-    pub(super) registered: Option<Registration>,
+    pub(super) last_registration: Option<Registration>,
     /// When the group was last marked as one that reads lite topics.
-    pub marked: Option<Generation>,
-    pub(super) _item: Portion,
+    pub marked_keyed_in: Option<Generation>,
+    pub(super) _reservation: Portion,
 }
 
 /// A request for messages, which is kept so that the client can repeat it.
 #[derive(Clone)]
-pub(crate) struct Attempt {
+pub(crate) struct ReceiveAttempt {
     pub id: String,
     pub node: NodeId,
     pub source: Source,
@@ -99,13 +99,13 @@ pub(crate) struct Attempt {
 }
 
 /// A lease that the node renews for a push consumer.
-pub(crate) struct RenewedLease {
+pub(crate) struct AutoRenewedLease {
     pub agent: RocketAgent,
     pub group: Arc<str>,
     pub topic: Arc<str>,
-    pub since: Duration,
-    pub next: Duration,
-    pub _item: Portion,
+    pub leased_at: Duration,
+    pub next_renewal_at: Duration,
+    pub _reservation: Portion,
 }
 
 impl Sessions {

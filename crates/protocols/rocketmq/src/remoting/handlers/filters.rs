@@ -1,7 +1,6 @@
 //! Finds the filter of a pull, and checks a filter before its consumer starts.
 //!
-//! A push consumer sends its filter only with its heartbeats, and may reach a new node 30 seconds before the next one. A wrong
-//! filter would skip messages for good. So in doubt the pull is refused, and the client repeats it.
+//! A push consumer sends its filter only with its heartbeats, and may reach a new node 30 seconds before the next one. A wrong filter would skip messages for good. So in doubt the pull is rejected, and the client repeats it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,115 +12,131 @@ use serde::Deserialize;
 
 use super::members::Subscription;
 use crate::remoting::call::Call;
+use crate::remoting::error::{Code, RemotingError, Result};
 use crate::remoting::frame::Frame;
-use crate::remoting::refusal::{Code, Refusal, Result};
 
 /// A client pulls with a new version of its subscription just before its heartbeat brings that.
 const HEARTBEAT_WAIT: Duration = Duration::from_secs(1);
 
-/// The filter for a pull of a group in a topic. With `is_in_pull`, the request carries the filter itself.
-pub(crate) async fn of_pull(
+/// Returns the message filter (tags or SQL) of a pull that carries the filter in its request.
+///
+/// The request may not say that the filter is SQL, so the same filter in a heartbeat decides.
+pub(crate) async fn filter_from_request(
     call: &Call,
     group: &Arc<str>,
     topic: &str,
-    is_in_pull: bool,
 ) -> Result<Expression> {
     let fields = &call.request.fields;
-    let from_heartbeat = of_heartbeat(call, group, topic);
+    let from_heartbeat = heartbeat_filter(call, group, topic);
+    let is_sql = fields.get("expressionType") == Some("SQL92");
+    let requested = Filter { is_sql, text: fields.get("subscription").unwrap_or_default().into() };
+    Ok(match from_heartbeat.filter(|(filter, _)| filter.text == requested.text) {
+        Some((filter, _)) => to_expression(&Filter { is_sql: is_sql || filter.is_sql, ..filter }),
+        // Go's push consumer calls every filter a list of tags.
+        None if call.request.language == "GO" && !is_sql && may_be_sql(&requested.text) => {
+            let group_filters = Box::pin(fetch_group_filters(call, group, topic)).await?;
+            let matching = group_filters.iter().find(|filter| filter.text == requested.text);
+            to_expression(matching.ok_or_else(unknown_subscription_error)?)
+        }
+        None => to_expression(&requested),
+    })
+}
 
-    if is_in_pull {
-        let is_sql = fields.get("expressionType") == Some("SQL92");
-        let given = Filter { is_sql, text: fields.get("subscription").unwrap_or_default().into() };
-        return Ok(
-            match from_heartbeat.filter(|(from_heartbeat, _)| from_heartbeat.text == given.text) {
-                Some((from_heartbeat, _)) => expression(&Filter {
-                    is_sql: is_sql || from_heartbeat.is_sql,
-                    ..from_heartbeat
-                }),
-                // Go's push consumer calls every filter a list of tags.
-                None if call.request.language == "GO" && !is_sql && may_be_sql(&given.text) => {
-                    let stored = Box::pin(of_group(call, group, topic)).await?;
-                    let same = stored.iter().find(|filter| filter.text == given.text);
-                    expression(same.ok_or_else(unknown)?)
-                }
-                None => expression(&given),
-            },
-        );
-    }
+/// Returns the message filter (tags or SQL) of a pull that names only the version of its subscription. The filter comes from this connection's heartbeats, or else from the group's other members if they all agree.
+///
+/// A wrong filter would skip messages for good, so in doubt this fails and the client retries.
+pub(crate) async fn filter_from_subscription(
+    call: &Call,
+    group: &Arc<str>,
+    topic: &str,
+) -> Result<Expression> {
+    let fields = &call.request.fields;
+    let from_heartbeat = heartbeat_filter(call, group, topic);
 
-    let version = call.optional("subVersion")?.unwrap_or(0);
+    let version = call.parse_optional_field("subVersion")?.unwrap_or(0);
     match from_heartbeat {
-        Some((filter, known)) if known >= version => Ok(expression(&filter)),
-        // Java's client compares tags itself, too.
+        Some((filter, heartbeat_version)) if heartbeat_version >= version => {
+            Ok(to_expression(&filter))
+        }
+        // Java's client compares tags itself, so it can take all messages.
         _ if call.request.language == "JAVA" && fields.get("expressionType") == Some("TAG") => {
             Ok(Expression::default())
         }
         Some(_) => {
-            let newer =
-                Box::pin(timeout(HEARTBEAT_WAIT, next_heartbeat(call, group, topic, version)))
-                    .await;
+            let newer = Box::pin(timeout(
+                HEARTBEAT_WAIT,
+                wait_for_heartbeat_filter(call, group, topic, version),
+            ))
+            .await;
             newer.ok_or_else(|| {
-                Code::OldSubscription.because("the consumer's subscription is not the latest")
+                Code::OldSubscription.with_message("the consumer's subscription is not the latest")
             })
         }
-        None => match &*Box::pin(of_group(call, group, topic)).await? {
-            [agreed] => Ok(expression(agreed)),
-            _ => Err(unknown()),
+        None => match &*Box::pin(fetch_group_filters(call, group, topic)).await? {
+            [agreed] => Ok(to_expression(agreed)),
+            _ => Err(unknown_subscription_error()),
         },
     }
 }
 
 /// The filter in the last heartbeat of the connection, with its version.
-fn of_heartbeat(call: &Call, group: &str, topic: &str) -> Option<(Filter, i64)> {
+fn heartbeat_filter(call: &Call, group: &str, topic: &str) -> Option<(Filter, i64)> {
     let state = call.client.state.lock();
     let membership = state.groups.get(group)?;
     let (_, filter) = membership.filters.iter().find(|(name, _)| **name == *topic)?;
-    let version = *membership.versions.get(topic)?;
+    let version = *membership.subscription_versions.get(topic)?;
     Some((filter.clone(), version))
 }
 
 /// Waits for a heartbeat with at least this version of the subscription, and returns its filter.
-async fn next_heartbeat(call: &Call, group: &str, topic: &str, version: i64) -> Expression {
+async fn wait_for_heartbeat_filter(
+    call: &Call,
+    group: &str,
+    topic: &str,
+    version: i64,
+) -> Expression {
     loop {
-        let changed = call.client.changes.notified();
-        if let Some((filter, known)) = of_heartbeat(call, group, topic)
-            && known >= version
+        let changed = call.client.state_changed.notified();
+        if let Some((filter, heartbeat_version)) = heartbeat_filter(call, group, topic)
+            && heartbeat_version >= version
         {
-            return expression(&filter);
+            return to_expression(&filter);
         }
         changed.await;
     }
 }
 
-/// The different filters that the members have for the topic.
-async fn of_group(call: &Call, group: &Arc<str>, topic: &str) -> Result<Vec<Filter>> {
-    let answer =
-        call.agent.call_member_list(group, member_list::Call::Filters, call.time_left()).await?;
-    let of_topic = answer.filters.into_iter().filter(|(name, _)| **name == *topic);
+/// Asks the coordinator for the distinct filters that the group's members have for the topic.
+async fn fetch_group_filters(call: &Call, group: &Arc<str>, topic: &str) -> Result<Vec<Filter>> {
+    let response =
+        call.agent.call_coordinator(group, member_list::Call::Filters, call.time_left()).await?;
+    let of_topic = response.filters.into_iter().filter(|(name, _)| **name == *topic);
     Ok(of_topic.map(|(_, filter)| filter).collect())
 }
 
 /// Whether a filter may be SQL and not a list of tags. Every SQL condition has an operator or a space.
 fn may_be_sql(text: &str) -> bool {
-    text.split("||")
-        .any(|tag| tag.trim().contains(|it: char| it.is_whitespace() || "=<>(".contains(it)))
+    text.split("||").any(|tag| {
+        tag.trim()
+            .contains(|character: char| character.is_whitespace() || "=<>(".contains(character))
+    })
 }
 
-fn unknown() -> Refusal {
-    Code::NoSubscription.because("the broker does not know the consumer's subscription yet")
+fn unknown_subscription_error() -> RemotingError {
+    Code::NoSubscription.with_message("the broker does not know the consumer's subscription yet")
 }
 
-fn expression(filter: &Filter) -> Expression {
+fn to_expression(filter: &Filter) -> Expression {
     Expression { kind: if filter.is_sql { 2 } else { 1 }, expression: filter.text.to_string() }
 }
 
-/// Tells a consumer before it starts whether its filter is valid.
-pub(crate) fn check(call: &Call) -> Result<Frame> {
+/// Handles CHECK_CLIENT_CONFIG: tells a consumer before it starts whether its message filter is valid.
+pub(crate) fn validate_filter(call: &Call) -> Result<Frame> {
     #[derive(Deserialize)]
     struct Body {
         #[serde(rename = "subscriptionData")]
         subscription: Subscription,
     }
-    expression(&call.json::<Body>()?.subscription.filter()).check()?;
+    to_expression(&call.parse_json_body::<Body>()?.subscription.filter()).check()?;
     Ok(Frame::default())
 }

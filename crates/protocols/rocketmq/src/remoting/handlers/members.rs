@@ -16,17 +16,27 @@ use serde_json::json;
 
 use super::offsets;
 use crate::agent::RocketAgent;
+use crate::driver::rpc::CheckerSupport;
 use crate::limits::ID_BYTES_MAX;
-use crate::remoting::call::{Call, group_name, topic_name};
-use crate::remoting::client::{Client, Membership, Role, State};
+use crate::remoting::call::{Call, to_broker_group_name, to_broker_topic_name};
+use crate::remoting::client::{Client, ClientState, Membership, Role};
+use crate::remoting::error::{Code, Result};
 use crate::remoting::frame::Frame;
 use crate::remoting::limits::{CALL_TIME, ITEM_BYTES, PARALLEL_MAX, SILENCE_MAX};
-use crate::remoting::refusal::{Code, Result};
 
 /// A client counts as the reader of a queue for so long after a pull.
-const READING_TIME: Duration = Duration::from_secs(25);
+const ACTIVE_READER_TIMEOUT: Duration = Duration::from_secs(25);
 
-const FROM_TIME: &str = "CONSUME_FROM_TIMESTAMP";
+const CONSUME_FROM_TIMESTAMP: &str = "CONSUME_FROM_TIMESTAMP";
+
+/// Why a client is reported to its group's coordinator.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum JoinReason {
+    /// The client itself has sent a request.
+    ClientRequest,
+    /// The node keeps the membership alive between the client's heartbeats.
+    Renewal,
+}
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -64,35 +74,40 @@ impl Subscription {
     }
 }
 
-/// Records a heartbeat in the client's state, before any later pull starts. Returns one result for each consumer group, so that a refused
-/// group does not harm the others.
-pub(crate) fn note_heartbeat(call: &Call) -> Result<Vec<Result<Arc<str>>>> {
-    let Heartbeat { client_id, producer_data_set, consumer_data_set } = call.json()?;
-    let is_plain =
+/// Records a heartbeat's producer and consumer groups in the client's state, before any later pull starts. Returns the broker's name of each consumer group or its error, so that a rejected group does not harm the others.
+pub(crate) fn record_heartbeat(call: &Call) -> Result<Vec<Result<Arc<str>>>> {
+    let Heartbeat { client_id, producer_data_set, consumer_data_set } = call.parse_json_body()?;
+    let is_valid_id =
         (1..=ID_BYTES_MAX).contains(&client_id.len()) && !client_id.contains(char::is_control);
     Code::Illegal
-        .unless(is_plain, "the client id is missing, too long, or has control characters")?;
-    for group in producer_data_set.iter().flatten().filter(|it| it.group_name.len() <= ID_BYTES_MAX)
+        .ensure(is_valid_id, "the client id is missing, too long, or has control characters")?;
+    for group in
+        producer_data_set.iter().flatten().filter(|group| group.group_name.len() <= ID_BYTES_MAX)
     {
-        let is_proven = false;
-        call.client.note_producer(&call.agent, &group.group_name, is_proven)?;
+        call.client.register_producer(&call.agent, &group.group_name, CheckerSupport::Unknown)?;
     }
 
-    let mut groups: Vec<_> =
-        consumer_data_set.iter().flatten().map(|it| note_group(call, &client_id, it)).collect();
-    call.client.changes.notify_waiters();
+    let mut groups: Vec<_> = consumer_data_set
+        .iter()
+        .flatten()
+        .map(|group| record_membership(call, &client_id, group))
+        .collect();
+    // Wake the pulls that wait for a newer subscription.
+    call.client.state_changed.notify_waiters();
+    // Only the first error is reported, so a run of errors need not be kept.
     groups.dedup_by(|one, other| one.is_err() && other.is_err());
     Ok(groups)
 }
 
-/// Creates or updates the client's membership in one group of a heartbeat. Returns Walser's name of the group.
-fn note_group(call: &Call, id: &Arc<str>, data: &Group) -> Result<Arc<str>> {
+/// Creates or updates this node's record of the client's membership in one consumer group of a heartbeat. Returns the broker's name of the group.
+fn record_membership(call: &Call, client_id: &Arc<str>, data: &Group) -> Result<Arc<str>> {
     let client = &call.client;
-    let group = call.group(&data.group_name, Action::Read)?;
+    let group = call.authorized_group(&data.group_name, Action::Read)?;
     let mut filters = Filters::new();
     let mut versions = HashMap::new();
     for subscription in data.subscription_data_set.iter().flatten() {
-        let Ok(topic) = topic_name(call.gateway(), &subscription.topic).map(Arc::<str>::from)
+        let Ok(topic) =
+            to_broker_topic_name(call.gateway(), &subscription.topic).map(Arc::<str>::from)
         else {
             continue;
         };
@@ -101,14 +116,19 @@ fn note_group(call: &Call, id: &Arc<str>, data: &Group) -> Result<Arc<str>> {
         }
     }
 
-    let start = known_word(
+    let start = normalize_enum_value(
         data.consume_from_where.as_deref(),
         "CONSUME_FROM_LAST_OFFSET",
-        &["CONSUME_FROM_FIRST_OFFSET", FROM_TIME],
+        &["CONSUME_FROM_FIRST_OFFSET", CONSUME_FROM_TIMESTAMP],
     );
-    let consume_type =
-        known_word(data.consume_type.as_deref(), "CONSUME_PASSIVELY", &["CONSUME_ACTIVELY"]);
-    let model = known_word(data.message_model.as_deref(), "CLUSTERING", &["BROADCASTING"]);
+    let consume_type = normalize_enum_value(
+        data.consume_type.as_deref(),
+        "CONSUME_PASSIVELY",
+        &["CONSUME_ACTIVELY"],
+    );
+    let model =
+        normalize_enum_value(data.message_model.as_deref(), "CLUSTERING", &["BROADCASTING"]);
+    // The coordinator stores this text only for mqadmin's `consumerConnection`.
     let profile = format!(
         "{} {} {} {consume_type} {model} {start}",
         call.request.language,
@@ -116,207 +136,230 @@ fn note_group(call: &Call, id: &Arc<str>, data: &Group) -> Result<Arc<str>> {
         client.address.port()
     );
 
-    let member =
-        Member { id: id.clone(), host: client.host.as_str().into(), profile: profile.into() };
+    let member = Member {
+        id: client_id.clone(),
+        host: client.host.as_str().into(),
+        profile: profile.into(),
+    };
 
     let filter_bytes: usize =
         filters.iter().map(|(topic, filter)| topic.len() + filter.text.len() + 128).sum();
-    let items = client.items(&call.agent, 2 * ITEM_BYTES + filter_bytes)?;
+    let reservation = client.reserve_state(&call.agent, 2 * ITEM_BYTES + filter_bytes)?;
     let agent = call.agent.clone();
-    let heard = client.directory.now();
-    let starts_at_time = start == FROM_TIME;
+    let now = client.registry.now();
+    let starts_at_time = start == CONSUME_FROM_TIMESTAMP;
 
     match client.state.lock().groups.entry(group.clone()) {
-        Entry::Occupied(known) => {
-            let known = known.into_mut();
-            known.agent = agent;
-            known.member = member;
-            known.filters = filters;
-            known.versions = versions;
-            known.heard = heard;
-            known.starts_at_time = starts_at_time;
-            known.items = items;
+        Entry::Occupied(membership) => {
+            let membership = membership.into_mut();
+            membership.agent = agent;
+            membership.member = member;
+            membership.filters = filters;
+            membership.subscription_versions = versions;
+            membership.last_heartbeat = now;
+            membership.starts_from_timestamp = starts_at_time;
+            membership.reservation = reservation;
         }
-        Entry::Vacant(free) => {
-            let asked = data.group_name.clone();
-            let _listing = client.directory.list(client, Role::Consumer(group.clone()));
-            free.insert(Membership {
+        Entry::Vacant(vacant) => {
+            let client_group_name = data.group_name.clone();
+            let _registry_entry = client.registry.register(client, Role::Consumer(group.clone()));
+            vacant.insert(Membership {
                 agent,
-                asked,
+                client_group_name,
                 member,
                 filters,
-                versions,
-                starts_at_time,
+                subscription_versions: versions,
+                starts_from_timestamp: starts_at_time,
                 is_orderly: false,
-                heard,
-                fingerprint: None,
-                items,
-                _listing,
+                last_heartbeat: now,
+                members_hash: None,
+                reservation,
+                _registry_entry,
             });
         }
     }
     Ok(group)
 }
 
-/// The word among `others` that equals `given` in any case, or else `usual`. mqadmin fails on a word that it does not know.
-fn known_word(given: Option<&str>, usual: &'static str, others: &[&'static str]) -> &'static str {
-    let Some(given) = given else { return usual };
-    others.iter().copied().find(|word| given.eq_ignore_ascii_case(word)).unwrap_or(usual)
+/// Returns the value among `others` that equals `value` in any case, or else `default`. mqadmin fails on a value that it does not know.
+fn normalize_enum_value(
+    value: Option<&str>,
+    default: &'static str,
+    others: &[&'static str],
+) -> &'static str {
+    let Some(value) = value else { return default };
+    others.iter().copied().find(|word| value.eq_ignore_ascii_case(word)).unwrap_or(default)
 }
 
-/// Answers a heartbeat once the coordinators have its client.
-pub(crate) async fn confirm(call: &Call, groups: Vec<Result<Arc<str>>>) -> Result<Frame> {
-    let attending = groups.into_iter().map(|group| async {
-        let is_renewal = false;
-        attend(&call.client, &group?, is_renewal, call.time_left()).await
+/// Registers the client at the coordinator of each group in its heartbeat, and then responds. One group's error does not stop the others, and the first error is returned.
+pub(crate) async fn complete_heartbeat(
+    call: &Call,
+    groups: Vec<Result<Arc<str>>>,
+) -> Result<Frame> {
+    let joins = groups.into_iter().map(|group| async {
+        join_group(&call.client, &group?, JoinReason::ClientRequest, call.time_left()).await
     });
     let outcomes: Vec<_> =
-        stream::iter(attending.collect::<Vec<_>>()).buffered(PARALLEL_MAX).collect().await;
+        stream::iter(joins.collect::<Vec<_>>()).buffered(PARALLEL_MAX).collect().await;
     outcomes.into_iter().collect::<Result<()>>().map(|()| Frame::default())
 }
 
-/// Registers or renews a client at its group's coordinator, and tells the client if the members have changed.
-async fn attend(
+/// Registers or renews a client at its group's coordinator, and tells the client to rebalance if the members have changed. Does nothing if the client has left the group.
+async fn join_group(
     client: &Client,
     group: &Arc<str>,
-    is_renewal: bool,
-    within: Duration,
+    reason: JoinReason,
+    timeout: Duration,
 ) -> Result<()> {
-    let Some((agent, attendance)) = attendance(client, &client.state.lock(), group, is_renewal)
+    let Some((agent, request)) = build_join_request(client, &client.state.lock(), group, reason)
     else {
         return Ok(());
     };
-    let answer =
-        agent.call_member_list(group, member_list::Call::Attend(attendance), within).await?;
-    client.note_members(group, answer.fingerprint);
+    let response =
+        agent.call_coordinator(group, member_list::Call::Attend(request), timeout).await?;
+    client.notify_if_members_changed(group, response.fingerprint);
     Ok(())
 }
 
-/// What the coordinator is told about a client, with the queues that it has pulled lately. `None` if it has left the group.
-fn attendance(
+/// Builds the request that reports a client to its group's coordinator, with the partitions that it has pulled lately. Also returns the agent with the client's permissions. `None` if the client has left the group.
+fn build_join_request(
     client: &Client,
-    state: &State,
+    state: &ClientState,
     group: &Arc<str>,
-    is_renewal: bool,
+    reason: JoinReason,
 ) -> Option<(Arc<RocketAgent>, Attendance)> {
     let membership = state.groups.get(group)?;
-    let now = client.directory.now();
+    let now = client.registry.now();
     let mut queues = BTreeMap::<Arc<str>, Vec<i32>>::new();
     let exists = |topic: &str, queue: i32| {
-        let image = client.directory.gateway.image();
+        let image = client.registry.gateway.image();
         image.topic(topic).is_some_and(|topic| topic.partition(queue).is_some())
     };
     for ((cursor_group, (topic, queue)), cursor) in &state.cursors {
-        let is_reading = cursor.pulled.is_some_and(|pulled| now < pulled + READING_TIME);
+        let is_reading = cursor
+            .last_pull_at
+            .is_some_and(|last_pull_at| now < last_pull_at + ACTIVE_READER_TIMEOUT);
         if cursor_group == group && is_reading && exists(topic, *queue) {
             queues.entry(topic.clone()).or_default().push(*queue);
         }
     }
-    for numbers in queues.values_mut() {
-        numbers.sort_unstable();
+    for queue_ids in queues.values_mut() {
+        queue_ids.sort_unstable();
     }
 
-    let attendance = Attendance {
+    let request = Attendance {
         member: membership.member.clone(),
         queues: queues.into_iter().collect(),
         filters: membership.filters.clone(),
-        connection: client.number,
-        is_renewal: is_renewal && membership.fingerprint.is_some(),
+        connection: client.connection_id,
+        // Only a member that the coordinator has confirmed can be renewed.
+        is_renewal: reason == JoinReason::Renewal && membership.members_hash.is_some(),
         is_guest: false,
     };
-    Some((membership.agent.clone(), attendance))
+    Some((membership.agent.clone(), request))
 }
 
-/// Renews a client's memberships at the coordinators, and forgets what it no longer uses.
-pub(crate) async fn renew(client: Arc<Client>) {
-    let now = client.directory.now();
-    let guard = client.directory.gateway.guard();
-    let (silent, groups): (Vec<_>, Vec<_>) = {
+/// Renews a client's group memberships at the coordinators. Leaves the groups without recent heartbeats or valid credentials, and drops the producer groups and partition cursors that the client no longer uses.
+pub(crate) async fn renew_memberships(client: Arc<Client>) {
+    let now = client.registry.now();
+    let auth = client.registry.gateway.guard();
+    let (expired, groups): (Vec<_>, Vec<_>) = {
         let state = &mut *client.state.lock();
-        state.producers.retain(|_, producing| now < producing.heard + SILENCE_MAX);
+        state.producers.retain(|_, producer| now < producer.last_heartbeat + SILENCE_MAX);
         state.cursors.retain(|_, cursor| {
             cursor.read_ahead.take_if(|read_ahead| !read_ahead.is_fresh(now));
-            now < cursor.used + SILENCE_MAX
+            now < cursor.last_used_at + SILENCE_MAX
         });
 
-        let with_cursors: HashSet<_> = state.cursors.keys().map(|(group, _)| group).collect();
-        state.as_reader.retain(|group, _| with_cursors.contains(group));
+        let groups_with_cursors: HashSet<_> =
+            state.cursors.keys().map(|(group, _)| group).collect();
+        state.reader_entries.retain(|group, _| groups_with_cursors.contains(group));
 
-        let silent = state
+        let expired = state
             .groups
             .extract_if(|_, membership| {
-                now >= membership.heard + SILENCE_MAX
-                    || !guard.is_current(membership.agent.caller())
+                now >= membership.last_heartbeat + SILENCE_MAX
+                    || !auth.is_current(membership.agent.caller())
             })
             .collect();
-        (silent, state.groups.keys().cloned().collect())
+        (expired, state.groups.keys().cloned().collect())
     };
 
-    depart_all(&client, silent, RENEWAL_PERIOD / 4).await;
+    send_leave_requests(&client, expired, RENEWAL_PERIOD / 4).await;
     let client = &client;
-    let is_renewal = true;
-    let renew =
-        |group| async move { drop(attend(client, &group, is_renewal, RENEWAL_PERIOD / 4).await) };
+    // After a failure, the next period renews the membership.
+    let renew = |group| async move {
+        drop(join_group(client, &group, JoinReason::Renewal, RENEWAL_PERIOD / 4).await);
+    };
     stream::iter(groups).for_each_concurrent(PARALLEL_MAX, renew).await;
 }
 
-/// Removes a client from a producer group, a consumer group or both. Stores a consumer's offsets first.
-pub(crate) async fn leave(call: &Call) -> Result<Frame> {
-    let field = |name| call.request.fields.get(name).filter(|it| !it.is_empty());
+/// Removes a client from a producer group, a consumer group or both. Flushes a consumer's offsets first, for the next owner of its partitions.
+pub(crate) async fn unregister_client(call: &Call) -> Result<Frame> {
+    let field = |name| call.request.fields.get(name).filter(|value| !value.is_empty());
     if let Some(group) = field("producerGroup") {
         call.client.state.lock().producers.remove(group);
     }
 
     if let Some(group) = field("consumerGroup") {
-        let group = group_name(group)?;
-        let stored = offsets::store_for(call, &group).await;
-        let left = call.client.state.lock().groups.remove_entry(&*group);
-        depart_all(&call.client, left.into_iter().collect(), call.time_left()).await;
-        stored?;
+        let group = to_broker_group_name(group)?;
+        let flush_result = offsets::flush_for_group(call, &group).await;
+        let membership = call.client.state.lock().groups.remove_entry(&*group);
+        send_leave_requests(&call.client, membership.into_iter().collect(), call.time_left()).await;
+        // The client leaves even if the flush has failed. Its unflushed cursors then stay for another try.
+        flush_result?;
         call.client
             .state
             .lock()
             .cursors
-            .retain(|(cursor_group, _), cursor| **cursor_group != *group || !cursor.is_stored);
+            .retain(|(cursor_group, _), cursor| **cursor_group != *group || !cursor.is_flushed);
     }
     Ok(Frame::default())
 }
 
 /// Forgets all state of a client, and removes it from its groups.
-pub(crate) async fn leave_all(client: &Client) {
-    let State { groups, .. } = std::mem::take(&mut *client.state.lock());
-    depart_all(client, groups.into_iter().collect(), CALL_TIME).await;
+pub(crate) async fn leave_all_groups(client: &Client) {
+    let ClientState { groups, .. } = std::mem::take(&mut *client.state.lock());
+    send_leave_requests(client, groups.into_iter().collect(), CALL_TIME).await;
 }
 
 /// Tells the coordinators that a client has left these groups. If that fails, the membership expires without renewals.
-async fn depart_all(client: &Client, groups: Vec<(Arc<str>, Membership)>, within: Duration) {
-    // The entries of the directory go now: a heartbeat may list the client again meanwhile.
-    let groups: Vec<_> =
-        groups.into_iter().map(|(group, it)| (group, it.agent, it.member.id)).collect();
-    let departing =
+async fn send_leave_requests(
+    client: &Client,
+    groups: Vec<(Arc<str>, Membership)>,
+    timeout: Duration,
+) {
+    // The registry entries are dropped before the wait: a heartbeat may register the client again meanwhile.
+    let groups: Vec<_> = groups
+        .into_iter()
+        .map(|(group, membership)| (group, membership.agent, membership.member.id))
+        .collect();
+    let requests =
         stream::iter(groups).for_each_concurrent(PARALLEL_MAX, |(group, agent, id)| async move {
-            let leave = member_list::Call::Leave(id, client.number);
-            drop(agent.call_member_list(&group, leave, within).await);
+            let leave = member_list::Call::Leave(id, client.connection_id);
+            drop(agent.call_coordinator(&group, leave, timeout).await);
         });
-    departing.await;
+    requests.await;
 }
 
 /// Lists the members of a group. Registers the caller again first if the coordinator has lost it.
 ///
 /// A client that is missing from the list drops its queues. After an error or a timeout it keeps them.
-pub(crate) async fn list(call: &Call) -> Result<Frame> {
-    let group = call.group(call.text("consumerGroup")?, Action::Describe)?;
-    let own_id = call.client.state.lock().groups.get(&group).map(|it| it.member.id.clone());
-    let ask_members =
-        || call.agent.call_member_list(&group, member_list::Call::Members, call.time_left());
+pub(crate) async fn list_members(call: &Call) -> Result<Frame> {
+    let group = call.authorized_group(call.required_field("consumerGroup")?, Action::Describe)?;
+    let caller_id =
+        call.client.state.lock().groups.get(&group).map(|membership| membership.member.id.clone());
+    let fetch_members =
+        || call.agent.call_coordinator(&group, member_list::Call::Members, call.time_left());
 
-    let mut members = ask_members().await?.members;
-    if own_id.is_some_and(|id| members.iter().all(|member| member.id != id)) {
-        let is_renewal = false;
-        attend(&call.client, &group, is_renewal, call.time_left()).await?;
-        members = ask_members().await?.members;
+    let mut members = fetch_members().await?.members;
+    if caller_id.is_some_and(|id| members.iter().all(|member| member.id != id)) {
+        join_group(&call.client, &group, JoinReason::ClientRequest, call.time_left()).await?;
+        members = fetch_members().await?.members;
     }
 
-    Code::Failed.unless(!members.is_empty(), "the group has no consumer")?;
-    Ok(Frame::of(json!({"consumerIdList": members.iter().map(|it| &it.id).collect::<Vec<_>>()})))
+    Code::Failed.ensure(!members.is_empty(), "the group has no consumer")?;
+    Ok(Frame::with_body(
+        json!({"consumerIdList": members.iter().map(|member| &member.id).collect::<Vec<_>>()}),
+    ))
 }

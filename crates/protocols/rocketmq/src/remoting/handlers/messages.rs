@@ -7,16 +7,20 @@ use gateway::finding::{SearchQuery, Term};
 use gateway::{Expression, Pull, Stored, TopicAndPartition};
 
 use crate::remoting::call::Call;
+use crate::remoting::error::{Code, Result};
 use crate::remoting::frame::Frame;
 use crate::remoting::limits::{FRAME_BYTES_MAX, QUERY_MESSAGES_MAX};
-use crate::remoting::outgoing::Source;
-use crate::remoting::refusal::{Code, Result};
-use crate::remoting::wire::Position;
+use crate::remoting::outgoing::MessageEncoder;
+use crate::remoting::wire::MessagePosition;
 
-/// The first message at or after an offset, if one is near.
-async fn read_from(call: &Call, place: &TopicAndPartition, offset: i64) -> Result<Option<Stored>> {
+/// Reads the first message at or after an offset, without waiting. `None` if one read finds none.
+async fn read_first_from(
+    call: &Call,
+    topic_partition: &TopicAndPartition,
+    offset: i64,
+) -> Result<Option<Stored>> {
     let pull = Pull {
-        place: place.clone(),
+        place: topic_partition.clone(),
         offset,
         count: 1,
         bytes: 0,
@@ -26,88 +30,103 @@ async fn read_from(call: &Call, place: &TopicAndPartition, offset: i64) -> Resul
     Ok(call.agent.pull_queue(pull, call.time_left()).await?.messages.pop())
 }
 
-pub(crate) async fn read_one(
+pub(crate) async fn read_at_offset(
     call: &Call,
-    place: &TopicAndPartition,
+    topic_partition: &TopicAndPartition,
     offset: i64,
 ) -> Result<Option<Stored>> {
-    Ok(read_from(call, place, offset).await?.filter(|it| it.offset == offset))
+    Ok(read_first_from(call, topic_partition, offset)
+        .await?
+        .filter(|message| message.offset == offset))
 }
 
 /// The time of the last message before an offset. 0 if there is none, or if the caller may not read it.
-pub(crate) async fn time_before(call: &Call, place: &TopicAndPartition, offset: i64) -> i64 {
+pub(crate) async fn timestamp_before_offset(
+    call: &Call,
+    topic_partition: &TopicAndPartition,
+    offset: i64,
+) -> i64 {
     /// How far back each read starts. The marker of a delayed message or of a commit may lie between the message and the offset.
-    const STEPS: [i64; 2] = [1, 3];
-    if call.agent.may(Action::Read, broker::access::Resource::topic(&place.0)) {
-        for from in STEPS.map(|step| (offset - step).max(0)) {
-            if let Ok(Some(found)) = read_from(call, place, from).await
-                && found.offset < offset
+    const LOOKBACK_DISTANCES: [i64; 2] = [1, 3];
+    if call.agent.may(Action::Read, broker::access::Resource::topic(&topic_partition.0)) {
+        for start_offset in LOOKBACK_DISTANCES.map(|step| (offset - step).max(0)) {
+            if let Ok(Some(message)) = read_first_from(call, topic_partition, start_offset).await
+                && message.offset < offset
             {
-                return found.timestamp;
+                return message.timestamp;
             }
         }
     }
     0
 }
 
-/// Answers a query for messages by key or by unique id.
-pub(crate) async fn find(call: &Call) -> Result<Frame> {
-    let asked = call.text("topic")?;
-    let key = call.text("key")?;
-    let topic = call.topic(asked, Action::Read)?;
+/// Handles QUERY_MESSAGE: searches a topic for messages by key or by unique id.
+pub(crate) async fn query_messages(call: &Call) -> Result<Frame> {
+    let client_topic = call.required_field("topic")?;
+    let key = call.required_field("key")?;
+    let topic = call.authorized_topic(client_topic, Action::Read)?;
     let fields = &call.request.fields;
-    let count = call.number::<usize>("maxNum")?.clamp(1, QUERY_MESSAGES_MAX);
-    let sought = match (fields.get("_UNIQUE_KEY_QUERY"), fields.get("indexType")) {
+    let count = call.parse_field::<usize>("maxNum")?.clamp(1, QUERY_MESSAGES_MAX);
+    let query = match (fields.get("_UNIQUE_KEY_QUERY"), fields.get("indexType")) {
         // Clients guess the time from the id, and often guess wrong.
         (Some("true"), _) | (_, Some("U")) => SearchQuery::ever(Term::Id(key.to_owned()), count),
         (_, None | Some("K" | "")) => SearchQuery {
             term: Term::Key(key.into()),
-            times: call.number("beginTimestamp")?..=call.number("endTimestamp")?,
+            times: call.parse_field("beginTimestamp")?..=call.parse_field("endTimestamp")?,
             count,
         },
-        (_, Some(_)) => return Err(Code::Unsupported.because("the index has only keys and ids")),
+        (_, Some(_)) => {
+            return Err(Code::Unsupported.with_message("the index has only keys and ids"));
+        }
     };
 
-    let found = call.agent.find(topic.existing()?, &sought, call.time_left()).await?;
-    Code::Failed.unless(
-        found.is_complete || !found.messages.is_empty(),
+    let result = call.agent.find(topic.require_image()?, &query, call.time_left()).await?;
+    // An incomplete search must not be reported as "no such message".
+    Code::Failed.ensure(
+        result.is_complete || !result.messages.is_empty(),
         "the search has run out of time; set key.index.enable=true on the topic",
     )?;
-    Code::NotFound.unless(!found.messages.is_empty(), "no message has this key")?;
+    Code::NotFound.ensure(!result.messages.is_empty(), "no message has this key")?;
 
-    let frame = deliver(call, &topic.name, asked, &found.messages).await?;
+    let frame = messages_response(call, &topic.name, client_topic, &result.messages).await?;
     Ok(frame
         .with("indexLastUpdateTimestamp", call.gateway().env().clock.wall_ms())
         .with("indexLastUpdatePhyoffset", 0))
 }
 
-/// Answers with the message at the partition and offset that a message id encodes.
-pub(crate) async fn view(call: &Call) -> Result<Frame> {
-    let asked = call.request.fields.get("topic");
-    let asked = asked.ok_or_else(|| {
-        Code::Illegal.because(
+/// Handles VIEW_MESSAGE_BY_ID: returns the message at the partition and offset that a message id encodes.
+pub(crate) async fn view_message_by_id(call: &Call) -> Result<Frame> {
+    let client_topic = call.request.fields.get("topic");
+    let client_topic = client_topic.ok_or_else(|| {
+        Code::Illegal.with_message(
             "this id does not name the topic; use the tools of RocketMQ 5, or the unique key",
         )
     })?;
-    let topic = call.topic(asked, Action::Read)?;
-    let position = Position::from_number(call.number("offset")?);
-    let found = read_one(call, &topic.place(position.partition)?, position.offset).await?;
+    let topic = call.authorized_topic(client_topic, Action::Read)?;
+    let position = MessagePosition::from_commit_log_offset(call.parse_field("offset")?);
+    let message =
+        read_at_offset(call, &topic.partition(position.partition)?, position.offset).await?;
     let is_id_of_topic = topic.is_retry == position.is_retry;
-    let found = if is_id_of_topic { found } else { None };
-    let found =
-        found.ok_or_else(|| Code::Failed.because("the topic has no visible message with this id; find a delayed or transactional one by its unique key"))?;
-    deliver(call, &topic.name, asked, &[found]).await
+    let message = if is_id_of_topic { message } else { None };
+    let message =
+        message.ok_or_else(|| Code::Failed.with_message("the topic has no visible message with this id; find a delayed or transactional one by its unique key"))?;
+    messages_response(call, &topic.name, client_topic, &[message]).await
 }
 
-/// Encodes messages as an answer, and waits until the connection can take it. `asked` is the client's name of `topic`.
-async fn deliver(call: &Call, topic: &str, asked: &str, messages: &[Stored]) -> Result<Frame> {
-    let (body, _) = Source {
+/// Encodes messages as a response, and waits until the connection can take it. `client_topic` is the client's name of `topic`.
+async fn messages_response(
+    call: &Call,
+    topic: &str,
+    client_topic: &str,
+    messages: &[Stored],
+) -> Result<Frame> {
+    let (body, _) = MessageEncoder {
         topic,
-        asked,
-        host: call.client.endpoint.host,
+        client_topic,
+        host: call.client.listener_address.host,
         is_dead_letter_topic: call.is_dead_letter_topic(topic),
     }
     .encode(messages, FRAME_BYTES_MAX / 4);
-    let held = call.client.hold(Frame { body, ..Frame::default() }).await;
-    held.ok_or_else(|| Code::Busy.because("the connection has too many unread answers"))
+    let response = call.client.hold_until_writable(Frame { body, ..Frame::default() }).await;
+    response.ok_or_else(|| Code::Busy.with_message("the connection has too many unread answers"))
 }

@@ -1,6 +1,6 @@
 //! The offsets of queues, and those that groups commit.
 //!
-//! Clients commit each queue by itself, and with every pull. A connection notes these commits, and stores them together.
+//! Clients commit each queue by itself, and with every pull. A connection buffers these commits, and flushes them together.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,129 +11,140 @@ use broker::groups::member_list::{self, Commit};
 use gateway::{Kind, TopicAndPartition};
 
 use crate::agent::RocketAgent;
-use crate::driver::rpc::Bounds;
-use crate::remoting::call::{Call, Topic, group_name};
+use crate::driver::rpc::PartitionBounds;
+use crate::remoting::call::{AuthorizedTopic, Call, to_broker_group_name};
 use crate::remoting::client::Client;
+use crate::remoting::error::{Code, RemotingError, Result};
 use crate::remoting::frame::Frame;
 use crate::remoting::limits::SMALL_QUEUE_BYTES;
-use crate::remoting::refusal::{Code, Refusal, Result};
 
 /// The offsets in one request to a coordinator.
 pub(crate) const COMMITS_MAX: usize = 1_000;
 
-fn found(offset: i64) -> Frame {
+fn offset_response(offset: i64) -> Frame {
     Frame::default().with("offset", offset)
 }
 
-pub(crate) async fn bounds(
+/// Returns the offset range and size of a partition. A retry topic that does not exist yet counts as empty.
+pub(crate) async fn bounds_or_empty(
     call: &Call,
-    topic: &Topic,
-    place: &TopicAndPartition,
-) -> Result<Bounds> {
+    topic: &AuthorizedTopic,
+    topic_partition: &TopicAndPartition,
+) -> Result<PartitionBounds> {
     match topic.image {
-        Some(_) => Ok(call.agent.bounds(place, call.time_left()).await?),
-        None => Ok(Bounds::default()),
+        Some(_) => Ok(call.agent.partition_bounds(topic_partition, call.time_left()).await?),
+        None => Ok(PartitionBounds::default()),
     }
 }
 
-pub(crate) async fn start(call: &Call) -> Result<Frame> {
-    let (topic, place) = call.queue(Action::Describe)?;
-    Ok(found(bounds(call, &topic, &place).await?.start))
+pub(crate) async fn min_offset(call: &Call) -> Result<Frame> {
+    let (topic, topic_partition) = call.authorized_partition(Action::Describe)?;
+    Ok(offset_response(bounds_or_empty(call, &topic, &topic_partition).await?.start))
 }
 
-pub(crate) async fn end(call: &Call) -> Result<Frame> {
-    let (topic, place) = call.queue(Action::Describe)?;
-    Ok(found(bounds(call, &topic, &place).await?.end))
+pub(crate) async fn max_offset(call: &Call) -> Result<Frame> {
+    let (topic, topic_partition) = call.authorized_partition(Action::Describe)?;
+    Ok(offset_response(bounds_or_empty(call, &topic, &topic_partition).await?.end))
 }
 
-pub(crate) async fn at_time(call: &Call) -> Result<Frame> {
-    let (topic, place) = call.queue(Action::Describe)?;
-    let time = call.number("timestamp")?;
-    Ok(found(if topic.image.is_some() {
-        call.agent.offset_at(&place, time, call.time_left()).await?
+/// Responds with a partition's first offset at or after a timestamp. For a retry topic that does not exist yet, that is 0.
+pub(crate) async fn offset_for_timestamp(call: &Call) -> Result<Frame> {
+    let (topic, topic_partition) = call.authorized_partition(Action::Describe)?;
+    let timestamp = call.parse_field("timestamp")?;
+    Ok(offset_response(if topic.image.is_some() {
+        call.agent.offset_for_timestamp(&topic_partition, timestamp, call.time_left()).await?
     } else {
         0
     }))
 }
 
-/// Answers with a group's committed offset in a queue. Without one, a retry topic or a small new queue is read from 0.
-pub(crate) async fn committed(call: &Call) -> Result<Frame> {
-    let group = call.group(call.text("consumerGroup")?, Action::Describe)?;
-    let (topic, place) = call.queue(Action::Describe)?;
+/// Responds with a group's committed offset in a queue (a partition). Without one, a retry topic or a small new queue is read from 0.
+pub(crate) async fn query_committed_offset(call: &Call) -> Result<Frame> {
+    let group = call.authorized_group(call.required_field("consumerGroup")?, Action::Describe)?;
+    let (topic, topic_partition) = call.authorized_partition(Action::Describe)?;
+    // This is a retry topic that does not exist yet.
     if topic.image.is_none() {
-        return Ok(found(0));
+        return Ok(offset_response(0));
     }
 
-    store_for(call, &group).await?;
-    let starts_at_time = {
+    // The response has to include this connection's buffered commits.
+    flush_for_group(call, &group).await?;
+    let starts_from_timestamp = {
         let mut state = call.client.state.lock();
-        // The client learns of a move from this answer.
-        if let Some(cursor) = state.cursors.get_mut(&(group.clone(), place.clone())) {
-            cursor.moved = None;
+        // The client learns of an offset reset from this response.
+        if let Some(cursor) = state.cursors.get_mut(&(group.clone(), topic_partition.clone())) {
+            cursor.pending_reset = None;
         }
-        state.groups.get(&group).is_some_and(|it| it.starts_at_time)
+        state.groups.get(&group).is_some_and(|membership| membership.starts_from_timestamp)
     };
     if let Some(offset) =
-        call.agent.committed_pull_offset(&group, place.clone(), call.time_left()).await?
+        call.agent.committed_pull_offset(&group, topic_partition.clone(), call.time_left()).await?
     {
-        return Ok(found(offset));
+        return Ok(offset_response(offset));
     }
 
     // A new group reads a small queue from its start. Programs rely on this: their producer creates the topic, and their consumer finds it
     // some seconds later.
-    let may_start_early =
-        !starts_at_time && call.request.fields.get("setZeroIfNotFound") != Some("false");
-    let is_small = |it: Bounds| it.start == 0 && it.bytes < SMALL_QUEUE_BYTES;
-    let starts_early =
-        topic.is_retry || (may_start_early && is_small(bounds(call, &topic, &place).await?));
-    Code::NotFound.unless(starts_early, "the group has no offset in this queue").map(|()| found(0))
+    let may_start_at_zero =
+        !starts_from_timestamp && call.request.fields.get("setZeroIfNotFound") != Some("false");
+    let is_small = |range: PartitionBounds| range.start == 0 && range.bytes < SMALL_QUEUE_BYTES;
+    let starts_at_zero = topic.is_retry
+        || (may_start_at_zero && is_small(bounds_or_empty(call, &topic, &topic_partition).await?));
+    Code::NotFound
+        .ensure(starts_at_zero, "the group has no offset in this queue")
+        .map(|()| offset_response(0))
 }
 
-/// Notes a commit in the connection's cursor. [`store`] sends it to the coordinator later.
-pub(crate) fn note_commit(call: &Call) -> Result<()> {
-    let group = call.group(call.text("consumerGroup")?, Action::Read)?;
-    let (_, place) = call.queue(Action::Read)?;
-    let offset = call.number("commitOffset")?;
-    call.agent.require_pulling(&group, &place.0)?;
-    call.client.with_cursor(&call.agent, &group, &place, |cursor| cursor.commit(offset))
+/// Buffers an offset commit in the connection's cursor. [`flush_commits`] sends it to the coordinator later.
+pub(crate) fn buffer_commit(call: &Call) -> Result<()> {
+    let group = call.authorized_group(call.required_field("consumerGroup")?, Action::Read)?;
+    let (_, topic_partition) = call.authorized_partition(Action::Read)?;
+    let offset = call.parse_field("commitOffset")?;
+    call.agent.authorize_pull(&group, &topic_partition.0)?;
+    call.client.with_cursor(&call.agent, &group, &topic_partition, |cursor| cursor.commit(offset))
 }
 
-/// Answers a commit once it is stored.
-pub(crate) async fn confirm(call: &Call) -> Result<Frame> {
-    store_for(call, &group_name(call.text("consumerGroup")?)?).await.map(|()| Frame::default())
+/// Responds to a commit once it is flushed to the coordinator.
+pub(crate) async fn complete_commit(call: &Call) -> Result<Frame> {
+    flush_for_group(call, &to_broker_group_name(call.required_field("consumerGroup")?)?)
+        .await
+        .map(|()| Frame::default())
 }
 
-/// Stores all offsets that a connection has noted. Fails only if those of `group` were not stored.
-pub(crate) async fn store_for(call: &Call, group: &str) -> Result<()> {
-    store(&call.client, call.time_left()).await.remove(group).map_or(Ok(()), Err)
+/// Flushes all offset commits that a connection has buffered. Fails only if those of `group` were not stored.
+pub(crate) async fn flush_for_group(call: &Call, group: &str) -> Result<()> {
+    flush_commits(&call.client, call.time_left()).await.remove(group).map_or(Ok(()), Err)
 }
 
-/// Stores the offsets that a connection has noted, and returns the failures. After a transient failure, the offsets stay noted.
-pub(crate) async fn store(client: &Client, within: Duration) -> HashMap<Arc<str>, Refusal> {
-    let until = client.directory.now() + within;
+/// Sends the offset commits that a connection has buffered to their coordinators, and returns the errors by group. After a transient error, the offsets stay buffered. Commits that may predate a log truncation are dropped.
+pub(crate) async fn flush_commits(
+    client: &Client,
+    timeout: Duration,
+) -> HashMap<Arc<str>, RemotingError> {
+    let deadline = client.registry.now() + timeout;
     let mut failures = HashMap::new();
-    for (group, UnstoredOffsets { agent, commits: noted }) in take_unstored(client) {
-        let mut all = Vec::with_capacity(noted.len());
-        for commit in noted {
-            if Box::pin(is_from_before_recovery(client, &agent, &group, &commit, within)).await {
+    for (group, UnflushedOffsets { agent, commits: buffered }) in take_unflushed(client) {
+        let mut valid_commits = Vec::with_capacity(buffered.len());
+        for commit in buffered {
+            if Box::pin(may_predate_truncation(client, &agent, &group, &commit, timeout)).await {
                 failures.insert(
                     group.clone(),
-                    Code::Busy.because("the queue was recovered; pull from it first"),
+                    Code::Busy.with_message("the queue was recovered; pull from it first"),
                 );
             } else {
-                all.push(commit);
+                valid_commits.push(commit);
             }
         }
 
-        for commits in all.chunks(COMMITS_MAX) {
-            let within = until.saturating_sub(client.directory.now());
+        for commits in valid_commits.chunks(COMMITS_MAX) {
+            let timeout = deadline.saturating_sub(client.registry.now());
             let request = member_list::Call::Commit(commits.to_vec());
-            let Err(error) = agent.call_member_list(&group, request, within).await else {
+            let Err(error) = agent.call_coordinator(&group, request, timeout).await else {
                 continue;
             };
 
             if matches!(error.kind, Kind::Unavailable | Kind::TimedOut | Kind::Busy) {
-                mark_unstored(client, &group, commits);
+                mark_unflushed(client, &group, commits);
             }
             failures.insert(group.clone(), error.into());
         }
@@ -141,91 +152,103 @@ pub(crate) async fn store(client: &Client, within: Duration) -> HashMap<Arc<str>
     failures
 }
 
-/// Makes the next [`store`] send the offsets of these queues again.
-fn mark_unstored(client: &Client, group: &Arc<str>, commits: &[Commit]) {
+/// Makes the next [`flush_commits`] send the offsets of these queues again.
+fn mark_unflushed(client: &Client, group: &Arc<str>, commits: &[Commit]) {
     let mut state = client.state.lock();
     for commit in commits {
         if let Some(cursor) = state.cursors.get_mut(&(group.clone(), commit.queue.clone())) {
-            cursor.is_stored = false;
+            cursor.is_flushed = false;
         }
     }
-    state.has_unstored = true;
+    state.has_unflushed_offsets = true;
 }
 
-/// Whether a commit may be from before a recovery of its partition, and would make the group skip the records written since. A new
-/// connection can commit before its first pull, which is what moves the client back.
-async fn is_from_before_recovery(
+/// Whether a commit may predate a truncation of its partition's log, and would make the group skip the records written since. A new connection can commit before its first pull, which is what moves the client back. If a lookup fails, the result is true, to be safe.
+async fn may_predate_truncation(
     client: &Client,
     agent: &RocketAgent,
     group: &Arc<str>,
     commit: &Commit,
-    within: Duration,
+    timeout: Duration,
 ) -> bool {
     let Commit { queue, offset, .. } = commit;
-    let (name, number) = queue;
-    let Some(topic) = client.directory.gateway.image().topic(name).cloned() else {
+    let (topic_name, partition_index) = queue;
+    let Some(topic) = client.registry.gateway.image().topic(topic_name).cloned() else {
         return false;
     };
 
-    let recovery = agent.last_recovery(topic.id, *number);
+    let truncation_epoch = agent.last_recovery(topic.id, *partition_index);
     let key = (group.clone(), queue.clone());
-    if recovery == 0
-        || client.state.lock().cursors.get(&key).is_some_and(|it| it.checked_recovery >= recovery)
+    // The log was never truncated, or a pull has already checked the client's position since.
+    if truncation_epoch == 0
+        || client
+            .state
+            .lock()
+            .cursors
+            .get(&key)
+            .is_some_and(|cursor| cursor.checked_truncation_epoch >= truncation_epoch)
     {
         return false;
     }
 
-    let Ok(truncations) = truncation_offsets(agent, &topic, *number).await else { return true };
-    let Ok(stored) = agent.committed_pull_offset(group, queue.clone(), within).await else {
+    let Ok(truncations) = truncation_offsets(agent, &topic, *partition_index).await else {
         return true;
     };
-    stored.is_some_and(|stored| truncations.iter().any(|it| (stored..*offset).contains(it)))
+    let Ok(stored_offset) = agent.committed_pull_offset(group, queue.clone(), timeout).await else {
+        return true;
+    };
+    stored_offset.is_some_and(|stored_offset| {
+        truncations.iter().any(|truncation| (stored_offset..*offset).contains(truncation))
+    })
 }
 
-/// The offsets at which a partition's log was truncated by its first recovery and by its last.
+/// Returns the offsets at which a partition's log was truncated by its first unclean recovery and by its last. Each is the end offset of the last leader epoch before that recovery.
 pub(super) async fn truncation_offsets(
     agent: &RocketAgent,
     topic: &broker::TopicImage,
-    number: i32,
+    partition_index: i32,
 ) -> Result<[i64; 2]> {
-    let last = agent.last_recovery(topic.id, number) - 1;
-    let first =
-        topic.partition(number).and_then(|it| it.safety.undated_epoch()).map_or(last, |it| it.0);
+    let epoch_before_last = agent.last_recovery(topic.id, partition_index) - 1;
+    let epoch_before_first = topic
+        .partition(partition_index)
+        .and_then(|partition| partition.safety.undated_epoch())
+        .map_or(epoch_before_last, |epoch| epoch.0);
     Ok([
-        agent.end_of_epoch(topic, number, first).await?,
-        agent.end_of_epoch(topic, number, last).await?,
+        agent.end_of_epoch(topic, partition_index, epoch_before_first).await?,
+        agent.end_of_epoch(topic, partition_index, epoch_before_last).await?,
     ])
 }
 
-/// The offsets of one group that a connection has yet to store.
-struct UnstoredOffsets {
+/// The offset commits of one group that a connection has yet to flush.
+struct UnflushedOffsets {
     agent: Arc<RocketAgent>,
     commits: Vec<Commit>,
 }
 
-/// Takes the offsets to store, by group, and marks their cursors as stored.
-fn take_unstored(client: &Client) -> HashMap<Arc<str>, UnstoredOffsets> {
+/// Takes a connection's buffered offset commits, by group, and marks their cursors as flushed. Commits for deleted topics are dropped.
+fn take_unflushed(client: &Client) -> HashMap<Arc<str>, UnflushedOffsets> {
     let mut state = client.state.lock();
-    let image = client.directory.gateway.image();
+    let image = client.registry.gateway.image();
     let mut groups = HashMap::new();
-    if !std::mem::take(&mut state.has_unstored) {
+    if !std::mem::take(&mut state.has_unflushed_offsets) {
         return groups;
     }
 
-    for ((group, queue), cursor) in &mut state.cursors {
-        if cursor.is_stored {
+    for ((group, topic_partition), cursor) in &mut state.cursors {
+        if cursor.is_flushed {
             continue;
         }
-        cursor.is_stored = true;
+        cursor.is_flushed = true;
 
-        let Some(topic) = cursor.topic.and_then(|id| image.topic_by_id(id)) else { continue };
+        let Some(topic) = cursor.topic_id.and_then(|id| image.topic_by_id(id)) else { continue };
         let Some(offset) = cursor.committed else { continue };
-        let commit = Commit { queue: queue.clone(), topic_id: topic.id.0.into_bytes(), offset };
-        let unstored = groups.entry(group.clone()).or_insert_with(|| UnstoredOffsets {
+        let commit =
+            Commit { queue: topic_partition.clone(), topic_id: topic.id.0.into_bytes(), offset };
+        let unflushed = groups.entry(group.clone()).or_insert_with(|| UnflushedOffsets {
             agent: cursor.agent.clone(),
             commits: Vec::new(),
         });
-        unstored.commits.push(commit);
+        unflushed.commits.push(commit);
     }
     groups
 }

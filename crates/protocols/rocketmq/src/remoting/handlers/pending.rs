@@ -4,72 +4,99 @@ use base64::prelude::{BASE64_URL_SAFE, Engine as _};
 use broker::access::Action;
 use gateway::{Deferral, ProducerDecision};
 
-use crate::driver::trace::Event;
-use crate::handles::HiddenHandle;
+use crate::driver::trace::TraceEvent;
+use crate::handles::PendingMessageHandle;
 use crate::remoting::call::Call;
+use crate::remoting::error::{Code, Result};
 use crate::remoting::frame::Frame;
-use crate::remoting::incoming::{Field, IncomingSend, property};
-use crate::remoting::outgoing::{sent, transaction_id};
-use crate::remoting::refusal::{Code, Result};
+use crate::remoting::incoming::{IncomingSend, SendField, find_property};
+use crate::remoting::outgoing::{send_response, transaction_id};
 
 const COMMIT: i32 = 8;
 const ROLLBACK: i32 = 12;
 
-/// Stores a half message, and answers with its transaction id.
-pub(crate) async fn prepare(
+/// Stores a half message, which stays invisible until its producer commits the transaction, and responds with the transaction id. After `check_after_ms`, the broker asks the producer for the outcome.
+pub(crate) async fn store_half_message(
     call: &Call,
     message: &IncomingSend,
     check_after_ms: i64,
 ) -> Result<Frame> {
-    let (topic, partition) = message.destination(call).await?;
-    let hiding = Deferral::Half { check_after_ms };
-    let offset =
-        call.agent.send(&topic, partition, message.batch.clone(), hiding, call.time_left()).await?;
-    let id = property(Field::PROPERTIES.text(call), "UNIQ_KEY").unwrap_or_default();
-    Ok(sent(call, message, partition, offset)
-        .with("transactionId", transaction_id(&topic.name, partition, offset, id)))
+    let (topic, partition) = message.resolve_partition(call).await?;
+    let deferral = Deferral::Half { check_after_ms };
+    let offset = call
+        .agent
+        .send(&topic, partition, message.batch.clone(), deferral, call.time_left())
+        .await?;
+    let message_id =
+        find_property(SendField::PROPERTIES.value(call), "UNIQ_KEY").unwrap_or_default();
+    Ok(send_response(call, message, partition, offset)
+        .with("transactionId", transaction_id(&topic.name, partition, offset, message_id)))
 }
 
-/// Commits or rolls back a half message. The request is one-way: if it is lost, the next transaction check repairs that.
+/// Commits or rolls back the half (uncommitted) message that a transaction id names. The request is one-way: if it is lost, the broker's next transaction check asks the producer again.
 pub(crate) async fn end_transaction(call: &Call) -> Result<Frame> {
-    let named = call
-        .text("transactionId")?
+    let parsed_id = call
+        .required_field("transactionId")?
         .split_once(':')
-        .and_then(|(topic, rest)| Some((topic, HiddenHandle::parse(rest)?)));
-    let (topic, hidden) =
-        named.ok_or_else(|| Code::Illegal.because("the transaction id is malformed"))?;
-    match call.number("commitOrRollback")? {
-        COMMIT => end(call, topic, &hidden, ProducerDecision::Commit, "committed").await,
-        ROLLBACK => end(call, topic, &hidden, ProducerDecision::Rollback, "rolled back").await,
+        .and_then(|(topic, rest)| Some((topic, PendingMessageHandle::parse(rest)?)));
+    let (topic, handle) =
+        parsed_id.ok_or_else(|| Code::Illegal.with_message("the transaction id is malformed"))?;
+    match call.parse_field("commitOrRollback")? {
+        COMMIT => {
+            resolve_pending_message(call, topic, &handle, ProducerDecision::Commit, "committed")
+                .await
+        }
+        ROLLBACK => {
+            resolve_pending_message(call, topic, &handle, ProducerDecision::Rollback, "rolled back")
+                .await
+        }
         // The producer does not know yet, and is asked again.
         _ => Ok(Frame::default()),
     }
 }
 
+/// Handles RECALL_MESSAGE: cancels a delayed message that has not been delivered yet.
 pub(crate) async fn recall(call: &Call) -> Result<Frame> {
     let handle = BASE64_URL_SAFE
-        .decode(call.text("recallHandle")?)
+        .decode(call.required_field("recallHandle")?)
         .ok()
-        .and_then(|it| String::from_utf8(it).ok());
-    let hidden = handle.as_ref().and_then(|it| HiddenHandle::parse(it.splitn(5, ' ').nth(4)?));
-    let hidden = hidden.ok_or_else(|| Code::Illegal.because("the recall handle is malformed"))?;
-    let ended =
-        end(call, call.text("topic")?, &hidden, ProducerDecision::Recall(hidden.due), "recalled")
-            .await?;
-    Ok(ended.with("msgId", hidden.message_id))
+        .and_then(|bytes| String::from_utf8(bytes).ok());
+    // The handle is `v1 <topic> <broker> <delivery time> <the message's position and id>`.
+    let pending = handle
+        .as_ref()
+        .and_then(|handle| PendingMessageHandle::parse(handle.splitn(5, ' ').nth(4)?));
+    let pending =
+        pending.ok_or_else(|| Code::Illegal.with_message("the recall handle is malformed"))?;
+    let response = resolve_pending_message(
+        call,
+        call.required_field("topic")?,
+        &pending,
+        ProducerDecision::Recall(pending.deliver_at_ms),
+        "recalled",
+    )
+    .await?;
+    Ok(response.with("msgId", pending.message_id))
 }
 
-/// Commits, rolls back or recalls a hidden message, and records the trace event `event`.
-async fn end(
+/// Commits, rolls back or recalls a transactional or delayed message that consumers cannot see yet, and records the trace event `event`.
+async fn resolve_pending_message(
     call: &Call,
     topic: &str,
-    hidden: &HiddenHandle<'_>,
-    ending: ProducerDecision,
+    handle: &PendingMessageHandle<'_>,
+    decision: ProducerDecision,
     event: &'static str,
 ) -> Result<Frame> {
-    let HiddenHandle { partition, offset, message_id, .. } = *hidden;
-    let place = call.topic(topic, Action::Write)?.place(partition)?;
-    call.agent.end_hidden(place.clone(), offset, message_id, ending, call.time_left()).await?;
-    call.agent.record(&Event::new(event, message_id, &place.0, partition, offset));
+    let PendingMessageHandle { partition, offset, message_id, .. } = *handle;
+    let topic_partition = call.authorized_topic(topic, Action::Write)?.partition(partition)?;
+    call.agent
+        .end_hidden(topic_partition.clone(), offset, message_id, decision, call.time_left())
+        .await?;
+    call.agent.record_trace(&TraceEvent::new(
+        event,
+        message_id,
+        &topic_partition.0,
+        partition,
+        offset,
+    ));
     Ok(Frame::default())
 }

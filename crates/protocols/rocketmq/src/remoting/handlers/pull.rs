@@ -14,87 +14,92 @@ use gateway::{Expression, Pull, PullResult, TopicAndPartition};
 use messages::{ID_HEADER, text};
 
 use super::filters;
-use crate::driver::trace::Event;
-use crate::remoting::call::{Call, Topic};
+use crate::driver::trace::TraceEvent;
+use crate::remoting::call::{AuthorizedTopic, Call};
 use crate::remoting::client::{Cursor, StateReservation};
+use crate::remoting::error::{Code, Result};
 use crate::remoting::frame::Frame;
 use crate::remoting::limits::{
     CALL_TIME, PULL_BYTES_MAX, PULL_MESSAGES_MAX, PULL_READS_MAX, PULL_WAIT_MAX,
 };
-use crate::remoting::outgoing::Source;
-use crate::remoting::read_ahead::{Origin, PullLimit, ReadAhead};
-use crate::remoting::refusal::{Code, Result};
+use crate::remoting::outgoing::MessageEncoder;
+use crate::remoting::read_ahead::{PullLimit, ReadAhead, ReadKey};
 
 /// The bits of `sysFlag`.
-const COMMITS: i32 = 1;
-const MAY_WAIT: i32 = 2;
-const HAS_FILTER: i32 = 4;
+const FLAG_COMMIT: i32 = 1;
+const FLAG_LONG_POLL: i32 = 2;
+const FLAG_HAS_FILTER: i32 = 4;
 
 /// About the memory of a pull that waits.
-const WAITING_BYTES: usize = 3 << 10;
+const WAITING_PULL_BYTES: usize = 3 << 10;
 
 /// How often a pull looks for a retry topic that does not exist yet. A message waits at least a second in it.
-const TOPIC_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_TOPIC_POLL_PERIOD: Duration = Duration::from_secs(1);
 
 /// A pull that has been checked.
-pub(crate) struct CheckedPull {
+pub(crate) struct ValidatedPull {
     group: Arc<str>,
-    topic: Topic,
-    place: TopicAndPartition,
+    topic: AuthorizedTopic,
+    topic_partition: TopicAndPartition,
     offset: i64,
     flag: i32,
-    _items: StateReservation,
+    _reservation: StateReservation,
     _memory: broker::budget::Grant,
 }
 
-/// Checks a pull, and notes its commit before that of any later request.
-pub(crate) fn begin(call: &Call) -> Result<CheckedPull> {
-    let group = call.group(call.text("consumerGroup")?, Action::Read)?;
-    let (topic, place) = call.queue(Action::Read)?;
-    let offset = call.number::<i64>("queueOffset")?.max(0);
-    let flag = call.number::<i32>("sysFlag")?;
-    let commit = call.optional::<i64>("commitOffset")?;
-    call.agent.require_pulling(&group, &place.0)?;
+/// Validates a pull, RocketMQ's fetch request, and reserves memory for its long poll. Buffers the offset commit that it carries, before that of any later request.
+pub(crate) fn validate(call: &Call) -> Result<ValidatedPull> {
+    let group = call.authorized_group(call.required_field("consumerGroup")?, Action::Read)?;
+    let (topic, topic_partition) = call.authorized_partition(Action::Read)?;
+    let offset = call.parse_field::<i64>("queueOffset")?.max(0);
+    let flag = call.parse_field::<i32>("sysFlag")?;
+    let commit_offset = call.parse_optional_field::<i64>("commitOffset")?;
+    call.agent.authorize_pull(&group, &topic_partition.0)?;
 
-    call.client.with_cursor(&call.agent, &group, &place, |cursor| {
-        cursor.pulled = Some(cursor.used);
-        if flag & COMMITS != 0
-            && let Some(commit) = commit
-            && cursor.committed != Some(commit)
+    call.client.with_cursor(&call.agent, &group, &topic_partition, |cursor| {
+        cursor.last_pull_at = Some(cursor.last_used_at);
+        if flag & FLAG_COMMIT != 0
+            && let Some(commit_offset) = commit_offset
+            && cursor.committed != Some(commit_offset)
         {
-            cursor.commit(commit);
+            cursor.commit(commit_offset);
         }
     })?;
 
-    let bytes: usize =
+    let header_bytes: usize =
         call.request.fields.iter().map(|(name, value)| name.len() + value.len()).sum();
-    Code::Illegal.unless(call.request.body.is_empty(), "a pull has no body")?;
-    Ok(CheckedPull {
+    Code::Illegal.ensure(call.request.body.is_empty(), "a pull has no body")?;
+    Ok(ValidatedPull {
         group,
         topic,
-        place,
+        topic_partition,
         offset,
         flag,
-        _items: call.client.items(&call.agent, WAITING_BYTES + 2 * bytes)?,
-        _memory: call.client.reserve(&call.agent, 2 * (WAITING_BYTES + bytes))?,
+        _reservation: call
+            .client
+            .reserve_state(&call.agent, WAITING_PULL_BYTES + 2 * header_bytes)?,
+        _memory: call
+            .client
+            .reserve_pull_memory(&call.agent, 2 * (WAITING_PULL_BYTES + header_bytes))?,
     })
 }
 
-/// Answers a pull with messages, or with the offset to go on from. A move of the cursor ends its wait.
-pub(crate) async fn handle(call: &Call, pulling: CheckedPull) -> Result<Frame> {
-    let CheckedPull { group, place, offset, .. } = &pulling;
-    call.client.until_room().await;
-    let mut reading = pin!(read(call, &pulling));
+/// Handles a pull, RocketMQ's fetch request: responds with messages, or with the offset to continue from. An offset reset of the group, or a truncation of the log, ends its long poll and redirects the consumer.
+pub(crate) async fn handle(call: &Call, pull: ValidatedPull) -> Result<Frame> {
+    let ValidatedPull { group, topic_partition, offset, .. } = &pull;
+    call.client.wait_until_writable().await;
+    let mut reading = pin!(read_messages(call, &pull));
     let pulled = loop {
-        let changed = call.client.changes.notified();
-        Box::pin(follow_recovery(call, &pulling)).await?;
-        let moved = call.client.with_cursor(&call.agent, group, place, |cursor| {
-            // A pull at the new offset shows that the client has followed the move.
-            cursor.moved.take_if(|moved| moved == offset);
-            cursor.moved
-        })?;
-        if let Some(next) = moved {
-            return Ok(answer(
+        let changed = call.client.state_changed.notified();
+        Box::pin(rewind_after_truncation(call, &pull)).await?;
+        let reset_offset =
+            call.client.with_cursor(&call.agent, group, topic_partition, |cursor| {
+                // A pull at the new offset shows that the client has followed the reset.
+                cursor.pending_reset.take_if(|reset_offset| reset_offset == offset);
+                cursor.pending_reset
+            })?;
+        if let Some(next) = reset_offset {
+            return Ok(pull_response(
                 Code::OffsetMoved as i16,
                 &PullResult { next, end: next, ..PullResult::default() },
             ));
@@ -103,10 +108,10 @@ pub(crate) async fn handle(call: &Call, pulling: CheckedPull) -> Result<Frame> {
         tokio::select! {
             biased;
             pulled = &mut reading => {
-                // A pull that waited may have been answered by the leader after a recovery.
-                if Box::pin(follow_recovery(call, &pulling)).await? {
+                // The log may have been truncated while the pull waited, so its messages cannot be trusted.
+                if Box::pin(rewind_after_truncation(call, &pull)).await? {
                     let same_offset = PullResult { next: *offset, ..PullResult::default() };
-                    return Ok(answer(Code::PullAgain as i16, &same_offset));
+                    return Ok(pull_response(Code::PullAgain as i16, &same_offset));
                 }
                 break pulled?;
             }
@@ -115,91 +120,93 @@ pub(crate) async fn handle(call: &Call, pulling: CheckedPull) -> Result<Frame> {
     };
 
     if pulled.messages.is_empty() {
-        return Ok(answer_without_messages(*offset, pulled));
+        return Ok(empty_pull_response(*offset, pulled));
     }
 
-    let source = Source {
-        topic: &place.0,
-        asked: call.text("topic")?,
-        host: call.client.endpoint.host,
-        is_dead_letter_topic: call.is_dead_letter_topic(&place.0),
+    let encoder = MessageEncoder {
+        topic: &topic_partition.0,
+        client_topic: call.required_field("topic")?,
+        host: call.client.listener_address.host,
+        is_dead_letter_topic: call.is_dead_letter_topic(&topic_partition.0),
     };
 
-    // Unpacked bodies can be much larger than their records.
-    let (body, left) = source.encode(&pulled.messages, 2 * PULL_BYTES_MAX);
-    let next = left.map_or(pulled.next, |it| it.offset);
-    trace(call, &pulling, &pulled, next);
-    let rest = PullResult { messages: Vec::new(), next, ..pulled };
+    // Decompressed bodies can be much larger than their records.
+    let (body, first_unsent) = encoder.encode(&pulled.messages, 2 * PULL_BYTES_MAX);
+    let next = first_unsent.map_or(pulled.next, |message| message.offset);
+    trace_deliveries(call, &pull, &pulled, next);
+    let offsets = PullResult { messages: Vec::new(), next, ..pulled };
     drop(pulled.messages);
 
-    let found = Frame { body, remark: "FOUND".to_owned(), ..answer(0, &rest) };
-    Ok(call
-        .client
-        .hold(found)
-        .await
-        .unwrap_or_else(|| answer(Code::PullAgain as i16, &PullResult { next: *offset, ..rest })))
+    let response = Frame { body, remark: "FOUND".to_owned(), ..pull_response(0, &offsets) };
+    // Without memory to hold the response until it can be written, the client has to pull again.
+    Ok(call.client.hold_until_writable(response).await.unwrap_or_else(|| {
+        pull_response(Code::PullAgain as i16, &PullResult { next: *offset, ..offsets })
+    }))
 }
 
-/// The answer to a pull at `offset` that has found no messages.
-fn answer_without_messages(offset: i64, pulled: PullResult) -> Frame {
+/// Builds the response to a pull at `offset` that has found no messages. Its code tells the client to move, to pull again at once, or that there is nothing new.
+fn empty_pull_response(offset: i64, pulled: PullResult) -> Frame {
     if pulled.next < offset {
         // The log ends before the offset. If it begins at 0, its topic may be a new one.
         let next = if pulled.start == 0 { 0 } else { pulled.next };
-        answer(Code::OffsetMoved as i16, &PullResult { next, ..pulled })
+        pull_response(Code::OffsetMoved as i16, &PullResult { next, ..pulled })
     } else if pulled.next > offset && pulled.next < pulled.end {
         // The log has more, and tools would stop reading at "nothing new".
-        answer(Code::PullAgain as i16, &pulled)
+        pull_response(Code::PullAgain as i16, &pulled)
     } else {
-        answer(Code::NothingNew as i16, &pulled)
+        pull_response(Code::NothingNew as i16, &pulled)
     }
 }
 
-/// Moves a client's cursor back if its offset is from before the last recovery of the partition.
-/// Returns whether there was a recovery to check.
-async fn follow_recovery(call: &Call, pulling: &CheckedPull) -> Result<bool> {
-    let CheckedPull { group, topic, place, offset, .. } = pulling;
+/// Resets a client's cursor back if its offset predates the last truncation of the partition's log, as after an unclean leader election. Otherwise the client would skip the records written since. Returns whether there was a new truncation to check.
+async fn rewind_after_truncation(call: &Call, pull: &ValidatedPull) -> Result<bool> {
+    let ValidatedPull { group, topic, topic_partition, offset, .. } = pull;
     let Some(topic) = &topic.image else { return Ok(false) };
-    let recovery = call.agent.last_recovery(topic.id, place.1);
-    if recovery == 0 {
+    let truncation_epoch = call.agent.last_recovery(topic.id, topic_partition.1);
+    if truncation_epoch == 0 {
         return Ok(false);
     }
 
-    let unchecked =
-        |cursor: &mut Cursor| (cursor.checked_recovery < recovery).then_some(cursor.is_outdated);
-    let Some(is_outdated) = call.client.with_cursor(&call.agent, group, place, unchecked)? else {
+    let divergence_if_unchecked = |cursor: &mut Cursor| {
+        (cursor.checked_truncation_epoch < truncation_epoch).then_some(cursor.may_have_diverged)
+    };
+    let Some(may_have_diverged) =
+        call.client.with_cursor(&call.agent, group, topic_partition, divergence_if_unchecked)?
+    else {
         return Ok(false);
     };
 
-    let truncations @ [first, last] =
-        super::offsets::truncation_offsets(&call.agent, topic, place.1).await?;
+    let truncations @ [first_truncation, last_truncation] =
+        super::offsets::truncation_offsets(&call.agent, topic, topic_partition.1).await?;
     // The coordinator has already moved the stored offset back to the first truncation after its commit.
-    let stored = call.agent.committed_pull_offset(group, place.clone(), CALL_TIME).await?;
-    call.client.with_cursor(&call.agent, group, place, |cursor| {
-        let valid_until = match stored {
-            Some(stored) if is_outdated => Some(stored.min(last)),
-            None if is_outdated => {
-                let knows_no_recovery =
-                    cursor.initial_recovery == 0 && cursor.checked_recovery == 0;
-                Some(if knows_no_recovery { first } else { last })
+    let stored_offset =
+        call.agent.committed_pull_offset(group, topic_partition.clone(), CALL_TIME).await?;
+    call.client.with_cursor(&call.agent, group, topic_partition, |cursor| {
+        let valid_until = match stored_offset {
+            Some(stored_offset) if may_have_diverged => Some(stored_offset.min(last_truncation)),
+            None if may_have_diverged => {
+                let saw_no_truncation =
+                    cursor.initial_truncation_epoch == 0 && cursor.checked_truncation_epoch == 0;
+                Some(if saw_no_truncation { first_truncation } else { last_truncation })
             }
             // A new connection does not show where its offset is from. A group that has committed later records has followed already.
-            _ => {
-                stored.filter(|stored| truncations.iter().any(|it| (*stored..*offset).contains(it)))
-            }
+            _ => stored_offset.filter(|stored_offset| {
+                truncations.iter().any(|truncation| (*stored_offset..*offset).contains(truncation))
+            }),
         };
 
-        cursor.checked_recovery = recovery;
-        cursor.is_outdated = false;
+        cursor.checked_truncation_epoch = truncation_epoch;
+        cursor.may_have_diverged = false;
         cursor.read_ahead = None;
-        if let Some(end) = valid_until.filter(|it| it < offset) {
-            cursor.move_to(cursor.committed.map_or(end, |it| it.min(end)));
+        if let Some(end) = valid_until.filter(|end| end < offset) {
+            cursor.reset_to(cursor.committed.map_or(end, |committed| committed.min(end)));
         }
     })?;
     Ok(true)
 }
 
-/// An answer with the offsets of a pull, and without its messages.
-fn answer(code: i16, pulled: &PullResult) -> Frame {
+/// Builds a response with the offsets of a pull, and without its messages.
+fn pull_response(code: i16, pulled: &PullResult) -> Frame {
     let PullResult { next, start, end, .. } = pulled;
     Frame::new(code)
         .with("nextBeginOffset", next)
@@ -209,65 +216,76 @@ fn answer(code: i16, pulled: &PullResult) -> Frame {
 }
 
 /// Records a trace event for each delivered message, which are those before the offset `next`.
-fn trace(call: &Call, pulling: &CheckedPull, pulled: &PullResult, next: i64) {
+fn trace_deliveries(call: &Call, pull: &ValidatedPull, pulled: &PullResult, next: i64) {
     if !call.gateway().config().rocketmq.traces {
         return;
     }
 
-    let (topic, partition) = &pulling.place;
+    let (topic, partition) = &pull.topic_partition;
     for stored in pulled.messages.iter().take_while(|stored| stored.offset < next) {
         let entry = stored.entry();
         let Some(id) = text(&entry.record(), ID_HEADER) else { continue };
-        let event = Event::new("delivered", id, topic, *partition, stored.offset);
-        call.agent.record(&Event { group: Some(&pulling.group), ..event });
+        let event = TraceEvent::new("delivered", id, topic, *partition, stored.offset);
+        call.agent.record_trace(&TraceEvent { group: Some(&pull.group), ..event });
     }
 }
 
-/// Reads the messages for a pull, and waits for the first if the pull allows it.
-async fn read(call: &Call, pulling: &CheckedPull) -> Result<PullResult> {
-    let CheckedPull { topic, place, offset, flag, .. } = pulling;
-    let asked_wait_ms = call.optional("suspendTimeoutMillis")?.unwrap_or(0);
-    let wait_ms = if flag & MAY_WAIT != 0 { asked_wait_ms } else { 0 };
-    let until = call.client.directory.now() + Duration::from_millis(wait_ms).min(PULL_WAIT_MAX);
-    let left = || until.saturating_sub(call.client.directory.now());
+/// Reads the messages for a pull that match the consumer's filter, and long-polls for the first if the pull allows it. A group's retry topic is created on demand, so this also waits for that.
+async fn read_messages(call: &Call, validated: &ValidatedPull) -> Result<PullResult> {
+    let ValidatedPull { topic, topic_partition, offset, flag, .. } = validated;
+    let requested_wait_ms = call.parse_optional_field("suspendTimeoutMillis")?.unwrap_or(0);
+    let wait_ms = if flag & FLAG_LONG_POLL != 0 { requested_wait_ms } else { 0 };
+    let deadline = call.client.registry.now() + Duration::from_millis(wait_ms).min(PULL_WAIT_MAX);
+    let time_left = || deadline.saturating_sub(call.client.registry.now());
 
-    while topic.is_retry && call.gateway().image().topic(&place.0).is_none() {
+    while topic.is_retry && call.gateway().image().topic(&topic_partition.0).is_none() {
         // An offset above 0 is that of a retry topic which was deleted.
-        if left().is_zero() || *offset > 0 {
+        if time_left().is_zero() || *offset > 0 {
             return Ok(PullResult::default());
         }
-        sleep(left().min(TOPIC_PAUSE)).await;
+        sleep(time_left().min(RETRY_TOPIC_POLL_PERIOD)).await;
     }
 
     let filter = if topic.is_retry {
         Expression::default()
+    } else if flag & FLAG_HAS_FILTER != 0 {
+        filters::filter_from_request(call, &validated.group, &topic_partition.0).await?
     } else {
-        filters::of_pull(call, &pulling.group, &place.0, flag & HAS_FILTER != 0).await?
+        filters::filter_from_subscription(call, &validated.group, &topic_partition.0).await?
     };
-    let count = limit_of(call, "maxMsgNums", PULL_MESSAGES_MAX)?;
-    let bytes = limit_of(call, "maxMsgBytes", PULL_BYTES_MAX)?;
-    let pull = Pull { place: place.clone(), offset: *offset, count, bytes, filter, wait: left() };
+    let count = parse_limit(call, "maxMsgNums", PULL_MESSAGES_MAX)?;
+    let bytes = parse_limit(call, "maxMsgBytes", PULL_BYTES_MAX)?;
+    let pull = Pull {
+        place: topic_partition.clone(),
+        offset: *offset,
+        count,
+        bytes,
+        filter,
+        wait: time_left(),
+    };
     match &topic.image {
-        // The permission for each retry is checked when it is read.
+        // Retry topics are not read ahead, because the permission for each retry is checked when it is read.
         Some(image) if !topic.is_retry => {
-            read_with_read_ahead(call, &pulling.group, image.id, pull).await
+            read_with_read_ahead(call, &validated.group, image.id, pull).await
         }
         _ => Ok(call.agent.pull_queue(pull, CALL_TIME).await?),
     }
 }
 
 /// The limit in a field of the request, up to `max`. A field that is missing or not positive means `max`.
-fn limit_of(call: &Call, field: &str, max: usize) -> Result<usize> {
-    let asked = call.optional::<i64>(field)?.and_then(|asked| usize::try_from(asked).ok());
-    Ok(match asked {
-        Some(asked) if asked > 0 => asked.min(max),
+fn parse_limit(call: &Call, field: &str, max: usize) -> Result<usize> {
+    let requested = call
+        .parse_optional_field::<i64>(field)?
+        .and_then(|requested| usize::try_from(requested).ok());
+    Ok(match requested {
+        Some(requested) if requested > 0 => requested.min(max),
         _ => max,
     })
 }
 
-/// Serves a pull from its cursor's read-ahead, or from the log.
+/// Serves a pull from the messages that earlier pulls have read ahead, or else from the log. Keeps the surplus for the next pull.
 ///
-/// Reads ahead only for a consumer that goes on where it has just stopped. Others would pay for it with their quota.
+/// Reads ahead only for a consumer that continues where it has just stopped. Others would pay for it with their quota.
 async fn read_with_read_ahead(
     call: &Call,
     group: &Arc<str>,
@@ -275,58 +293,64 @@ async fn read_with_read_ahead(
     pull: Pull,
 ) -> Result<PullResult> {
     let Call { client, agent, .. } = call;
-    let directory = &call.client.directory;
-    let origin = Origin::new(topic, &pull.filter);
+    let registry = &call.client.registry;
+    let read_key = ReadKey::new(topic, &pull.filter);
     let limit = PullLimit { count: pull.count, bytes: pull.bytes };
-    let key = (group.clone(), pull.place.clone());
-    let read_ahead = client.state.lock().cursors.get_mut(&key).and_then(|it| it.read_ahead.take());
+    let cursor_key = (group.clone(), pull.place.clone());
+    let read_ahead = client
+        .state
+        .lock()
+        .cursors
+        .get_mut(&cursor_key)
+        .and_then(|cursor| cursor.read_ahead.take());
     let mut read_ahead = match read_ahead
-        .filter(|it| it.serves(origin, pull.offset, directory.now()))
+        .filter(|read_ahead| read_ahead.can_serve(read_key, pull.offset, registry.now()))
     {
         Some(mut read_ahead) => {
-            fill(call, &mut read_ahead, &pull, limit).await?;
+            fill_read_ahead(call, &mut read_ahead, &pull, limit).await?;
             *read_ahead
         }
-        None => ReadAhead::new(origin, agent.pull_queue(pull, CALL_TIME).await?, directory.now()),
+        None => ReadAhead::new(read_key, agent.pull_queue(pull, CALL_TIME).await?, registry.now()),
     };
 
     let pulled = read_ahead.take(limit);
-    let rest = read_ahead.into_retained(&directory.read_ahead_room);
-    if let Some(cursor) = client.state.lock().cursors.get_mut(&key) {
-        cursor.read_ahead = rest.map(Box::new);
+    let surplus = read_ahead.into_retained(&registry.read_ahead_permits);
+    if let Some(cursor) = client.state.lock().cursors.get_mut(&cursor_key) {
+        cursor.read_ahead = surplus.map(Box::new);
     }
     Ok(pulled)
 }
 
-/// Reads on until the read-ahead has enough for the pull, or the log has no more. It waits only for a first message.
-async fn fill(
+/// Reads from the log until the read-ahead buffer has enough messages for the pull, or the log has no more. It waits only for a first message.
+async fn fill_read_ahead(
     call: &Call,
     read_ahead: &mut ReadAhead,
     pull: &Pull,
     limit: PullLimit,
 ) -> Result<()> {
-    let directory = &call.client.directory;
+    let registry = &call.client.registry;
     for _ in 0..PULL_READS_MAX {
         if read_ahead.fills(limit) {
             break;
         }
 
-        let mut on = Pull { offset: read_ahead.pulled.next, ..pull.clone() };
-        if directory.read_ahead_room.available_permits() > 2 * PULL_BYTES_MAX {
-            on.count = PULL_MESSAGES_MAX;
-            on.bytes = PULL_BYTES_MAX;
+        let mut next_pull = Pull { offset: read_ahead.pulled.next, ..pull.clone() };
+        // Read more than the pull asks for only while the node has memory to keep the surplus.
+        if registry.read_ahead_permits.available_permits() > 2 * PULL_BYTES_MAX {
+            next_pull.count = PULL_MESSAGES_MAX;
+            next_pull.bytes = PULL_BYTES_MAX;
         }
 
-        let has_some = !read_ahead.pulled.messages.is_empty();
-        if has_some {
-            on.wait = Duration::ZERO;
+        let has_messages = !read_ahead.pulled.messages.is_empty();
+        if has_messages {
+            next_pull.wait = Duration::ZERO;
         }
 
-        match call.agent.pull_queue(on, CALL_TIME).await {
-            Ok(more) if !has_some || more.next >= read_ahead.pulled.next => {
-                read_ahead.add(more, directory.now());
+        match call.agent.pull_queue(next_pull, CALL_TIME).await {
+            Ok(more) if !has_messages || more.next >= read_ahead.pulled.next => {
+                read_ahead.append(more, registry.now());
             }
-            Err(error) if !has_some => return Err(error.into()),
+            Err(error) if !has_messages => return Err(error.into()),
             // The next pull meets the error, or the shortened log.
             _ => break,
         }

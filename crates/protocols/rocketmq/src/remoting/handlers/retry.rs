@@ -1,7 +1,6 @@
 //! Handles a failed message: it is delivered again from the group's retry topic, or becomes a dead letter.
 //!
-//! A client names the message by its partition and offset. If that fails, or an ordered consumer has used up its attempts, the client
-//! sends the whole message. Both requests are answered once all in-sync replicas have the copy.
+//! A client names the message by its partition and offset. If that fails, or an ordered consumer has used up its attempts, the client sends the whole message. Both requests get their response once all in-sync replicas have the copy.
 
 use std::borrow::Cow;
 
@@ -13,169 +12,187 @@ use messages::{
 };
 use records::{Batch, BatchBuilder, Codec, Record, Timestamp};
 
-use super::messages::read_one;
-use crate::driver::trace::Event;
-use crate::pulling::retries::{RETRY_PREFIX, Retry, retry_topic_of};
+use super::messages::read_at_offset;
+use crate::driver::trace::TraceEvent;
+use crate::pulling::retries::{RETRY_PREFIX, RetryInfo, retry_topic_of};
 use crate::remoting::call::Call;
+use crate::remoting::error::{Code, Result};
 use crate::remoting::frame::Frame;
-use crate::remoting::incoming::{Field, IncomingSend, level_ms, property};
-use crate::remoting::kept;
-use crate::remoting::outgoing::sent;
-use crate::remoting::refusal::{Code, Result};
-use crate::remoting::wire::Position;
+use crate::remoting::incoming::{IncomingSend, SendField, delay_level_ms, find_property};
+use crate::remoting::outgoing::send_response;
+use crate::remoting::system_headers;
+use crate::remoting::wire::MessagePosition;
 
 /// The retries of a message, unless its consumer sets them.
-const FAILURES_MAX: i32 = 16;
+const DEFAULT_MAX_RETRIES: i32 = 16;
 
 /// The delay level of the first retry.
-const FIRST_LEVEL: i64 = 3;
+const FIRST_RETRY_DELAY_LEVEL: i64 = 3;
 
 /// Handles a failed message that a consumer names by its position. Copies it to the group's retry topic, or to its dead-letter topic once
 /// the retries are used up.
 pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
-    let group = call.group(call.text("group")?, Action::Read)?;
-    let position = Position::from_number(call.number("offset")?);
-    // The client names the first topic, also for a message of the retry topic.
-    let asked = call.text("originTopic")?;
-    let first = call.topic(asked, Action::Read)?.name;
-    let place = (
-        if position.is_retry { retry_topic_of(&group).into() } else { first.clone() },
+    let group = call.authorized_group(call.required_field("group")?, Action::Read)?;
+    let position = MessagePosition::from_commit_log_offset(call.parse_field("offset")?);
+    // The client names the original topic, also for a message of the retry topic.
+    let client_topic = call.required_field("originTopic")?;
+    let original_topic = call.authorized_topic(client_topic, Action::Read)?.name;
+    let topic_partition = (
+        if position.is_retry { retry_topic_of(&group).into() } else { original_topic.clone() },
         position.partition,
     );
 
     // The reads are limited, because a message can have megabytes while its request counts for almost no memory.
-    let _turn = call.client.send_backs.acquire().await;
-    let stored = read_one(call, &place, position.offset).await?;
+    let _permit = call.client.send_back_permits.acquire().await;
+    let stored = read_at_offset(call, &topic_partition, position.offset).await?;
     let stored =
-        stored.ok_or_else(|| Code::Failed.because("the message is no longer in its queue"))?;
+        stored.ok_or_else(|| Code::Failed.with_message("the message is no longer in its queue"))?;
     let entry = stored.entry();
     let record = entry.record();
-    let id = id_of(&record, (&place.0, place.1), stored.offset, stored.timestamp);
-    let has_expected_id = call
-        .request
-        .fields
-        .get("originMsgId")
-        .is_none_or(|it| it == id || it == position.id(call.client.endpoint.host));
-    Code::Failed.unless(has_expected_id, "the queue has another message at this offset")?;
+    let id =
+        id_of(&record, (&topic_partition.0, topic_partition.1), stored.offset, stored.timestamp);
+    let has_expected_id = call.request.fields.get("originMsgId").is_none_or(|origin_id| {
+        origin_id == id || origin_id == position.to_message_id(call.client.listener_address.host)
+    });
+    Code::Failed.ensure(has_expected_id, "the queue has another message at this offset")?;
 
-    let earlier =
-        if position.is_retry { text(&record, RETRY_HEADER).and_then(Retry::parse) } else { None };
-    let earlier = earlier.unwrap_or_else(|| Retry {
+    let previous_retry = if position.is_retry {
+        text(&record, RETRY_HEADER).and_then(RetryInfo::parse)
+    } else {
+        None
+    };
+    let previous_retry = previous_retry.unwrap_or_else(|| RetryInfo {
         failures: 0,
-        place: (first, place.1),
-        // A client has written such a record to the retry topic. It never was in the first topic.
+        origin: (original_topic, topic_partition.1),
+        // A client has written such a record to the retry topic. It never was in the original topic.
         offset: if position.is_retry { -1 } else { stored.offset },
-        asked: asked.to_owned(),
+        client_topic: client_topic.to_owned(),
         is_from_caller: false,
     });
 
-    let level = call.number::<i64>("delayLevel")?;
-    let max = call.optional("maxReconsumeTimes")?.filter(|it| *it >= 0);
-    let level = match level {
-        _ if earlier.failures >= max.unwrap_or(FAILURES_MAX) => None,
-        0 => Some(FIRST_LEVEL + i64::from(earlier.failures)),
-        _ => Some(level).filter(|it| *it > 0),
+    let delay_level = call.parse_field::<i64>("delayLevel")?;
+    let max_retries = call.parse_optional_field("maxReconsumeTimes")?.filter(|max| *max >= 0);
+    // A delay level is an index into RocketMQ's table of delays. 0 leaves it to the broker, and a negative one asks for a dead letter (`None`).
+    let delay_level = match delay_level {
+        _ if previous_retry.failures >= max_retries.unwrap_or(DEFAULT_MAX_RETRIES) => None,
+        0 => Some(FIRST_RETRY_DELAY_LEVEL + i64::from(previous_retry.failures)),
+        _ => Some(delay_level).filter(|level| *level > 0),
     };
-    store(
+    store_failed_message(
         call,
         &group,
         &record,
-        &full_id_of(&record, (&place.0, place.1), stored.offset, stored.timestamp),
-        &Retry { failures: earlier.failures.saturating_add(1), ..earlier },
-        level,
+        &full_id_of(
+            &record,
+            (&topic_partition.0, topic_partition.1),
+            stored.offset,
+            stored.timestamp,
+        ),
+        &RetryInfo { failures: previous_retry.failures.saturating_add(1), ..previous_retry },
+        delay_level,
     )
     .await?;
     Ok(Frame::default())
 }
 
-/// Handles a failed message that a consumer sends in full to its retry topic. It becomes a retry, or a dead letter.
-pub(crate) async fn send(call: &Call, message: &IncomingSend) -> Result<Frame> {
+/// Handles a failed message that a consumer sends in full to its group's retry topic. It is stored for a delayed retry, or as a dead letter once the retries are used up.
+pub(crate) async fn handle_resent_message(call: &Call, message: &IncomingSend) -> Result<Frame> {
     let group = message.topic.name.strip_prefix(RETRY_PREFIX).unwrap_or_default();
-    let properties = Field::PROPERTIES.text(call);
-    let asked = property(properties, "RETRY_TOPIC");
-    let asked = asked.ok_or_else(|| {
-        Code::Illegal.because("a retry topic takes only the failed messages of its group")
+    let properties = SendField::PROPERTIES.value(call);
+    let client_topic = find_property(properties, "RETRY_TOPIC");
+    let client_topic = client_topic.ok_or_else(|| {
+        Code::Illegal.with_message("a retry topic takes only the failed messages of its group")
     })?;
-    let failures = Field::FAILURES.number(call)?.unwrap_or(0);
-    let max = Field::FAILURES_MAX.number(call)?.filter(|it| *it >= 0);
+    let failures = SendField::RECONSUME_TIMES.parse(call)?.unwrap_or(0);
+    let max_retries = SendField::MAX_RECONSUME_TIMES.parse(call)?.filter(|max| *max >= 0);
 
     // An ordered consumer has made all its attempts itself. Older clients do not count the last one.
-    let is_orderly = call.client.state.lock().groups.get(group).is_some_and(|it| it.is_orderly);
-    let is_dead = is_orderly || failures > max.unwrap_or(FAILURES_MAX);
-    let level = property(properties, "DELAY").and_then(|it| it.parse().ok()).unwrap_or(FIRST_LEVEL);
-    let asked = &with_namespace(call, group, asked);
-    let first = call.topic(asked, Action::Read)?;
-    Code::Illegal
-        .unless(!first.is_retry, "RETRY_TOPIC has to name the first topic of the message")?;
+    let is_orderly =
+        call.client.state.lock().groups.get(group).is_some_and(|membership| membership.is_orderly);
+    let is_exhausted = is_orderly || failures > max_retries.unwrap_or(DEFAULT_MAX_RETRIES);
+    let level = find_property(properties, "DELAY")
+        .and_then(|level| level.parse().ok())
+        .unwrap_or(FIRST_RETRY_DELAY_LEVEL);
+    let client_topic = &with_namespace(call, group, client_topic);
+    let original_topic = call.authorized_topic(client_topic, Action::Read)?;
+    Code::Illegal.ensure(
+        !original_topic.is_retry,
+        "RETRY_TOPIC has to name the first topic of the message",
+    )?;
 
     // The client has supplied this message, and any member can make it a dead letter later.
     call.agent.require_dead_lettering(group)?;
-    let retry = Retry {
+    let retry = RetryInfo {
         failures,
-        place: (first.name, 0),
+        origin: (original_topic.name, 0),
         offset: -1,
-        asked: asked.clone(),
+        client_topic: client_topic.clone(),
         is_from_caller: true,
     };
+    // Remove the provenance headers that are not true of the caller.
     let batch = call.agent.without_false_claims(message.batch.clone(), None)?;
     let record = first_record(&batch)?;
-    let id = property(properties, "UNIQ_KEY").unwrap_or_default();
-    let delay_level = if is_dead { None } else { Some(level) };
-    let offset = store(call, group, &record, id, &retry, delay_level).await?;
-    Ok(sent(call, message, 0, offset))
+    let message_id = find_property(properties, "UNIQ_KEY").unwrap_or_default();
+    let delay_level = if is_exhausted { None } else { Some(level) };
+    let offset =
+        store_failed_message(call, group, &record, message_id, &retry, delay_level).await?;
+    Ok(send_response(call, message, 0, offset))
 }
 
-/// Prefixes the topic name `asked` with the group's namespace, if the client subscribes to the topic only under that longer name. An
-/// ordered consumer leaves the namespace out when it sends a message back.
-fn with_namespace(call: &Call, group: &str, asked: &str) -> String {
+/// Prefixes `topic` with the group's namespace, if the client subscribes to the topic only under that longer name. An ordered consumer leaves the namespace out when it sends a message back.
+fn with_namespace(call: &Call, group: &str, topic: &str) -> String {
     let state = call.client.state.lock();
-    let is_read = |name: &String| {
-        state.groups.get(group).is_some_and(|it| it.versions.contains_key(&*name.replace('%', ".")))
+    let is_subscribed = |name: &String| {
+        state.groups.get(group).is_some_and(|membership| {
+            membership.subscription_versions.contains_key(&*name.replace('%', "."))
+        })
     };
-    let whole = group.split_once('.').map(|(namespace, _)| format!("{namespace}%{asked}"));
-    whole
-        .filter(|it| is_read(it) && !is_read(&asked.to_owned()))
-        .unwrap_or_else(|| asked.to_owned())
+    let qualified_name = group.split_once('.').map(|(namespace, _)| format!("{namespace}%{topic}"));
+    qualified_name
+        .filter(|name| is_subscribed(name) && !is_subscribed(&topic.to_owned()))
+        .unwrap_or_else(|| topic.to_owned())
 }
 
 fn first_record(batch: &Bytes) -> Result<Record<'_>> {
     let record = Batch::parse(batch)
         .ok()
         .and_then(|batch| batch.records(batch.record_section()).next()?.ok());
-    record.ok_or_else(|| Code::Failed.because("the message cannot be copied"))
+    record.ok_or_else(|| Code::Failed.with_message("the message cannot be copied"))
 }
 
-/// Stores a copy of a failed message under the same id, and returns its offset. With a delay `level`, the copy goes to the group's retry
-/// topic. Without one, it is a dead letter.
-async fn store(
+/// Stores a copy of a failed message under the same id, and returns its offset. With a `delay_level`, an index into RocketMQ's table of delays, the copy goes to the group's retry topic. Without one, it is a dead letter.
+async fn store_failed_message(
     call: &Call,
     group: &str,
     record: &Record<'_>,
     full_id: &str,
-    retry: &Retry,
-    level: Option<i64>,
+    retry: &RetryInfo,
+    delay_level: Option<i64>,
 ) -> Result<i64> {
     // The level of a retry replaces the delay that the producer has asked for.
-    let is_kept = |name: &str| {
-        let is_replaced = level.is_some() && kept::is_delay(name);
+    let is_copied = |name: &str| {
+        let is_replaced = delay_level.is_some() && system_headers::is_delay(name);
         !is_replaced && ![DELIVER_AT, DELIVER_AFTER, RETRY_HEADER, OWNER_HEADER].contains(&name)
     };
-    let all = record.headers.map(|(name, value)| (String::from_utf8_lossy(name), value));
-    let kept: Vec<(Cow<'_, str>, _)> = all.filter(|it| is_kept(&it.0)).collect();
-    let delay = level.map(|it| (it.to_string(), level_ms(it).to_string()));
-    let origin = retry.to_string();
+    let original_headers =
+        record.headers.map(|(name, value)| (String::from_utf8_lossy(name), value));
+    let copied_headers: Vec<(Cow<'_, str>, _)> =
+        original_headers.filter(|(name, _)| is_copied(name)).collect();
+    let delay = delay_level.map(|level| (level.to_string(), delay_level_ms(level).to_string()));
+    let retry_header = retry.to_string();
     let id = short_id(record, full_id);
 
     // Readers look only at the first headers of a record, so the broker's come first.
-    let mut headers = Vec::with_capacity(kept.len() + 5);
-    if let Some((level, delay)) = &delay {
+    let mut headers = Vec::with_capacity(copied_headers.len() + 5);
+    if let Some((delay_level, delay)) = &delay {
         headers.extend([
-            (RETRY_HEADER, Some(origin.as_bytes())),
+            (RETRY_HEADER, Some(retry_header.as_bytes())),
             (DELIVER_AFTER, Some(delay.as_bytes())),
-            (kept::LEVEL_HEADER, Some(level.as_bytes())),
+            (system_headers::DELAY_LEVEL_HEADER, Some(delay_level.as_bytes())),
         ]);
     }
 
+    // A record of another protocol has an id derived from its position, which the copy has to keep.
     if text(record, ID_HEADER).is_none() && !id.is_empty() {
         headers.push((ID_HEADER, Some(id.as_bytes())));
         if id != full_id && text(record, FIRST_ID).is_none() {
@@ -184,11 +201,11 @@ async fn store(
         headers.extend(record.key.map(|key| (KEY_HEADER, Some(key))));
     }
 
-    headers.extend(kept.iter().map(|(name, value)| (&**name, *value)));
+    headers.extend(copied_headers.iter().map(|(name, value)| (&**name, *value)));
     let now = Timestamp(call.gateway().env().clock.latest_ms());
     let copy = BatchBuilder::new(Codec::None).push(now, record.key, record.value, &headers).build();
-    let copy = copy.map_err(|error| Code::Illegal.because(error))?;
-    let (offset, event) = match level {
+    let copy = copy.map_err(|error| Code::Illegal.with_message(error))?;
+    let (offset, event) = match delay_level {
         Some(_) => {
             (call.agent.store_retry(group, retry, copy, call.time_left()).await?, "postponed")
         }
@@ -200,9 +217,9 @@ async fn store(
         ),
     };
 
-    call.agent.record(&Event {
+    call.agent.record_trace(&TraceEvent {
         group: Some(group),
-        ..Event::new(event, id, &retry.place.0, retry.place.1, retry.offset)
+        ..TraceEvent::new(event, id, &retry.origin.0, retry.origin.1, retry.offset)
     });
     Ok(offset)
 }

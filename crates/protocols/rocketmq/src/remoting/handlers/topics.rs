@@ -1,4 +1,4 @@
-//! The name server's answers, and mqadmin's requests about topics.
+//! The name server's responses, and mqadmin's requests about topics.
 //!
 //! The cluster appears as one broker. So a queue keeps its identity through a change of leader, and no route has to change.
 
@@ -6,14 +6,14 @@ use broker::access::{Action, Resource};
 use broker::is_internal;
 use serde_json::{Value, json};
 
-use super::messages::time_before;
+use super::messages::timestamp_before_offset;
 use super::{offset_table, offsets, run_concurrently};
-use crate::names::{BROKER, DEAD_LETTER_PREFIX, new_topic};
+use crate::names::{BROKER_NAME, DEAD_LETTER_PREFIX, create_topic_request};
 use crate::pulling::retries::{RETRY_PREFIX, retry_topic_of};
-use crate::remoting::call::{Call, spelled_topic};
+use crate::remoting::call::{Call, to_client_topic_name};
+use crate::remoting::error::{Code, Result};
 use crate::remoting::frame::Frame;
 use crate::remoting::limits::{DEFAULT_QUEUES_MAX, TOPIC_BYTES_MAX};
-use crate::remoting::refusal::{Code, Result};
 
 /// A producer asks for this route when its topic does not exist.
 const DEFAULT_TOPIC: &str = "TBW102";
@@ -23,15 +23,16 @@ const REPLY_TOPIC: &str = "walser_REPLY_TOPIC";
 
 const READ_WRITE: i32 = 6;
 
-fn broker(call: &Call) -> Value {
-    json!({"brokerAddrs": {"0": call.client.endpoint.advertised}, "brokerName": BROKER, "cluster": BROKER})
+fn broker_json(call: &Call) -> Value {
+    json!({"brokerAddrs": {"0": call.client.listener_address.advertised}, "brokerName": BROKER_NAME, "cluster": BROKER_NAME})
 }
 
-/// Answers a name server's route query: the topic has one broker, with one queue for each partition.
-pub(crate) fn route(call: &Call) -> Result<Frame> {
-    let queues = match call.text("topic")? {
+/// Handles a route query, RocketMQ's Metadata request. The cluster appears as one broker, with one queue for each partition of the topic.
+pub(crate) fn topic_route(call: &Call) -> Result<Frame> {
+    let queues = match call.required_field("topic")? {
+        // A producer asks for this route when its topic does not exist, and then sends to create it.
         DEFAULT_TOPIC => {
-            Code::NoTopic.unless(
+            Code::NoTopic.ensure(
                 call.gateway().config().auto_create_topics_enable,
                 "sends create no topics",
             )?;
@@ -39,128 +40,131 @@ pub(crate) fn route(call: &Call) -> Result<Frame> {
         }
         REPLY_TOPIC => 1,
         // Tools ask for a topic with the name of the cluster to find its brokers.
-        BROKER if call.gateway().topic(BROKER).is_err() => 1,
-        asked => call.topic(asked, Action::Describe)?.queues()?,
+        BROKER_NAME if call.gateway().topic(BROKER_NAME).is_err() => 1,
+        client_topic => call.authorized_topic(client_topic, Action::Describe)?.queue_count()?,
     };
-    let queues = json!({"brokerName": BROKER, "perm": READ_WRITE, "readQueueNums": queues, "topicSysFlag": 0, "writeQueueNums": queues});
-    Ok(Frame::of(
-        json!({"brokerDatas": [broker(call)], "filterServerTable": {}, "queueDatas": [queues]}),
+    let queues = json!({"brokerName": BROKER_NAME, "perm": READ_WRITE, "readQueueNums": queues, "topicSysFlag": 0, "writeQueueNums": queues});
+    Ok(Frame::with_body(
+        json!({"brokerDatas": [broker_json(call)], "filterServerTable": {}, "queueDatas": [queues]}),
     ))
 }
 
-pub(crate) fn cluster(call: &Call) -> Frame {
-    Frame::of(
-        json!({"brokerAddrTable": {BROKER: broker(call)}, "clusterAddrTable": {BROKER: [BROKER]}}),
+pub(crate) fn cluster_info(call: &Call) -> Frame {
+    Frame::with_body(
+        json!({"brokerAddrTable": {BROKER_NAME: broker_json(call)}, "clusterAddrTable": {BROKER_NAME: [BROKER_NAME]}}),
     )
 }
 
-/// Answers with the runtime statistics that `clusterList` reads. That tool fails on a missing one, so most are reported as 0.
+/// Responds with the runtime statistics that mqadmin's `clusterList` reads. That tool fails on a missing one, so most are reported as 0.
 pub(crate) fn runtime_statistics() -> Frame {
-    const ZEROS: &str = "putTps getTransferredTps getTransferedTps sendThreadPoolQueueSize pullThreadPoolQueueSize \
+    const ZERO_STATISTICS: &str = "putTps getTransferredTps getTransferedTps sendThreadPoolQueueSize pullThreadPoolQueueSize \
         sendThreadPoolQueueHeadWaitTimeMills pullThreadPoolQueueHeadWaitTimeMills pageCacheLockTimeMills commitLogDiskRatio \
         msgPutTotalYesterdayMorning msgPutTotalTodayMorning msgPutTotalTodayNow msgGetTotalYesterdayMorning \
         msgGetTotalTodayMorning msgGetTotalTodayNow timerReadBehind timerOffsetBehind timerCongestNum timerEnqueueTps timerDequeueTps";
 
-    let known = [
+    let real_statistics = [
         ("brokerVersionDesc", concat!("Walser-", env!("CARGO_PKG_VERSION"))),
         ("brokerActive", "true"),
     ];
-    let table = ZEROS
+    let table = ZERO_STATISTICS
         .split(' ')
         .map(|name| (name, "0"))
-        .chain(known)
+        .chain(real_statistics)
         .map(|(name, value)| (name.to_owned(), Value::from(value)));
-    Frame::of(json!({"table": table.collect::<serde_json::Map<_, _>>()}))
+    Frame::with_body(json!({"table": table.collect::<serde_json::Map<_, _>>()}))
 }
 
-/// Lists the topics that the caller may describe. `consumerProgress` finds groups by their retry topics, so every group has one here.
-pub(crate) async fn list(call: &Call) -> Result<Frame> {
+/// Lists the topics that the caller may describe. mqadmin's `consumerProgress` finds groups by their retry topics, so every group has one here.
+pub(crate) async fn list_topics(call: &Call) -> Result<Frame> {
     let gateway = call.gateway();
     let agent = &call.agent;
-    let survey = gateway.surveyor().survey().await;
+    let cluster_stats = gateway.surveyor().survey().await;
     let image = gateway.image();
-    let is_shown = |name: &str| {
+    let is_visible = |name: &str| {
         !is_internal(name)
             && !name.starts_with(RETRY_PREFIX)
             && agent.may(Action::Describe, Resource::topic(name))
     };
-    let topics = image.topics().filter(|it| is_shown(&it.name)).map(|it| it.name.to_string());
-    let groups = survey.groups.iter().filter(|it| {
-        agent.may(Action::Describe, Resource::group(&it.name))
-            && broker::check_topic_name(&it.name).is_ok()
+    let topics =
+        image.topics().filter(|topic| is_visible(&topic.name)).map(|topic| topic.name.to_string());
+    let groups = cluster_stats.groups.iter().filter(|group| {
+        agent.may(Action::Describe, Resource::group(&group.name))
+            && broker::check_topic_name(&group.name).is_ok()
     });
     let names = topics
-        .chain(groups.map(|it| retry_topic_of(&it.name)))
-        .map(|name| spelled_topic(gateway, &name));
-    Ok(Frame::of(
-        json!({"topicList": names.filter(|it| it.len() <= TOPIC_BYTES_MAX).collect::<Vec<_>>()}),
+        .chain(groups.map(|group| retry_topic_of(&group.name)))
+        .map(|name| to_client_topic_name(gateway, &name));
+    Ok(Frame::with_body(
+        json!({"topicList": names.filter(|name| name.len() <= TOPIC_BYTES_MAX).collect::<Vec<_>>()}),
     ))
 }
 
-/// Answers `topicStatus` with the offsets of each queue, and the time of its last message.
-pub(crate) async fn status(call: &Call) -> Result<Frame> {
-    let topic = &call.topic(call.text("topic")?, Action::Describe)?;
-    let row = |place| async move {
-        let bounds = offsets::bounds(call, topic, &place).await?;
-        let time = time_before(call, &place, bounds.end).await;
+/// Handles mqadmin's `topicStatus`: returns the offsets of each partition, and the time of its last message.
+pub(crate) async fn topic_status(call: &Call) -> Result<Frame> {
+    let topic = &call.authorized_topic(call.required_field("topic")?, Action::Describe)?;
+    let row = |topic_partition| async move {
+        let bounds = offsets::bounds_or_empty(call, topic, &topic_partition).await?;
+        let last_timestamp = timestamp_before_offset(call, &topic_partition, bounds.end).await;
         Ok((
-            place,
-            json!({"lastUpdateTimestamp": time, "maxOffset": bounds.end, "minOffset": bounds.start}),
+            topic_partition,
+            json!({"lastUpdateTimestamp": last_timestamp, "maxOffset": bounds.end, "minOffset": bounds.start}),
         ))
     };
-    Ok(Frame::of(offset_table(
+    Ok(Frame::with_body(offset_table(
         call,
-        run_concurrently(topic.places()?.into_iter().map(row).collect::<Vec<_>>()).await?,
+        run_concurrently(topic.partitions()?.into_iter().map(row).collect::<Vec<_>>()).await?,
     )))
 }
 
-pub(crate) fn settings(call: &Call) -> Result<Frame> {
-    let name = call.text("topic")?;
-    let queues = call.topic(name, Action::Describe)?.queues()?;
-    Ok(Frame::of(
+pub(crate) fn topic_config(call: &Call) -> Result<Frame> {
+    let name = call.required_field("topic")?;
+    let queues = call.authorized_topic(name, Action::Describe)?.queue_count()?;
+    Ok(Frame::with_body(
         json!({"topicName": name, "readQueueNums": queues, "writeQueueNums": queues, "perm": READ_WRITE}),
     ))
 }
 
-/// Handles `updateTopic`: creates the topic, or adds partitions to it.
-pub(crate) async fn update(call: &Call) -> Result<Frame> {
-    let asked = call.text("topic")?;
-    let queues = call.number::<i32>("writeQueueNums")?;
-    let topic = call.topic(asked, Action::Describe)?;
-    Code::Illegal.unless(!topic.is_retry, "the broker creates retry topics itself")?;
-    Code::Illegal.unless(
-        call.number::<i32>("readQueueNums")? == queues,
+/// Handles mqadmin's `updateTopic`: creates the topic, or adds queues (partitions) to it.
+pub(crate) async fn update_topic(call: &Call) -> Result<Frame> {
+    let client_topic = call.required_field("topic")?;
+    let queues = call.parse_field::<i32>("writeQueueNums")?;
+    let topic = call.authorized_topic(client_topic, Action::Describe)?;
+    Code::Illegal.ensure(!topic.is_retry, "the broker creates retry topics itself")?;
+    Code::Illegal.ensure(
+        call.parse_field::<i32>("readQueueNums")? == queues,
         "a topic has as many read queues as write queues; give -r and -w the same number",
     )?;
-    Code::Illegal.unless(
-        call.number::<i32>("perm")? & READ_WRITE == READ_WRITE,
+    Code::Illegal.ensure(
+        call.parse_field::<i32>("perm")? & READ_WRITE == READ_WRITE,
         "the permission of a topic is always 6; use ACLs to restrict it",
     )?;
 
     let image = match topic.image {
         Some(image) => image,
-        None if asked.starts_with(DEAD_LETTER_PREFIX) => {
+        None if client_topic.starts_with(DEAD_LETTER_PREFIX) => {
             call.agent.create_dead_letter_topic(&topic.name).await?
         }
-        None => call.agent.create_missing_topic(new_topic(&topic.name, Some(queues))).await?,
+        None => {
+            call.agent.create_missing_topic(create_topic_request(&topic.name, Some(queues))).await?
+        }
     };
 
-    let known = i32::try_from(image.partitions.len()).unwrap_or(i32::MAX);
-    Code::Illegal.unless(
-        queues >= known,
-        format_args!("the topic has {known} queues, and cannot lose any"),
+    let current_queues = i32::try_from(image.partitions.len()).unwrap_or(i32::MAX);
+    Code::Illegal.ensure(
+        queues >= current_queues,
+        format_args!("the topic has {current_queues} queues, and cannot lose any"),
     )?;
-    if queues > known {
+    if queues > current_queues {
         call.agent.grow_topic(&image, queues).await?;
     }
     Ok(Frame::default())
 }
 
 /// Deletes a topic. One that does not exist counts as deleted.
-pub(crate) async fn delete(call: &Call) -> Result<Frame> {
-    let topic = call.topic(call.text("topic")?, Action::Delete)?;
+pub(crate) async fn delete_topic(call: &Call) -> Result<Frame> {
+    let topic = call.authorized_topic(call.required_field("topic")?, Action::Delete)?;
     match (topic.name.strip_prefix(RETRY_PREFIX), &topic.image) {
-        (Some(group), _) => call.agent.delete_retries(group).await?,
+        (Some(group), _) => call.agent.delete_retry_topic(group).await?,
         (None, Some(image)) => call.agent.delete_topic(image).await?,
         (None, None) => {}
     }

@@ -5,9 +5,9 @@ use super::{CROWD_MIN, Linger};
 /// A connection that has had answers to so many sends at once, and whether it gathers now.
 fn after(count: usize) -> (Linger, bool) {
     let mut linger = Linger::default();
-    (0..count).for_each(|_| linger.arrive());
-    let gathers = linger.start(count);
-    linger.leave(count);
+    (0..count).for_each(|_| linger.record_send());
+    let gathers = linger.record_started(count);
+    linger.record_completed(count);
     (linger, gathers)
 }
 
@@ -19,28 +19,28 @@ fn only_many_senders_gather() {
 #[test]
 fn three_quarters_of_the_senders_are_enough() {
     let (mut linger, _) = after(64);
-    (0..47).for_each(|_| linger.arrive());
-    assert!(!linger.is_gathered());
-    linger.arrive();
-    assert!(linger.is_gathered());
+    (0..47).for_each(|_| linger.record_send());
+    assert!(!linger.has_enough_sends());
+    linger.record_send();
+    assert!(linger.has_enough_sends());
 }
 
 #[test]
 fn a_full_batch_does_not_wait() {
     let (mut linger, _) = after(64);
-    linger.arrive();
-    linger.note_full_batch();
-    assert!(linger.is_gathered());
+    linger.record_send();
+    linger.record_full_batch();
+    assert!(linger.has_enough_sends());
 }
 
 #[test]
 fn a_sender_that_is_left_alone_waits_once() {
     let (mut linger, _) = after(64);
     let waits = [(); 3].map(|()| {
-        linger.arrive();
-        let waits = !linger.is_gathered();
-        linger.start(1);
-        linger.leave(1);
+        linger.record_send();
+        let waits = !linger.has_enough_sends();
+        linger.record_started(1);
+        linger.record_completed(1);
         waits
     });
     assert_eq!(waits, [true, false, false]);

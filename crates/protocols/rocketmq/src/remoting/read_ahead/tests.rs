@@ -6,8 +6,8 @@ use super::*;
 
 const NOW: Duration = Duration::ZERO;
 
-fn origin(tag: &str) -> Origin {
-    Origin::new(TopicId::default(), &Expression { kind: 1, expression: tag.to_owned() })
+fn origin(tag: &str) -> ReadKey {
+    ReadKey::new(TopicId::default(), &Expression { kind: 1, expression: tag.to_owned() })
 }
 
 /// Messages with these offsets and sizes.
@@ -26,10 +26,10 @@ fn read(messages: &[(i64, usize)], next: i64) -> PullResult {
 fn a_read_ahead_serves_only_the_next_pull_with_its_filter_and_only_for_a_while() {
     let mut read_ahead = ReadAhead::new(origin("a"), read(&[(0, 1), (5, 1)], 9), NOW);
     assert_eq!(read_ahead.take(PullLimit { count: 1, bytes: 9 }).next, 5);
-    assert!(read_ahead.serves(origin("a"), 5, NOW));
-    assert!(!read_ahead.serves(origin("a"), 0, NOW));
-    assert!(!read_ahead.serves(origin("b"), 5, NOW));
-    assert!(!read_ahead.serves(origin("a"), 5, NOW + READ_AHEAD_TIME));
+    assert!(read_ahead.can_serve(origin("a"), 5, NOW));
+    assert!(!read_ahead.can_serve(origin("a"), 0, NOW));
+    assert!(!read_ahead.can_serve(origin("b"), 5, NOW));
+    assert!(!read_ahead.can_serve(origin("a"), 5, NOW + READ_AHEAD_TIME));
 }
 
 #[test]
@@ -56,14 +56,14 @@ proptest! {
         let mut got = Vec::new();
         while got.len() < log.len() {
             while !read_ahead.fills(limit) && let Some(more) = reads.next() {
-                read_ahead.add(more, NOW);
+                read_ahead.append(more, NOW);
             }
             let PullResult { messages, next, .. } = read_ahead.take(limit);
             let size: usize = messages.iter().map(|it| it.record.len()).sum();
             prop_assert!((1..=count).contains(&messages.len()) && (size <= bytes || messages.len() == 1));
             got.extend(messages.into_iter().map(|it| (it.offset, it.record)));
             read_ahead = read_ahead.into_retained(&room).unwrap();
-            prop_assert!(read_ahead.serves(origin("a"), next, NOW));
+            prop_assert!(read_ahead.can_serve(origin("a"), next, NOW));
         }
         let expected: Vec<_> = read(&log, 0).messages.into_iter().map(|it| (it.offset, it.record)).collect();
         prop_assert_eq!(got, expected);
