@@ -6,8 +6,8 @@ use std::sync::Arc;
 use subjects::headers::{self, Block};
 use subjects::{NOTICES, Owned, Peer};
 
-use crate::answer::encode_state;
 use crate::limits::ENTRY_BYTES;
+use crate::response::encode_state;
 use crate::store::{CallKey, Reminder, StoredActor};
 use crate::turn::{Call, Effect, Id, Ticket};
 
@@ -15,25 +15,32 @@ use crate::turn::{Call, Effect, Id, Ticket};
 pub(crate) struct Actor {
     pub activation: Option<Activation>,
     /// The worker that has last let a call time out. The actor avoids it if there is another one.
+    #[deprecated = "RN:pub:5935731:suspect:avoided_worker"]
     pub suspect: Option<Peer>,
     pub mailbox: VecDeque<QueuedCall>,
     pub running: Option<Box<RunningWork>>,
     /// For a per-session actor, the connection that it belongs to.
     pub session: Option<Peer>,
     /// The principal whose call has created the actor, if it had nothing stored then. The actor counts against that user's limit.
+    #[deprecated = "RN:pub:6727705:founder:creator"]
     pub founder: Option<Arc<str>>,
     /// When the activation ends unless a call comes.
+    #[deprecated = "RN:pub:244389:idle_ms:idle_deadline_ms"]
     pub idle_ms: i64,
     /// Whether the connection in `session` has ended.
+    #[deprecated = "RN:pub:243656:is_orphan:has_lost_session"]
     pub is_orphan: bool,
     /// Reminders that have failed, each with the time of its next attempt.
+    #[deprecated = "RN:pub:4067299:retries:reminder_retries"]
     pub retries: Vec<(String, i64)>,
-    /// The worker and the session under which `Shard::by_peer` lists the actor.
+    /// The worker and the session under which `Shard::actors_by_connection` lists the actor.
+    #[deprecated = "RN:pub:8261556:indexed:indexed_connections"]
     pub indexed: [Option<Peer>; 2],
     /// The time of its entry among the shard's timers. It may be too early.
     pub timer_ms: Option<i64>,
 }
 
+/// The assignment of an actor to the worker that holds it in memory.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Activation {
     pub worker: Peer,
@@ -44,6 +51,7 @@ pub(crate) struct Activation {
 #[derive(Debug)]
 pub(crate) struct QueuedCall {
     pub call: Call,
+    #[deprecated = "RN:pub:7751458:since_ms:queued_at_ms"]
     pub since_ms: i64,
     pub attempts: u8,
 }
@@ -59,14 +67,16 @@ pub(crate) struct RunningWork {
     pub work: Work,
     pub ticket: Ticket,
     pub worker: Peer,
+    #[deprecated = "RN:pub:4137384:since_ms:started_at_ms"]
     pub since_ms: i64,
+    #[deprecated = "RN:pub:1325490:until_ms:deadline_ms"]
     pub until_ms: i64,
 }
 
 impl Actor {
     /// Delays the next attempt of a reminder, so that other work runs first.
-    pub(crate) fn put_off(&mut self, reminder: Reminder, now_ms: i64, pause_ms: i64) {
-        self.retries.retain(|it| it.1 > now_ms && it.0 != reminder.name);
+    pub(crate) fn postpone_reminder(&mut self, reminder: Reminder, now_ms: i64, pause_ms: i64) {
+        self.retries.retain(|(name, retry_at_ms)| *retry_at_ms > now_ms && *name != reminder.name);
         self.retries.push((reminder.name, now_ms + pause_ms));
     }
 }
@@ -76,11 +86,11 @@ impl Call {
         ENTRY_BYTES + self.message.view().size()
     }
 
-    /// The key for the stored reply. `None` if the call has no `Nats-Msg-Id`.
-    pub(crate) fn key(&self) -> Option<Arc<CallKey>> {
+    /// The key under which the call's reply is stored, so that a retry gets the same reply. `None` if the call has no `Nats-Msg-Id` header.
+    pub(crate) fn idempotency_key(&self) -> Option<Arc<CallKey>> {
         let id = headers::values(&self.message.headers, headers::MESSAGE_ID)
             .next()
-            .filter(|it| !it.is_empty())?;
+            .filter(|id| !id.is_empty())?;
         Some(Arc::new(CallKey {
             actor: self.actor.clone(),
             principal: self.principal.clone(),
@@ -92,47 +102,50 @@ impl Call {
 impl Work {
     pub(crate) fn subject(&self) -> &str {
         match self {
-            Work::Call(it) => &it.call.message.subject,
-            Work::Reminder(it) => &it.subject,
+            Work::Call(queued) => &queued.call.message.subject,
+            Work::Reminder(reminder) => &reminder.subject,
         }
     }
 
-    /// Builds the message for the worker, with the actor's id, epoch and stored state in its headers.
-    pub(crate) fn message(
+    /// Builds the NATS message that gives a call or a reminder (a stored timer) to an actor's worker. Its headers carry the actor's id, the epoch of its activation and its stored state.
+    pub(crate) fn to_worker_message(
         &self,
         id: &Id,
         activation: Activation,
         stored: Option<&StoredActor>,
     ) -> Owned {
-        let state = stored.and_then(|it| it.state.as_deref()).map(encode_state);
-        let block = activation.block(id).with_some(headers::STATE, state);
-        let (block, payload) = match self {
+        let state = stored.and_then(|stored| stored.state.as_deref()).map(encode_state);
+        let header_block = activation.header_block(id).with_some(headers::STATE, state);
+        let (header_block, payload) = match self {
             Work::Call(QueuedCall { call: Call { principal, message, .. }, .. }) => (
-                block
+                header_block
                     .with(headers::PRINCIPAL, &**principal)
                     .with_those(&message.headers, headers::is_allowed),
                 message.payload.clone(),
             ),
-            Work::Reminder(it) => (block.with(headers::REMINDER, &it.name), bytes::Bytes::new()),
+            Work::Reminder(reminder) => {
+                (header_block.with(headers::REMINDER, &reminder.name), bytes::Bytes::new())
+            }
         };
 
         Owned {
             subject: self.subject().to_owned(),
             reply: String::new(),
-            headers: block.finish().into(),
+            headers: header_block.finish().into(),
             payload,
         }
     }
 }
 
 impl Activation {
+    /// Builds the notice that tells the worker that the actor was activated or deactivated.
     pub(crate) fn notice(self, id: &Id, event: &str) -> Effect {
         let subject = [NOTICES, event].concat();
-        let headers = self.block(id).finish().into();
+        let headers = self.header_block(id).finish().into();
         Effect::Notice(self.worker, Owned { subject, headers, ..Owned::default() })
     }
 
-    fn block(self, id: &Id) -> Block {
+    fn header_block(self, id: &Id) -> Block {
         let block = Block::default().with(headers::SERVICE, id.service());
         block.with(headers::KEY, id.key()).with(headers::EPOCH, self.epoch.to_string())
     }

@@ -1,9 +1,8 @@
-//! The actors of one partition: takes calls, answers and the time.
+//! The actors of one partition: takes calls, responses and the time.
 //!
-//! Every change takes its actor out of the table, and [`Shard::settle`] puts it back. That starts its next work, and sets
-//! its timer. An actor without work, activation and reminder has no entry.
+//! Every change takes its actor out of the table, and [`Shard::advance_actor`] puts it back. That starts its next work, and sets its timer. An actor without work, activation and reminder has no entry.
 
-mod settling;
+mod scheduling;
 
 use deadlines::Deadlines;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -14,37 +13,39 @@ use subjects::service::{Keyed, Per};
 use subjects::{Message, Peer, headers};
 
 use crate::actor::{Actor, QueuedCall, RunningWork, Work};
-use crate::answer::{self, Refusal, require};
 use crate::limits::{
     ACTOR_MAILBOX_BYTES_MAX, ATTEMPTS_MAX, MAILBOX_BYTES_MAX, MESSAGE_ID_BYTES_MAX, RETRY_MS,
     RETRY_MS_MAX, TIMERS_PER_TICK_MAX,
 };
-use crate::shares::{MemoryUsage, user};
-use crate::store::{Reply, Store, StoredActor};
-use crate::turn::{Call, Effect, Effects, Id, Ticket, Turn};
-use crate::windows::Windows;
+use crate::quotas::{MemoryUsage, quota_user};
+use crate::response::{self, CallError, ensure};
+use crate::store::{ActorStore, Reply, StoredActor};
+use crate::turn::{Call, Dispatch, Effect, Effects, Id, Ticket, Turn};
+use crate::windows::ReminderWindows;
 
 /// The actors of one partition.
 #[derive(Debug, Default)]
+#[deprecated = "RN:pub:9505567:Shard:ActorShard"]
 pub struct Shard {
-    store: Store,
+    store: ActorStore,
     actors: HashMap<Id, Actor>,
-    running: HashMap<Ticket, Id>,
+    actor_by_ticket: HashMap<Ticket, Id>,
     timers: Deadlines<i64, Id>,
-    windows: Windows,
-    last_number: i64,
+    reminder_windows: ReminderWindows,
+    last_sequence: i64,
     /// The actors of each worker and of each session.
-    by_peer: HashMap<Peer, HashSet<Id>>,
+    actors_by_connection: HashMap<Peer, HashSet<Id>>,
     mailbox_bytes: MemoryUsage,
     /// How many actors each user's calls have created.
-    founded: Holdings,
-    figures: BTreeMap<Box<str>, Figures>,
+    actors_per_creator: Holdings,
+    stats: BTreeMap<Box<str>, Figures>,
     /// Whether the replayed reminders have timers.
-    has_begun: bool,
+    has_scheduled_reminders: bool,
 }
 
 /// What the actors of a service hold and have done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:9390434:Figures:ServiceStats"]
 pub struct Figures {
     /// Actors with an activation.
     pub live: u64,
@@ -75,9 +76,10 @@ impl Shard {
         self.store.replay(key, value);
     }
 
-    /// The figures of each service.
+    /// The stats of each service.
+    #[deprecated = "RN:pub:2531372:figures:stats"]
     pub fn figures(&self) -> impl Iterator<Item = (&str, Figures)> {
-        self.figures.iter().map(|(service, figures)| (&**service, *figures))
+        self.stats.iter().map(|(service, stats)| (&**service, *stats))
     }
 
     /// The state that an actor has stored.
@@ -88,18 +90,18 @@ impl Shard {
 
     /// The name and the time of each of its reminders.
     pub fn reminders_of(&self, id: &Id) -> impl Iterator<Item = (&str, i64)> {
-        let all = self.store.states.get(id).into_iter().flat_map(|it| &it.reminders);
-        all.map(|it| (&*it.name, it.due_ms))
+        let reminders = self.store.states.get(id).into_iter().flat_map(|stored| &stored.reminders);
+        reminders.map(|reminder| (&*reminder.name, reminder.due_ms))
     }
 
-    /// Each stored reminder: its service, when it is due, and whether a worker has it.
+    /// Lists each reminder (a stored timer of an actor) as its service, its due time, and whether a worker is running it.
     pub fn reminders(&self) -> impl Iterator<Item = (&str, i64, bool)> {
-        self.store.states.iter().flat_map(move |(id, kept)| {
+        self.store.states.iter().flat_map(move |(id, stored)| {
             let running = || self.actors.get(id)?.running.as_ref();
-            kept.reminders.iter().map(move |it| {
-                let runs = running()
-                    .is_some_and(|own| matches!(&own.work, Work::Reminder(due) if due == it));
-                (id.service(), it.due_ms, runs)
+            stored.reminders.iter().map(move |reminder| {
+                let is_running = running()
+                    .is_some_and(|current| matches!(&current.work, Work::Reminder(running_reminder) if running_reminder == reminder));
+                (id.service(), reminder.due_ms, is_running)
             })
         })
     }
@@ -110,227 +112,270 @@ impl Shard {
         self.store.state_bytes.total() + self.store.reply_bytes.total()
     }
 
-    /// The live actors of a service: the key, the worker, and the calls that wait or run.
+    /// Lists the actors of a service that are active on a worker: each with its key, that worker, and the number of its calls that wait or run.
+    #[deprecated = "RN:pub:6088400:live:live_actors"]
     pub fn live<'a>(&'a self, service: &'a str) -> impl Iterator<Item = (&'a str, Peer, usize)> {
-        self.actors.iter().filter(move |it| it.0.service() == service).filter_map(|(id, it)| {
-            Some((
-                id.key(),
-                it.activation?.worker,
-                it.mailbox.len() + usize::from(it.running.is_some()),
-            ))
-        })
+        self.actors.iter().filter(move |(id, _)| id.service() == service).filter_map(
+            |(id, actor)| {
+                Some((
+                    id.key(),
+                    actor.activation?.worker,
+                    actor.mailbox.len() + usize::from(actor.running.is_some()),
+                ))
+            },
+        )
     }
 
-    /// In how many milliseconds [`Shard::tick`] has something to do.
+    /// In how many milliseconds [`Shard::tick`] has something to do: schedule the replayed reminders, fire an actor's timer, or expire a stored reply. `None` if nothing is ahead, or if the stored states are unreadable.
     #[must_use]
+    #[deprecated = "RN:pub:4599803:next_tick:next_tick_delay_ms"]
     pub fn next_tick(&self, now_ms: i64, wall_ms: i64) -> Option<i64> {
         if self.store.is_unreadable {
             return None;
         }
 
-        let times = [
-            (!self.has_begun).then_some(0),
-            self.timers.first().map(|it| it.0.saturating_sub(now_ms)),
-            self.store.next_expiry_ms().map(|it| it.saturating_sub(wall_ms)),
+        let delays = [
+            (!self.has_scheduled_reminders).then_some(0),
+            self.timers.first().map(|(due_ms, _)| due_ms.saturating_sub(now_ms)),
+            self.store.next_expiry_ms().map(|expiry_ms| expiry_ms.saturating_sub(wall_ms)),
         ];
-        times.into_iter().flatten().min()
+        delays.into_iter().flatten().min()
     }
 
-    /// Puts a call into its actor's mailbox.
+    /// Puts a call into its actor's mailbox, and starts it if the actor is idle. A call that exceeds a limit gets an error reply.
+    #[deprecated = "RN:pub:6576054:call:enqueue_call"]
     pub fn call(&mut self, call: Call, turn: &mut Turn<'_>) {
-        let admitted = self.admit(&call, turn);
-        self.mailbox_bytes.add(call.owners(), call.size());
-        self.count(&call.actor).waiting += 1;
-        let options = match admitted {
+        let admission = self.admit_call(&call, turn);
+        // A rejected call is counted too, because ending it subtracts it again.
+        self.mailbox_bytes.add(call.quota_owners(), call.size());
+        self.stats_mut(&call.actor).waiting += 1;
+        let options = match admission {
             Ok(options) => options,
-            Err(refusal) => return self.fail(&call, refusal, &mut turn.effects),
+            Err(error) => return self.fail_call(&call, error, &mut turn.effects),
         };
-        let is_new = !self.knows(&call.actor);
-        let (id, mut actor) = self.take(&call.actor);
+        let is_new = !self.has_actor(&call.actor);
+        let (id, mut actor) = self.take_actor(&call.actor);
         if is_new {
-            self.founded.add(user(&call.principal), 1);
+            self.actors_per_creator.add(quota_user(&call.principal), 1);
             actor.founder = Some(call.principal.clone());
         }
 
         actor.session = (options.per == Per::Session).then_some(call.caller);
         actor.mailbox.push_back(QueuedCall { call, since_ms: turn.now_ms, attempts: 0 });
-        self.settle(id, actor, turn);
+        self.advance_actor(id, actor, turn);
     }
 
-    /// Takes a worker's answer. One that is late, repeated or from another connection is dropped.
+    /// Handles a worker's response to a call or a reminder (a stored timer). For a durable actor, it stores the new state, and the reply waits for that commit. Then the actor's next work starts.
+    ///
+    /// A response that is late, repeated or from another connection is dropped.
+    #[deprecated = "RN:pub:2794938:answer:handle_response"]
     pub fn answer(
         &mut self,
         worker: Peer,
         ticket: Ticket,
-        answer: &Message<'_>,
+        response: &Message<'_>,
         turn: &mut Turn<'_>,
     ) {
-        let Some((id, mut actor, work)) = self.finish(worker, ticket, turn.now_ms) else { return };
-        let is_durable = actor.activation.is_some_and(|it| it.is_durable);
+        let Some((id, mut actor, work)) = self.take_finished_work(worker, ticket, turn.now_ms)
+        else {
+            return;
+        };
+        let is_durable = actor.activation.is_some_and(|activation| activation.is_durable);
+        let dispatch = if is_durable { Dispatch::AfterCommit } else { Dispatch::Immediate };
         let reply = Reply {
             at_ms: turn.wall_ms,
-            headers: headers::of_answer(answer.headers).into(),
-            payload: answer.payload.to_vec().into(),
+            headers: headers::of_answer(response.headers).into(),
+            payload: response.payload.to_vec().into(),
         };
-        let accepted = if is_durable {
-            self.commit(&id, &work, answer.headers, &reply, turn)
+        let outcome = if is_durable {
+            self.persist_response(&id, &work, response.headers, &reply, turn)
         } else {
-            require(
-                !answer::needs_storage(answer.headers),
-                Refusal::new(500, "The service is not declared as durable."),
+            ensure(
+                !response::needs_storage(response.headers),
+                CallError::new(500, "The service is not declared as durable."),
             )
         };
 
-        let is_ended =
-            accepted.is_err() || headers::get(answer.headers, headers::DEACTIVATE) == Some("true");
-        match (work, accepted) {
-            (Work::Call(it), Ok(())) => self.reply(&it.call, reply, is_durable, &mut turn.effects),
-            (Work::Call(it), Err(Refusal { code, text })) => {
-                let refusal = Reply {
+        let must_deactivate =
+            outcome.is_err() || headers::get(response.headers, headers::DEACTIVATE) == Some("true");
+        match (work, outcome) {
+            (Work::Call(queued), Ok(())) => {
+                self.complete_call(&queued.call, reply, dispatch, &mut turn.effects);
+            }
+            (Work::Call(queued), Err(CallError { code, text })) => {
+                let error_reply = Reply {
                     headers: headers::error(code, text).into(),
                     payload: bytes::Bytes::new(),
                     ..reply
                 };
-                self.reply(&it.call, refusal, is_durable, &mut turn.effects);
+                self.complete_call(&queued.call, error_reply, dispatch, &mut turn.effects);
             }
-            (Work::Reminder(it), Ok(())) => {
+            (Work::Reminder(reminder), Ok(())) => {
                 let has_failed = is_error(&reply);
-                let figures = self.count(&id);
-                (figures.calls, figures.errors) =
-                    (figures.calls + 1, figures.errors + u64::from(has_failed));
+                let stats = self.stats_mut(&id);
+                stats.calls += 1;
+                stats.errors += u64::from(has_failed);
 
                 // The pause before the next attempt is as long as the reminder is overdue, so it doubles with each failure.
                 if self
                     .store
                     .states
                     .get(&id)
-                    .is_some_and(|kept| has_failed && kept.reminders.contains(&it))
+                    .is_some_and(|stored| has_failed && stored.reminders.contains(&reminder))
                 {
                     let pause_ms =
-                        turn.wall_ms.saturating_sub(it.due_ms).clamp(RETRY_MS, RETRY_MS_MAX);
-                    actor.put_off(it, turn.now_ms, pause_ms);
+                        turn.wall_ms.saturating_sub(reminder.due_ms).clamp(RETRY_MS, RETRY_MS_MAX);
+                    actor.postpone_reminder(reminder, turn.now_ms, pause_ms);
                 }
             }
-            (work, Err(refusal)) => self.give_up(&id, &mut actor, work, refusal, turn),
+            (work, Err(error)) => self.fail_work(&id, &mut actor, work, error, turn),
         }
 
-        // After a refusal, the worker's memory is ahead of the stored state, so its activation has to end.
-        if is_ended {
+        // After a rejected response, the worker's memory is ahead of the stored state, so its activation has to end.
+        if must_deactivate {
             self.deactivate(&id, &mut actor, &mut turn.effects);
         }
 
-        actor.idle_ms = turn
-            .now_ms
-            .saturating_add_unsigned(turn.world.service(id.service()).map_or(0, |it| it.idle_ms));
-        self.settle(id, actor, turn);
-        self.fill_window(worker, turn);
+        actor.idle_ms = turn.now_ms.saturating_add_unsigned(
+            turn.world.service(id.service()).map_or(0, |options| options.idle_ms),
+        );
+        self.advance_actor(id, actor, turn);
+        self.start_waiting_reminders(worker, turn);
     }
 
-    /// Handles a call that has not reached its worker: ends the activation, and queues the call again for up to `ATTEMPTS_MAX` attempts.
+    /// Handles a call or reminder that has not reached its worker: deactivates the actor there, and queues a call again for up to `ATTEMPTS_MAX` attempts. `ticket` identifies the delivery.
+    #[deprecated = "RN:pub:8719705:decline:handle_undelivered"]
     pub fn decline(&mut self, worker: Peer, ticket: Ticket, turn: &mut Turn<'_>) {
-        let Some((id, mut actor, work)) = self.finish(worker, ticket, turn.now_ms) else { return };
+        let Some((id, mut actor, work)) = self.take_finished_work(worker, ticket, turn.now_ms)
+        else {
+            return;
+        };
         self.deactivate(&id, &mut actor, &mut turn.effects);
         actor.suspect = Some(worker);
         actor.idle_ms = turn.now_ms + RETRY_MS;
         match work {
-            Work::Call(it) if it.attempts < ATTEMPTS_MAX => {
-                actor.mailbox.push_front(QueuedCall { attempts: it.attempts + 1, ..it });
+            Work::Call(queued) if queued.attempts < ATTEMPTS_MAX => {
+                actor.mailbox.push_front(QueuedCall { attempts: queued.attempts + 1, ..queued });
             }
             work => {
-                let refusal = Refusal::new(503, "No worker takes the call.");
-                self.give_up(&id, &mut actor, work, refusal, turn);
+                let error = CallError::new(503, "No worker takes the call.");
+                self.fail_work(&id, &mut actor, work, error, turn);
             }
         }
 
-        self.settle(id, actor, turn);
-        self.fill_window(worker, turn);
+        self.advance_actor(id, actor, turn);
+        self.start_waiting_reminders(worker, turn);
     }
 
-    /// Handles the connections that have ended: actors lose those workers, and per-session actors of those callers end.
+    /// Handles closed connections. Actors that were active on such a worker are deactivated, and the per-session actors of such a caller end. Reminders that have waited for such a worker look for another.
+    #[deprecated = "RN:pub:2704257:leave:handle_disconnects"]
     pub fn leave(&mut self, is_gone: impl Fn(Peer) -> bool, turn: &mut Turn<'_>) {
-        let has_lost_worker = |actor: &Actor| actor.activation.is_some_and(|it| is_gone(it.worker));
-        let touched = self.by_peer.iter().filter(|it| is_gone(*it.0)).flat_map(|it| it.1);
-        for id in Vec::from_iter(touched.cloned()) {
-            let (id, mut actor) = self.take(&id);
+        let has_lost_worker =
+            |actor: &Actor| actor.activation.is_some_and(|activation| is_gone(activation.worker));
+        let affected_ids = self
+            .actors_by_connection
+            .iter()
+            .filter(|(peer, _)| is_gone(**peer))
+            .flat_map(|(_, ids)| ids);
+        for id in Vec::from_iter(affected_ids.cloned()) {
+            let (id, mut actor) = self.take_actor(&id);
             actor.is_orphan |= actor.session.is_some_and(&is_gone);
             if has_lost_worker(&actor) {
-                self.abandon(&id, &mut actor, "The worker has left during the call.", turn);
+                self.abort_activation(
+                    &id,
+                    &mut actor,
+                    "The worker has left during the call.",
+                    turn,
+                );
             }
-            self.settle(id, actor, turn);
+            self.advance_actor(id, actor, turn);
         }
 
-        for (id, name) in self.windows.leave(&is_gone) {
-            self.resume(&id, &name, turn);
+        for (id, reminder_name) in self.reminder_windows.remove_workers(&is_gone) {
+            self.resume_reminder(&id, &reminder_name, turn);
         }
     }
 
-    /// Runs what is due. There may be more afterwards.
+    /// Fires the actors' timers that are due: fails calls that have timed out, starts reminders, and deactivates idle actors. Also expires stored replies. The work of one tick is limited, so more may be due afterwards.
     pub fn tick(&mut self, turn: &mut Turn<'_>) {
-        // The answer to a reminder could replace a state that this node has not read.
+        // The response to a reminder could replace a state that this node has not read.
         if self.store.is_unreadable {
             return;
         }
 
-        if !std::mem::replace(&mut self.has_begun, true) {
-            let reminded = self.store.states.iter().filter(|it| !it.1.reminders.is_empty());
-            for id in Vec::from_iter(reminded.map(|it| it.0.clone())) {
-                let (id, actor) = self.take(&id);
-                self.put_back(id, actor, turn);
+        // The first tick after the replay sets a timer for each actor with stored reminders.
+        if !self.has_scheduled_reminders {
+            self.has_scheduled_reminders = true;
+            let with_reminders =
+                self.store.states.iter().filter(|(_, stored)| !stored.reminders.is_empty());
+            for id in Vec::from_iter(with_reminders.map(|(id, _)| id.clone())) {
+                let (id, actor) = self.take_actor(&id);
+                self.put_actor_back(id, actor, turn);
             }
         }
 
         for _ in 0..TIMERS_PER_TICK_MAX {
             let Some(((_, id), ())) = self.timers.pop_due(turn.now_ms) else { break };
-            let (id, mut actor) = self.take(&id);
+            let (id, mut actor) = self.take_actor(&id);
             actor.timer_ms = None;
-            let late =
-                actor.running.as_ref().filter(|it| it.until_ms <= turn.now_ms).map(|it| it.worker);
-            if let Some(worker) = late {
+            let timed_out_worker = actor
+                .running
+                .as_ref()
+                .filter(|running| running.until_ms <= turn.now_ms)
+                .map(|running| running.worker);
+            if let Some(worker) = timed_out_worker {
                 turn.world.note_timeout(worker);
-                self.abandon(&id, &mut actor, "The worker has not answered in time.", turn);
+                self.abort_activation(
+                    &id,
+                    &mut actor,
+                    "The worker has not answered in time.",
+                    turn,
+                );
             }
 
-            self.settle(id, actor, turn);
-            if let Some(worker) = late {
-                self.fill_window(worker, turn);
+            self.advance_actor(id, actor, turn);
+            if let Some(worker) = timed_out_worker {
+                self.start_waiting_reminders(worker, turn);
             }
         }
-        self.store.expire(turn.wall_ms, &mut turn.effects);
+        self.store.expire_replies(turn.wall_ms, &mut turn.effects);
     }
 
-    /// Deletes all that a service has stored.
+    /// Deletes the states, reminders and stored replies of a service's actors, by writing tombstones. Their running calls fail.
+    #[deprecated = "RN:pub:7768347:purge:purge_service"]
     pub fn purge(&mut self, service: &str, turn: &mut Turn<'_>) {
-        for id in Vec::from_iter(self.actors.keys().filter(|it| it.service() == service).cloned()) {
-            let (id, mut actor) = self.take(&id);
-            self.abandon(&id, &mut actor, "The service was deleted.", turn);
+        for id in Vec::from_iter(self.actors.keys().filter(|id| id.service() == service).cloned()) {
+            let (id, mut actor) = self.take_actor(&id);
+            self.abort_activation(&id, &mut actor, "The service was deleted.", turn);
             self.store.write_state(&id, StoredActor::default(), &mut turn.effects);
-            self.settle(id, actor, turn);
+            self.advance_actor(id, actor, turn);
         }
         for id in
-            Vec::from_iter(self.store.states.keys().filter(|it| it.service() == service).cloned())
+            Vec::from_iter(self.store.states.keys().filter(|id| id.service() == service).cloned())
         {
             self.store.write_state(&id, StoredActor::default(), &mut turn.effects);
         }
         for call_key in Vec::from_iter(
-            self.store.replies.keys().filter(|it| it.actor.service() == service).cloned(),
+            self.store.replies.keys().filter(|key| key.actor.service() == service).cloned(),
         ) {
             self.store.write_reply(call_key, None, &mut turn.effects);
         }
     }
 
-    /// Ends the shard. Returns what its callers and workers have to hear.
+    /// Shuts the shard down when its partition moves to another node. Returns the error replies for its callers and the deactivation notices for its workers.
     pub fn close(&mut self) -> Vec<Effect> {
         let mut effects = Effects::default();
         for (id, mut actor) in std::mem::take(&mut self.actors) {
-            if let Some(RunningWork { work: Work::Call(it), .. }) =
-                actor.running.take().map(|it| *it)
+            // A running call gets 504, because its outcome is unknown. A waiting one gets 503, because it has not run.
+            if let Some(RunningWork { work: Work::Call(queued), .. }) =
+                actor.running.take().map(|running| *running)
             {
-                let refusal = Refusal::new(504, "The actor has moved during the call.");
-                self.fail(&it.call, refusal, &mut effects);
+                let error = CallError::new(504, "The actor has moved during the call.");
+                self.fail_call(&queued.call, error, &mut effects);
             }
-            for it in std::mem::take(&mut actor.mailbox) {
-                let refusal = Refusal::new(503, "The actor moves to another node.");
-                self.fail(&it.call, refusal, &mut effects);
+            for queued in std::mem::take(&mut actor.mailbox) {
+                let error = CallError::new(503, "The actor moves to another node.");
+                self.fail_call(&queued.call, error, &mut effects);
             }
             self.deactivate(&id, &mut actor, &mut effects);
         }
@@ -339,98 +384,119 @@ impl Shard {
         effects.now.into_iter().chain(effects.committed).collect()
     }
 
-    fn knows(&self, id: &Id) -> bool {
+    fn has_actor(&self, id: &Id) -> bool {
         self.actors.contains_key(id) || self.store.states.contains_key(id)
     }
 
-    /// Checks a new call against the declarations and the limits. Returns the options of its service.
-    fn admit(&self, call: &Call, turn: &mut Turn<'_>) -> Result<Keyed, Refusal> {
+    /// Checks that a new call's service is declared, and that the limits on mailboxes, actors and message ids allow the call. Returns the options of its service.
+    fn admit_call(&self, call: &Call, turn: &mut Turn<'_>) -> Result<Keyed, CallError> {
         let options = turn
             .world
             .service(call.actor.service())
-            .ok_or(Refusal::new(503, "The service is not declared."))?;
-        require(
+            .ok_or(CallError::new(503, "The service is not declared."))?;
+        ensure(
             !self.store.is_unreadable,
-            Refusal::new(503, "This node cannot read the stored states."),
+            CallError::new(503, "This node cannot read the stored states."),
         )?;
 
         let actor = self.actors.get(&call.actor);
         let service = call.actor.service();
-        let is_full = |it: &Actor| {
+        let is_full = |actor: &Actor| {
+            // Summing up a mailbox is needed only if its whole service has that many bytes.
             let is_large = || {
-                it.mailbox.iter().map(|it| it.call.size()).sum::<usize>() >= ACTOR_MAILBOX_BYTES_MAX
+                actor.mailbox.iter().map(|queued| queued.call.size()).sum::<usize>()
+                    >= ACTOR_MAILBOX_BYTES_MAX
             };
-            it.mailbox.len() >= options.mailbox as usize
-                || (self.mailbox_bytes.of(service) >= ACTOR_MAILBOX_BYTES_MAX && is_large())
+            actor.mailbox.len() >= options.mailbox as usize
+                || (self.mailbox_bytes.service_bytes(service) >= ACTOR_MAILBOX_BYTES_MAX
+                    && is_large())
         };
 
-        require(!actor.is_some_and(is_full), Refusal::new(503, "The mailbox is full."))?;
-        turn.effects.require_room(
-            self.mailbox_bytes.has_room(call.owners(), MAILBOX_BYTES_MAX),
-            Refusal::new(
+        ensure(!actor.is_some_and(is_full), CallError::new(503, "The mailbox is full."))?;
+        turn.effects.ensure_within_limit(
+            self.mailbox_bytes.has_capacity(call.quota_owners(), MAILBOX_BYTES_MAX),
+            CallError::new(
                 503,
                 "The mailbox is full: the service or the user has its share of the waiting calls.",
             ),
         )?;
-        turn.effects.require_room(
+        turn.effects.ensure_within_limit(
             actor.is_some()
                 || self.store.states.contains_key(&call.actor)
-                || self.founded.admit(user(&call.principal), 1, turn.limits.actors),
-            Refusal::new(
+                || self.actors_per_creator.admit(
+                    quota_user(&call.principal),
+                    1,
+                    turn.limits.actors,
+                ),
+            CallError::new(
                 503,
                 "There are too many actors, in all or of this user; see service.max.actors.",
             ),
         )?;
 
-        let is_short = headers::values(&call.message.headers, headers::MESSAGE_ID)
-            .all(|it| it.len() <= MESSAGE_ID_BYTES_MAX);
-        require(is_short, Refusal::new(400, "A Nats-Msg-Id has at most 256 bytes."))?;
+        let has_valid_id = headers::values(&call.message.headers, headers::MESSAGE_ID)
+            .all(|message_id| message_id.len() <= MESSAGE_ID_BYTES_MAX);
+        ensure(has_valid_id, CallError::new(400, "A Nats-Msg-Id has at most 256 bytes."))?;
         Ok(options)
     }
 
-    fn take(&mut self, id: &Id) -> (Id, Actor) {
+    /// Removes an actor from the table, or creates it. [`Shard::advance_actor`] has to put it back.
+    fn take_actor(&mut self, id: &Id) -> (Id, Actor) {
         self.actors.remove_entry(id).unwrap_or_else(|| (id.clone(), Actor::default()))
     }
 
-    /// Takes the actor and its running work, if that is this worker's under this ticket.
-    fn finish(&mut self, worker: Peer, ticket: Ticket, now_ms: i64) -> Option<(Id, Actor, Work)> {
-        let actor = self.actors.get_mut(self.running.get(&ticket)?)?;
-        let is_own = actor.activation.is_some_and(|it| it.worker == worker);
-        let running = actor.running.take_if(|_| is_own)?;
-        let (id, actor) = self.actors.remove_entry(&self.running.remove(&ticket)?)?;
-        self.note_end(&running, now_ms);
+    /// Removes from the table the actor whose running call or reminder was delivered under `ticket`, and returns both. `None` if that delivery is over, or if `worker` is not the actor's worker.
+    fn take_finished_work(
+        &mut self,
+        worker: Peer,
+        ticket: Ticket,
+        now_ms: i64,
+    ) -> Option<(Id, Actor, Work)> {
+        let actor = self.actors.get_mut(self.actor_by_ticket.get(&ticket)?)?;
+        let is_assigned_worker =
+            actor.activation.is_some_and(|activation| activation.worker == worker);
+        let running = actor.running.take_if(|_| is_assigned_worker)?;
+        let (id, actor) = self.actors.remove_entry(&self.actor_by_ticket.remove(&ticket)?)?;
+        self.release_window_slot(&running, now_ms);
         Some((id, actor, running.work))
     }
 
-    /// Stores the state and the reminders from a worker's answer, and its reply if the call has a message id. It writes all or nothing.
-    fn commit(
+    /// Stores an actor's new state and reminders from the headers of a worker's response, and the reply if the call has a message id. It writes all or nothing, and fails if a header is malformed or a memory limit is hit.
+    fn persist_response(
         &mut self,
         id: &Id,
         work: &Work,
-        block: &[u8],
+        response_headers: &[u8],
         reply: &Reply,
         turn: &mut Turn<'_>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CallError> {
         let mut stored = self.store.states.get(id).cloned().unwrap_or_default();
-        let before = stored.size(id);
+        let old_size = stored.size(id);
         let call_key = match work {
-            Work::Call(it) => it.call.key(),
-            Work::Reminder(done) => {
-                stored.reminders.retain(|it| it.name != done.name || is_error(reply));
+            Work::Call(queued) => queued.call.idempotency_key(),
+            Work::Reminder(fired) => {
+                // A reminder that has failed stays, to be retried.
+                stored.reminders.retain(|reminder| reminder.name != fired.name || is_error(reply));
                 None
             }
         };
 
-        answer::apply(&mut stored, block, work.subject(), turn.wall_ms)?;
-        let growth = stored.size(id).saturating_sub(before);
-        let most = turn.limits.stored_bytes;
+        response::apply_response_headers(
+            &mut stored,
+            response_headers,
+            work.subject(),
+            turn.wall_ms,
+        )?;
+        let growth = stored.size(id).saturating_sub(old_size);
+        let bytes_max = turn.limits.stored_bytes;
 
-        // There was room for a reply when the call began. Only very many large ones at once pass the second limit.
+        // The reply's memory was checked when the call began. Only very many large replies at once exceed the second limit.
         let owner = turn.limits.has_logins.then(|| id.service());
-        let has_room = (growth == 0 || self.store.state_bytes.admit(owner, growth, most))
+        let is_within_limits = (growth == 0
+            || self.store.state_bytes.admit(owner, growth, bytes_max))
             && (call_key.is_none()
-                || self.store.reply_bytes.total() <= most.saturating_add(MAILBOX_BYTES_MAX));
-        turn.effects.require_room(has_room, Refusal::new(507, "The states take too much memory, in all or of this service; see service.max.state.bytes."))?;
+                || self.store.reply_bytes.total() <= bytes_max.saturating_add(MAILBOX_BYTES_MAX));
+        turn.effects.ensure_within_limit(is_within_limits, CallError::new(507, "The states take too much memory, in all or of this service; see service.max.state.bytes."))?;
         self.store.write_state(id, stored, &mut turn.effects);
         if let Some(call_key) = call_key {
             self.store.write_reply(call_key, Some(reply.clone()), &mut turn.effects);

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use share::Holdings;
 
 use crate::limits::{ENTRY_BYTES, REPLY_KEPT_MS, TIMERS_PER_TICK_MAX};
-use crate::shares::{MemoryUsage, Owners};
+use crate::quotas::{MemoryUsage, QuotaOwners};
 use crate::turn::{Effects, Id};
 
 /// The first byte of every value.
@@ -33,8 +33,8 @@ pub(crate) struct CallKey {
 }
 
 impl CallKey {
-    fn owners(&self) -> Owners<'_> {
-        Owners { service: self.actor.service(), principal: &self.principal }
+    fn quota_owners(&self) -> QuotaOwners<'_> {
+        QuotaOwners { service: self.actor.service(), principal: &self.principal }
     }
 }
 
@@ -62,7 +62,7 @@ pub(crate) struct Reply {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Store {
+pub(crate) struct ActorStore {
     pub states: HashMap<Id, StoredActor>,
     pub replies: HashMap<Arc<CallKey>, Reply>,
     expiries: Deadlines<i64, Arc<CallKey>>,
@@ -74,12 +74,12 @@ pub(crate) struct Store {
 }
 
 impl StoredActor {
-    /// The bytes that an actor's state and reminders count for. An empty entry counts for none.
+    /// The memory that an actor's state and reminders count for. An empty entry counts for none.
     pub(crate) fn size(&self, id: &Id) -> usize {
         let reminders = self
             .reminders
             .iter()
-            .map(|it| size_of::<Reminder>() + it.name.len() + it.subject.len());
+            .map(|reminder| size_of::<Reminder>() + reminder.name.len() + reminder.subject.len());
         if *self == StoredActor::default() {
             0
         } else {
@@ -92,6 +92,7 @@ impl StoredActor {
 }
 
 impl Reply {
+    /// The memory that a stored reply counts for, with its key.
     pub(crate) fn size(&self, call_key: &CallKey) -> usize {
         ENTRY_BYTES
             + call_key.actor.text().len()
@@ -102,46 +103,51 @@ impl Reply {
     }
 }
 
-impl Store {
-    /// Applies a record of the log. One that cannot be decoded marks the whole store as unreadable.
+impl ActorStore {
+    /// Applies a record of the actors' compacted topic: a state or a stored reply. One that cannot be decoded marks the whole store as unreadable.
     pub(crate) fn replay(&mut self, key: &[u8], value: Option<&[u8]>) {
-        fn read<T: DeserializeOwned>(value: Option<&[u8]>) -> Option<Option<T>> {
-            value.map_or(Some(None), |it| {
-                postcard::from_bytes(it.strip_prefix(&[VERSION])?).ok().map(Some)
+        /// Returns `None` if the value is malformed, and `Some(None)` for a tombstone.
+        fn decode_value<T: DeserializeOwned>(value: Option<&[u8]>) -> Option<Option<T>> {
+            value.map_or(Some(None), |bytes| {
+                postcard::from_bytes(bytes.strip_prefix(&[VERSION])?).ok().map(Some)
             })
         }
         let applied = match postcard::from_bytes(key) {
-            Ok(Key::State(id)) => read(value).map(|it| self.set_state(id, it)),
-            Ok(Key::Reply(call_key)) => read(value).map(|it| self.set_reply(call_key, it)),
+            Ok(Key::State(id)) => decode_value(value).map(|stored| self.set_state(id, stored)),
+            Ok(Key::Reply(call_key)) => {
+                decode_value(value).map(|reply| self.set_reply(call_key, reply))
+            }
             Err(_) => None,
         };
         self.is_unreadable |= applied.is_none();
     }
 
+    /// Sets an actor's state and reminders, and queues the record if they have changed. An empty entry becomes a tombstone.
     pub(crate) fn write_state(&mut self, id: &Id, stored: StoredActor, effects: &mut Effects) {
-        let stored = Some(stored).filter(|it| *it != StoredActor::default());
+        let stored = Some(stored).filter(|stored| *stored != StoredActor::default());
         if self.states.get(id) != stored.as_ref() {
-            effects.records.push(record(&Key::State(id.clone()), stored.as_ref()));
+            effects.records.push(encode_record(&Key::State(id.clone()), stored.as_ref()));
             self.set_state(id.clone(), stored);
         }
     }
 
+    /// Stores the reply to a call, or deletes it with `None`, and queues the record for the log.
     pub(crate) fn write_reply(
         &mut self,
         call_key: Arc<CallKey>,
         reply: Option<Reply>,
         effects: &mut Effects,
     ) {
-        effects.records.push(record(&Key::Reply(call_key.clone()), reply.as_ref()));
+        effects.records.push(encode_record(&Key::Reply(call_key.clone()), reply.as_ref()));
         self.set_reply(call_key, reply);
     }
 
     /// When the next reply expires, since 1970.
     pub(crate) fn next_expiry_ms(&self) -> Option<i64> {
-        self.expiries.first().map(|it| it.0)
+        self.expiries.first().map(|(expiry_ms, _)| expiry_ms)
     }
 
-    pub(crate) fn expire(&mut self, wall_ms: i64, effects: &mut Effects) {
+    pub(crate) fn expire_replies(&mut self, wall_ms: i64, effects: &mut Effects) {
         for _ in 0..TIMERS_PER_TICK_MAX {
             let Some(call_key) = self.expiries.due(wall_ms).next().cloned() else { return };
             self.write_reply(call_key, None, effects);
@@ -150,34 +156,35 @@ impl Store {
 
     fn set_state(&mut self, id: Id, stored: Option<StoredActor>) {
         let service = Some(id.service());
-        self.state_bytes.remove(service, self.states.remove(&id).map_or(0, |it| it.size(&id)));
+        self.state_bytes.remove(service, self.states.remove(&id).map_or(0, |old| old.size(&id)));
         if let Some(stored) = stored {
             self.state_bytes.add(service, stored.size(&id));
             self.states.insert(id, stored);
         }
     }
 
-    /// Replaces or removes the stored reply to a call, and updates the count of bytes and the expiries.
+    /// Replaces or removes the reply that is stored for retries of a call, and updates the memory usage and the expiry times.
     fn set_reply(&mut self, call_key: Arc<CallKey>, reply: Option<Reply>) {
         // Replies of the same second expire together, in one write.
-        let expiry =
-            |it: &Reply| (it.at_ms / 1_000 + 1).saturating_mul(1_000).saturating_add(REPLY_KEPT_MS);
+        let expiry = |reply: &Reply| {
+            (reply.at_ms / 1_000 + 1).saturating_mul(1_000).saturating_add(REPLY_KEPT_MS)
+        };
         if let Some(old) = self.replies.remove(&call_key) {
-            self.reply_bytes.remove(call_key.owners(), old.size(&call_key));
+            self.reply_bytes.remove(call_key.quota_owners(), old.size(&call_key));
             self.expiries.cancel(expiry(&old), call_key.clone());
         }
         if let Some(reply) = reply {
-            self.reply_bytes.add(call_key.owners(), reply.size(&call_key));
+            self.reply_bytes.add(call_key.quota_owners(), reply.size(&call_key));
             self.expiries.set(expiry(&reply), call_key.clone());
             self.replies.insert(call_key, reply);
         }
     }
 }
 
-fn record(key: &Key, value: Option<&impl Serialize>) -> (Vec<u8>, Option<Vec<u8>>) {
-    const WHY: &str = "postcard encodes these types";
+fn encode_record(key: &Key, value: Option<&impl Serialize>) -> (Vec<u8>, Option<Vec<u8>>) {
+    const INFALLIBLE: &str = "postcard encodes these types";
     (
-        postcard::to_stdvec(key).expect(WHY),
-        value.map(|it| postcard::to_extend(it, vec![VERSION]).expect(WHY)),
+        postcard::to_stdvec(key).expect(INFALLIBLE),
+        value.map(|value| postcard::to_extend(value, vec![VERSION]).expect(INFALLIBLE)),
     )
 }

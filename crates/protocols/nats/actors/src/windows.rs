@@ -1,8 +1,6 @@
-//! Limits the reminders that one worker has under way.
+//! Limits the reminders that one worker has in flight.
 //!
-//! A worker that takes one call after the other would let a backlog of reminders time out in its connection, again and again. So
-//! each worker has a window. It grows with answers that come early or no later than with a smaller window. It halves with one that
-//! comes late or not at all.
+//! A worker that takes one call after the other would let a backlog of reminders time out in its connection, again and again. So each worker has a window. It grows with responses that come early or no later than with a smaller window. It halves with one that comes late or not at all.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
@@ -14,68 +12,71 @@ use crate::turn::Id;
 
 /// The window of each worker that has got a reminder.
 #[derive(Debug, Default)]
-pub(crate) struct Windows(HashMap<Peer, Window>);
+pub(crate) struct ReminderWindows(HashMap<Peer, Window>);
 
 #[derive(Debug)]
 struct Window {
     size: usize,
     running: usize,
-    /// The quickest answer.
-    least_ms: u64,
-    /// The actor and the name of each reminder that has found no room, in the order of their arrival. It may be gone by now.
-    line: VecDeque<(Id, String)>,
-    in_line: HashSet<(Id, String)>,
+    /// The quickest response.
+    fastest_ms: u64,
+    /// The actor and the name of each reminder that has found no free slot, in the order of their arrival. It may be gone by now.
+    queue: VecDeque<(Id, String)>,
+    queued: HashSet<(Id, String)>,
 }
 
-impl Windows {
-    /// Counts a reminder as running and returns true if the worker's window has room. Otherwise it queues the reminder.
-    pub(crate) fn admit(&mut self, worker: Peer, id: &Id, reminder: &Reminder) -> bool {
-        let new = || Window {
+impl ReminderWindows {
+    /// Counts an actor's reminder (a stored timer) as running and returns true if the worker's concurrency window has a free slot. Otherwise it queues the reminder once, and returns false.
+    pub(crate) fn try_start(&mut self, worker: Peer, id: &Id, reminder: &Reminder) -> bool {
+        let new_window = || Window {
             size: WINDOW_FIRST,
             running: 0,
-            least_ms: u64::MAX,
-            line: VecDeque::new(),
-            in_line: HashSet::new(),
+            fastest_ms: u64::MAX,
+            queue: VecDeque::new(),
+            queued: HashSet::new(),
         };
 
-        let window = self.0.entry(worker).or_insert_with(new);
-        let has_room = window.running < window.size;
-        if has_room {
+        let window = self.0.entry(worker).or_insert_with(new_window);
+        let has_free_slot = window.running < window.size;
+        if has_free_slot {
             window.running += 1;
-        } else if window.in_line.insert((id.clone(), reminder.name.clone())) {
-            window.line.push_back((id.clone(), reminder.name.clone()));
+        } else {
+            let is_new = window.queued.insert((id.clone(), reminder.name.clone()));
+            if is_new {
+                window.queue.push_back((id.clone(), reminder.name.clone()));
+            }
         }
-        has_room
+        has_free_slot
     }
 
-    /// Notes that a reminder has ended after `used_ms` of its `timeout_ms`, and grows or shrinks the worker's window.
-    pub(crate) fn end(&mut self, worker: Peer, used_ms: u64, timeout_ms: u64) {
+    /// Records that a reminder has ended after `elapsed_ms` of its `timeout_ms`, and adapts how many the worker may run at once. A slow response halves that window, and a fast one widens it while reminders wait.
+    pub(crate) fn record_completion(&mut self, worker: Peer, elapsed_ms: u64, timeout_ms: u64) {
         let Some(window) = self.0.get_mut(&worker) else { return };
         window.running = window.running.saturating_sub(1);
-        window.least_ms = window.least_ms.min(used_ms);
+        window.fastest_ms = window.fastest_ms.min(elapsed_ms);
 
         // A worker that runs its calls side by side takes no longer for more of them.
-        let is_unhurried = used_ms <= window.least_ms + window.least_ms / 4;
-        if used_ms > timeout_ms / 2 {
+        let is_near_fastest = elapsed_ms <= window.fastest_ms + window.fastest_ms / 4;
+        if elapsed_ms > timeout_ms / 2 {
             window.size = window.size.div_ceil(2);
-        } else if (used_ms < timeout_ms / 4 || is_unhurried) && !window.line.is_empty() {
+        } else if (elapsed_ms < timeout_ms / 4 || is_near_fastest) && !window.queue.is_empty() {
             window.size = WINDOW_MAX.min(window.size + 1);
-        } else if window.running == 0 && window.line.is_empty() {
+        } else if window.running == 0 && window.queue.is_empty() {
             // The next backlog may be slower work.
             self.0.remove(&worker);
         }
     }
 
-    /// The reminder that has waited longest, if the worker has room for it.
-    pub(crate) fn next(&mut self, worker: Peer) -> Option<(Id, String)> {
-        let window = self.0.get_mut(&worker).filter(|it| it.running < it.size)?;
-        window.line.pop_front().inspect(|it| _ = window.in_line.remove(it))
+    /// Takes the reminder that has waited longest, if the worker has a free slot for it.
+    pub(crate) fn pop_waiting(&mut self, worker: Peer) -> Option<(Id, String)> {
+        let window = self.0.get_mut(&worker).filter(|window| window.running < window.size)?;
+        window.queue.pop_front().inspect(|reminder| _ = window.queued.remove(reminder))
     }
 
     /// Forgets workers, and returns the reminders that have waited for them.
-    pub(crate) fn leave(&mut self, is_gone: impl Fn(Peer) -> bool) -> Vec<(Id, String)> {
+    pub(crate) fn remove_workers(&mut self, is_gone: impl Fn(Peer) -> bool) -> Vec<(Id, String)> {
         let gone = self.0.extract_if(|worker, _| is_gone(*worker));
-        gone.flat_map(|it| it.1.line).collect()
+        gone.flat_map(|(_, window)| window.queue).collect()
     }
 }
 
@@ -87,16 +88,20 @@ mod tests {
 
     /// The most reminders under way at a worker that needs so long for its nth of them, with a timeout of a second.
     fn widest(used_ms: impl Fn(u64) -> u64) -> u64 {
-        let mut windows = Windows::default();
+        let mut windows = ReminderWindows::default();
         let worker = Peer { node: 1, id: 1 };
         let mut widest = 0;
         let id = Id::of("s", Per::Service, "s", worker).unwrap();
         for _ in 0..6 {
-            let reminder =
-                |it: u64| Reminder { name: it.to_string(), subject: String::new(), due_ms: 0 };
-            let running =
-                (0..100).take_while(|it| windows.admit(worker, &id, &reminder(*it))).count() as u64;
-            (1..=running).for_each(|nth| windows.end(worker, used_ms(nth), 1_000));
+            let reminder = |index: u64| Reminder {
+                name: index.to_string(),
+                subject: String::new(),
+                due_ms: 0,
+            };
+            let running = (0..100)
+                .take_while(|index| windows.try_start(worker, &id, &reminder(*index)))
+                .count() as u64;
+            (1..=running).for_each(|nth| windows.record_completion(worker, used_ms(nth), 1_000));
             widest = widest.max(running);
         }
         widest

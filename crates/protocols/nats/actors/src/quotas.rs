@@ -6,13 +6,13 @@ use share::Holdings;
 const ANONYMOUS: &str = "User:ANONYMOUS";
 
 /// The user whose limit a call counts against. `None` without a login.
-pub(crate) fn user(principal: &str) -> Option<&str> {
+pub(crate) fn quota_user(principal: &str) -> Option<&str> {
     (principal != ANONYMOUS).then_some(principal)
 }
 
 /// The service and the caller whose limits a call counts against.
 #[derive(Clone, Copy)]
-pub(crate) struct Owners<'a> {
+pub(crate) struct QuotaOwners<'a> {
     pub service: &'a str,
     pub principal: &'a str,
 }
@@ -29,25 +29,30 @@ impl MemoryUsage {
         self.by_service.total()
     }
 
-    pub(crate) fn of(&self, service: &str) -> usize {
+    pub(crate) fn service_bytes(&self, service: &str) -> usize {
         self.by_service.of(service)
     }
 
     /// Whether a call's service and user may take more of `limit`. A service may until it holds three times what is free: alone, that is
     /// three quarters. A user may take a part of what the service can still take.
-    pub(crate) fn has_room(&self, owners: Owners<'_>, limit: usize) -> bool {
-        let most = limit.saturating_sub(self.total()).saturating_mul(3);
-        let left = most.saturating_sub(self.of(owners.service)).div_ceil(4);
-        self.by_user.admit(user(owners.principal), 1, self.total().saturating_add(left))
+    pub(crate) fn has_capacity(&self, owners: QuotaOwners<'_>, limit: usize) -> bool {
+        let service_max = limit.saturating_sub(self.total()).saturating_mul(3);
+        let service_remaining =
+            service_max.saturating_sub(self.service_bytes(owners.service)).div_ceil(4);
+        self.by_user.admit(
+            quota_user(owners.principal),
+            1,
+            self.total().saturating_add(service_remaining),
+        )
     }
 
-    pub(crate) fn add(&mut self, owners: Owners<'_>, bytes: usize) {
+    pub(crate) fn add(&mut self, owners: QuotaOwners<'_>, bytes: usize) {
         self.by_service.add(Some(owners.service), bytes);
-        self.by_user.add(user(owners.principal), bytes);
+        self.by_user.add(quota_user(owners.principal), bytes);
     }
 
-    pub(crate) fn remove(&mut self, owners: Owners<'_>, bytes: usize) {
+    pub(crate) fn remove(&mut self, owners: QuotaOwners<'_>, bytes: usize) {
         self.by_service.remove(Some(owners.service), bytes);
-        self.by_user.remove(user(owners.principal), bytes);
+        self.by_user.remove(quota_user(owners.principal), bytes);
     }
 }

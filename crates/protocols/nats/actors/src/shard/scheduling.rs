@@ -1,0 +1,369 @@
+//! Decides what an actor does next, and ends calls and activations.
+
+use subjects::service::Keyed;
+use subjects::{Owned, Peer, headers};
+
+use super::{Figures, Shard};
+use crate::actor::{Activation, Actor, QueuedCall, RunningWork, Work};
+use crate::limits::{IN_LINE_MS, RETRY_MS, SUSPECT_MS};
+use crate::quotas::quota_user;
+use crate::response::{CallError, ensure};
+use crate::store::{Reminder, Reply};
+use crate::turn::{Call, Dispatch, Effect, Effects, Id, Ticket, Turn};
+
+/// How a call has ended, for the stats of its service.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CallOutcome {
+    Succeeded,
+    Failed,
+}
+
+impl Shard {
+    /// Advances an actor after any change, and puts it back into the table. Fails the calls that have waited too long, starts the next call or reminder if nothing runs, and deactivates the actor if it is idle.
+    pub(super) fn advance_actor(&mut self, id: Id, mut actor: Actor, turn: &mut Turn<'_>) {
+        let options = turn.world.service(id.service());
+        let is_expired = |queued: &mut QueuedCall| {
+            options.is_none_or(|options| {
+                queued.since_ms.saturating_add_unsigned(options.timeout_ms) < turn.now_ms
+            })
+        };
+        for expired in Vec::from_iter(std::iter::from_fn(|| actor.mailbox.pop_front_if(is_expired)))
+        {
+            self.fail_call(
+                &expired.call,
+                CallError::new(503, "The call has waited too long."),
+                &mut turn.effects,
+            );
+        }
+
+        while actor.running.is_none()
+            && let Some(work) = self.next_work(&id, &mut actor, turn)
+        {
+            match (work, options) {
+                // The service is gone or no longer durable, and its reminders wait for a new declaration.
+                (Work::Reminder(reminder), None | Some(Keyed { is_durable: false, .. })) => {
+                    actor.postpone_reminder(reminder, turn.now_ms, 5 * RETRY_MS);
+                }
+                (work, options) => {
+                    self.start_work(&id, &mut actor, work, options.unwrap_or_default(), turn);
+                }
+            }
+        }
+
+        if actor.running.is_none() && (actor.idle_ms <= turn.now_ms || actor.is_orphan) {
+            actor.suspect = None;
+            self.deactivate(&id, &mut actor, &mut turn.effects);
+        }
+        self.put_actor_back(id, actor, turn);
+    }
+
+    /// Frees the slot of a finished reminder in its worker's concurrency window. It does nothing for a call.
+    pub(super) fn release_window_slot(&mut self, running: &RunningWork, now_ms: i64) {
+        if let RunningWork {
+            work: Work::Reminder(_),
+            worker,
+            since_ms: started_at_ms,
+            until_ms: deadline_ms,
+            ..
+        } = *running
+        {
+            self.reminder_windows.record_completion(
+                worker,
+                now_ms.abs_diff(started_at_ms),
+                deadline_ms.abs_diff(started_at_ms),
+            );
+        }
+    }
+
+    /// Starts the reminders that have waited for a free slot at a worker.
+    pub(super) fn start_waiting_reminders(&mut self, worker: Peer, turn: &mut Turn<'_>) {
+        while let Some((id, name)) = self.reminder_windows.pop_waiting(worker) {
+            self.resume_reminder(&id, &name, turn);
+        }
+    }
+
+    /// Ends the delay of a reminder that has waited for a free slot at a worker, so that it can start.
+    pub(super) fn resume_reminder(&mut self, id: &Id, reminder: &str, turn: &mut Turn<'_>) {
+        if let Some((id, mut actor)) = self.actors.remove_entry(id) {
+            actor.retries.retain(|(name, _)| name != reminder);
+            self.advance_actor(id, actor, turn);
+        }
+    }
+
+    /// Chooses an actor's next work: the first call of its mailbox or a due reminder, whichever has waited longer.
+    fn next_work(&self, id: &Id, actor: &mut Actor, turn: &Turn<'_>) -> Option<Work> {
+        let oldest_call_ms =
+            actor.mailbox.front().map_or(turn.now_ms + 1, |queued| queued.since_ms);
+        match self.next_reminder(id, actor, turn).filter(|(due_ms, _)| *due_ms < oldest_call_ms) {
+            Some((_, reminder)) => Some(Work::Reminder(reminder.clone())),
+            None => actor.mailbox.pop_front().map(Work::Call),
+        }
+    }
+
+    /// Returns the actor's earliest reminder (a stored timer). Its due time is converted from the wall clock to the monotonic `turn.now_ms`, and includes any delay for a retry.
+    fn next_reminder(&self, id: &Id, actor: &Actor, turn: &Turn<'_>) -> Option<(i64, &Reminder)> {
+        let due_ms = |reminder: &Reminder| {
+            let retry_ms = actor
+                .retries
+                .iter()
+                .find(|(name, _)| *name == reminder.name)
+                .map_or(i64::MIN, |(_, retry_ms)| *retry_ms);
+            reminder.due_ms.saturating_sub(turn.wall_ms).saturating_add(turn.now_ms).max(retry_ms)
+        };
+        self.store
+            .states
+            .get(id)?
+            .reminders
+            .iter()
+            .map(|reminder| (due_ms(reminder), reminder))
+            .min_by_key(|(due_ms, _)| *due_ms)
+    }
+
+    /// Sends a call or a reminder (a stored timer) to a worker, and activates the actor there if necessary.
+    ///
+    /// A repeated call gets its stored reply instead, and a reminder is delayed if the worker already runs as many as its window allows.
+    fn start_work(
+        &mut self,
+        id: &Id,
+        actor: &mut Actor,
+        work: Work,
+        options: Keyed,
+        turn: &mut Turn<'_>,
+    ) {
+        let is_durable = options.is_durable;
+        let dispatch = if is_durable { Dispatch::AfterCommit } else { Dispatch::Immediate };
+        if is_durable
+            && let Work::Call(QueuedCall { call, .. }) = &work
+            && let Some(call_key) = call.idempotency_key()
+        {
+            if let Some(reply) = self.store.replies.get(&call_key).cloned() {
+                return self.complete_call(call, reply, dispatch, &mut turn.effects);
+            }
+            if let Err(error) = turn.effects.ensure_within_limit(
+                self.store.reply_bytes.has_capacity(call.quota_owners(), turn.limits.stored_bytes),
+                CallError::new(
+                    503,
+                    "The stored replies take too much memory; see service.max.state.bytes.",
+                ),
+            ) {
+                return self.fail_call(call, error, &mut turn.effects);
+            }
+        }
+
+        let current_worker = actor.activation.map(|activation| activation.worker);
+        let Some(worker) = turn.world.worker(work.subject(), current_worker, actor.suspect) else {
+            return self.fail_work(
+                id,
+                actor,
+                work,
+                CallError::new(503, "The service has no worker."),
+                turn,
+            );
+        };
+
+        let work = match work {
+            Work::Reminder(reminder) if !self.reminder_windows.try_start(worker, id, &reminder) => {
+                return actor.postpone_reminder(reminder, turn.now_ms, IN_LINE_MS);
+            }
+            work => work,
+        };
+        if actor.activation.is_some_and(|activation| {
+            (activation.worker, activation.is_durable) != (worker, is_durable)
+        }) {
+            self.deactivate(id, actor, &mut turn.effects);
+        }
+
+        // A ticket identifies this delivery. Its number follows the clock, so that it keeps rising if the shard is reloaded within a leader epoch.
+        self.last_sequence = (self.last_sequence + 1).max(turn.wall_ms.saturating_mul(1_000));
+        let ticket = Ticket { term: turn.term, number: self.last_sequence };
+        let activation =
+            *actor.activation.get_or_insert(Activation { worker, epoch: ticket, is_durable });
+        // The first ticket of an activation is its epoch, so this activation is new.
+        if activation.epoch == ticket {
+            self.stats_mut(id).live += 1;
+            turn.effects.add(dispatch, activation.notice(id, "activated"));
+        }
+
+        let state = if is_durable { self.store.states.get(id) } else { None };
+        let message = work.to_worker_message(id, activation, state);
+        turn.effects.add(dispatch, Effect::Call(worker, ticket, message));
+        let deadline_ms = turn.now_ms.saturating_add_unsigned(options.timeout_ms);
+        actor.running = Some(Box::new(RunningWork {
+            work,
+            ticket,
+            worker,
+            since_ms: turn.now_ms,
+            until_ms: deadline_ms,
+        }));
+        self.actor_by_ticket.insert(ticket, id.clone());
+    }
+
+    /// Returns an actor to the table, and updates its timer and the index of actors by connection. An actor without running work, activation or reminder is dropped.
+    pub(super) fn put_actor_back(&mut self, id: Id, mut actor: Actor, turn: &Turn<'_>) {
+        let due_ms = match &actor.running {
+            Some(running) => Some(running.until_ms),
+            None => {
+                let reminder_ms = self.next_reminder(&id, &actor, turn).map(|(due_ms, _)| due_ms);
+                (actor.activation.is_some() || actor.suspect.is_some())
+                    .then_some(actor.idle_ms)
+                    .into_iter()
+                    .chain(reminder_ms)
+                    .min()
+            }
+        };
+
+        // A timer that is too early stays, so that most calls do not touch the timers.
+        if due_ms.is_none_or(|due_ms| actor.timer_ms.is_none_or(|timer_ms| timer_ms > due_ms)) {
+            self.timers.change(&id, std::mem::replace(&mut actor.timer_ms, due_ms), due_ms);
+        }
+        if actor.mailbox.is_empty() {
+            actor.mailbox.shrink_to_fit();
+        }
+
+        let session = if due_ms.is_some() { actor.session } else { None };
+        let connections = [actor.activation.map(|activation| activation.worker), session];
+        self.update_connection_index(
+            &id,
+            std::mem::replace(&mut actor.indexed, connections),
+            connections,
+        );
+        if due_ms.is_some() {
+            self.actors.insert(id, actor);
+        } else if let Some(creator) = &actor.founder {
+            self.actors_per_creator.remove(quota_user(creator), 1);
+        }
+    }
+
+    /// Moves an actor in the index by connection, from the worker and session in `before` to those in `after`.
+    fn update_connection_index(
+        &mut self,
+        id: &Id,
+        before: [Option<Peer>; 2],
+        after: [Option<Peer>; 2],
+    ) {
+        if before == after {
+            return;
+        }
+        for peer in before.into_iter().flatten() {
+            let Some(ids) = self.actors_by_connection.get_mut(&peer) else { continue };
+            let was_listed = ids.remove(id);
+            if was_listed && ids.is_empty() {
+                self.actors_by_connection.remove(&peer);
+            }
+        }
+        for peer in after.into_iter().flatten() {
+            self.actors_by_connection.entry(peer).or_default().insert(id.clone());
+        }
+    }
+
+    /// Deactivates an actor without waiting for its worker. Running work fails with `reason` and the status 504, since its outcome is unknown. The actor avoids that worker for `SUSPECT_MS`.
+    pub(super) fn abort_activation(
+        &mut self,
+        id: &Id,
+        actor: &mut Actor,
+        reason: &'static str,
+        turn: &mut Turn<'_>,
+    ) {
+        if let Some(running) = actor.running.take() {
+            self.actor_by_ticket.remove(&running.ticket);
+            self.release_window_slot(&running, turn.now_ms);
+            self.fail_work(id, actor, running.work, CallError::new(504, reason), turn);
+        }
+        actor.suspect = actor.activation.map(|activation| activation.worker);
+        actor.idle_ms = turn.now_ms + SUSPECT_MS;
+        self.deactivate(id, actor, &mut turn.effects);
+    }
+
+    pub(super) fn deactivate(&mut self, id: &Id, actor: &mut Actor, effects: &mut Effects) {
+        if let Some(activation) = actor.activation.take() {
+            self.stats_mut(id).live -= 1;
+            effects.add(
+                if activation.is_durable { Dispatch::AfterCommit } else { Dispatch::Immediate },
+                activation.notice(id, "deactivated"),
+            );
+        }
+    }
+
+    /// Ends an actor's work that has failed: a call gets an error reply, and a reminder (a stored timer) is tried again later.
+    pub(super) fn fail_work(
+        &mut self,
+        id: &Id,
+        actor: &mut Actor,
+        work: Work,
+        error: CallError,
+        turn: &mut Turn<'_>,
+    ) {
+        match work {
+            Work::Call(queued) => self.fail_call(&queued.call, error, &mut turn.effects),
+            Work::Reminder(reminder) => {
+                actor.postpone_reminder(reminder, turn.now_ms, RETRY_MS);
+                let stats = self.stats_mut(id);
+                stats.calls += 1;
+                stats.errors += 1;
+            }
+        }
+    }
+
+    /// Ends a call as failed, and sends the error to its caller if that expects a reply.
+    pub(super) fn fail_call(&mut self, call: &Call, error: CallError, effects: &mut Effects) {
+        effects.now.extend(call.failure(error.code, error.text).map(Effect::Reply));
+        self.record_call_end(call, CallOutcome::Failed);
+    }
+
+    /// Ends a call, and sends its reply if it has a reply subject. `dispatch` says whether the reply waits for the commit of the actor's records.
+    pub(super) fn complete_call(
+        &mut self,
+        call: &Call,
+        Reply { headers, payload, .. }: Reply,
+        dispatch: Dispatch,
+        effects: &mut Effects,
+    ) {
+        let outcome = match headers::get(&headers, headers::ERROR_CODE) {
+            Some(_) => CallOutcome::Failed,
+            None => CallOutcome::Succeeded,
+        };
+        self.record_call_end(call, outcome);
+        if !call.message.reply.is_empty() {
+            let subject = call.message.reply.clone();
+            effects.add(
+                dispatch,
+                Effect::Reply(Owned { subject, reply: String::new(), headers, payload }),
+            );
+        }
+    }
+
+    /// Releases the mailbox memory of a finished call, and counts it in its service's stats.
+    fn record_call_end(&mut self, call: &Call, outcome: CallOutcome) {
+        self.mailbox_bytes.remove(call.quota_owners(), call.size());
+        let stats = self.stats_mut(&call.actor);
+        stats.waiting -= 1;
+        stats.calls += 1;
+        stats.errors += u64::from(outcome == CallOutcome::Failed);
+    }
+
+    pub(super) fn stats_mut(&mut self, id: &Id) -> &mut Figures {
+        let service = id.service();
+        if !self.stats.contains_key(service) {
+            self.stats.insert(service.into(), Figures::default());
+        }
+        self.stats.get_mut(service).expect("it was just added")
+    }
+}
+
+impl Effects {
+    /// Like [`ensure`] for a limit that callers share, whose rejections the driver logs and counts.
+    pub(super) fn ensure_within_limit(
+        &mut self,
+        condition: bool,
+        error: CallError,
+    ) -> Result<(), CallError> {
+        ensure(condition, error).inspect_err(|error| self.limits_met.push(error.text))
+    }
+
+    fn add(&mut self, dispatch: Dispatch, effect: Effect) {
+        match dispatch {
+            Dispatch::Immediate => self.now.push(effect),
+            Dispatch::AfterCommit => self.committed.push(effect),
+        }
+    }
+}
