@@ -19,13 +19,13 @@ use serde::{Deserialize, Serialize};
 use subjects::service::Mode;
 use subjects::{Message, Owned, headers};
 
-use crate::driver::answering::keep_busiest;
+use crate::driver::node_requests::keep_busiest;
 use crate::driver::router::SubjectRouter;
-use crate::driver::signal::{NodeAnswer, Question};
-use crate::driver::sink::Round;
-use crate::session::OWN;
+use crate::driver::signal::{NodeRequest, NodeResponse};
+use crate::driver::sink::DeliveryBatch;
+use crate::session::BROKER_API_PREFIX;
 
-/// The most actors in one answer.
+/// The most actors in one response.
 const LISTED_MAX: usize = 10_000;
 
 /// A declared service.
@@ -63,17 +63,28 @@ pub struct LiveActor {
     pub waiting: usize,
 }
 
+/// What happens to the states, reminders and replies of a service's actors when it is deleted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StoredData {
+    Keep,
+    Purge,
+}
+
 impl NatsAgent {
-    /// Declares a service, or changes its options. Returns once all live nodes act on it.
+    /// Declares a service, or changes its options. A service turns the messages of a subject pattern into calls of actors (`Keyed`), periodic pushes (`Timed`) or records of a topic (`Bound`). Creates the topic that it needs, and returns once all live nodes act on it.
     pub async fn declare_service(&self, pattern: &str, mode: Mode) -> Result<()> {
         self.require_for_cluster(Action::Alter)?;
         let image = self.gateway().image();
-        let remote = self.router.remote();
-        image.services().check(pattern, &mode).map_err(|it| Kind::Invalid.because(it))?;
+        let internal_client = self.router.internal_client();
+        image.services().check(pattern, &mode).map_err(|error| Kind::Invalid.because(error))?;
 
         match &mode {
             Mode::Keyed(_) => {
-                drop(remote.ensure(ACTORS_TOPIC, remote.replicas.auto_create(ACTORS_TOPIC)).await?);
+                drop(
+                    internal_client
+                        .ensure(ACTORS_TOPIC, internal_client.replicas.auto_create(ACTORS_TOPIC))
+                        .await?,
+                );
             }
             Mode::Timed { .. } => {}
             // ACLs on the service's subjects will open the topic to others, so the caller must be able to write and read it.
@@ -89,32 +100,47 @@ impl NatsAgent {
                 }
             }
         }
-        self.audit("DeclareService", pattern, self.router.declare(pattern, Some(mode)).await)
+        self.audit(
+            "DeclareService",
+            pattern,
+            self.router.store_declaration(pattern, Some(mode)).await,
+        )
     }
 
-    /// Deletes a declaration. With `purges`, the states, reminders and replies of its actors go too, also those of an earlier one.
-    pub async fn delete_service(&self, pattern: &str, purges: bool) -> Result<()> {
+    /// Deletes the declaration of the service with this subject pattern. A purge also deletes what its actors have stored, even if the declaration is gone already. Fails if there was nothing to delete.
+    pub(crate) async fn delete_service(
+        &self,
+        pattern: &str,
+        stored_data: StoredData,
+    ) -> Result<()> {
+        let purges = stored_data == StoredData::Purge;
         self.require_for_cluster(Action::Alter)?;
         let image = self.gateway().image();
         let router = &self.router;
         let mut is_found = image.services().get(pattern).is_some();
         if is_found {
-            self.audit("DeleteService", pattern, router.declare(pattern, None).await)?;
+            self.audit("DeleteService", pattern, router.store_declaration(pattern, None).await)?;
         }
 
-        let shards_to_purge =
-            if purges { image.topic(ACTORS_TOPIC).map_or(0, |it| it.partitions.len()) } else { 0 };
-        for number in (0..).take(shards_to_purge) {
+        let shards_to_purge = if purges {
+            image.topic(ACTORS_TOPIC).map_or(0, |topic| topic.partitions.len())
+        } else {
+            0
+        };
+        for shard_index in (0..).take(shards_to_purge) {
             let purge = || async move {
                 let node = router
-                    .leader_of(number)
+                    .shard_leader(shard_index)
                     .ok_or_else(|| unavailable("A partition of __actors has no leader."))?;
-                match router.ask(node, Question::Purge(pattern.to_owned(), number), NODE_WAIT).await
+                match router
+                    .call_node(node, NodeRequest::Purge(pattern.to_owned(), shard_index), NODE_WAIT)
+                    .await
                 {
-                    Some(NodeAnswer::Purged(has_found)) => Ok(has_found),
+                    Some(NodeResponse::Purged(had_records)) => Ok(had_records),
                     _ => Err(unavailable("Some states are not deleted yet; try again.")),
                 }
             };
+            // Retries while the shard has no leader that is ready.
             is_found |= insist(purge).await?;
         }
 
@@ -125,7 +151,7 @@ impl NatsAgent {
         }
     }
 
-    /// The declared services, with the figures of the nodes that answer.
+    /// Lists the declared services, each with its number of workers and its call stats, summed over the nodes that respond.
     pub async fn services(&self) -> Result<Vec<Service>> {
         self.require_for_cluster(Action::Describe)?;
         let router = &self.router;
@@ -134,33 +160,48 @@ impl NatsAgent {
             return Ok(Vec::new());
         }
 
-        let mut sums = BTreeMap::<Arc<str>, (Figures, [f64; 2])>::new();
-        for told in router.ask_all(Question::Figures).await {
-            let NodeAnswer::Figures(all) = told else { continue };
-            for (pattern, figures, [calls, errors]) in all {
-                let sum = sums.entry(pattern).or_default();
-                *sum = (sum.0 + figures, [sum.1[0] + calls, sum.1[1] + errors]);
+        let mut totals = BTreeMap::<Arc<str>, (Figures, [f64; 2])>::new();
+        for response in router.call_all_nodes(NodeRequest::ServiceStats).await {
+            let NodeResponse::ServiceStats(node_stats) = response else { continue };
+            for (pattern, stats, [calls, errors]) in node_stats {
+                let (total, [calls_per_second, errors_per_second]) =
+                    totals.entry(pattern).or_default();
+                *total = *total + stats;
+                *calls_per_second += calls;
+                *errors_per_second += errors;
             }
         }
 
-        let members = {
+        // A worker is a member of a queue group whose filter does not begin with a wildcard.
+        let queue_members = {
             let table = router.table.read();
-            let others = table
-                .others
-                .iter()
-                .flat_map(|(node, it)| it.interests.values().map(|it| (*node, it)));
-            let all = table.own.values().map(|it| (router.here, it)).chain(others);
+            let remote_interests = table.remote_nodes.iter().flat_map(|(node, remote_node)| {
+                remote_node.interests.values().map(|interest| (*node, interest))
+            });
+            let interests = table
+                .local_interests
+                .values()
+                .map(|interest| (router.node_id, interest))
+                .chain(remote_interests);
             Vec::from_iter(
-                all.filter(|it| it.1.queue.is_some() && !it.1.filter.starts_with(['*', '>']))
-                    .map(|(node, it)| (node, it.clone())),
+                interests
+                    .filter(|(_, interest)| {
+                        interest.queue.is_some() && !interest.filter.starts_with(['*', '>'])
+                    })
+                    .map(|(node, interest)| (node, interest.clone())),
             )
         };
 
         let describe = |(pattern, mode): (&Arc<str>, &Mode)| {
             let (Figures { live, waiting, calls, errors }, [calls_per_second, errors_per_second]) =
-                sums.get(pattern).copied().unwrap_or_default();
-            let serving = members.iter().filter(|it| subjects::overlap(pattern, &it.1.filter));
-            let workers = serving.map(|(node, it)| (node, it.client)).collect::<HashSet<_>>().len();
+                totals.get(pattern).copied().unwrap_or_default();
+            let workers_of_service = queue_members
+                .iter()
+                .filter(|(_, interest)| subjects::overlap(pattern, &interest.filter));
+            let workers = workers_of_service
+                .map(|(node, interest)| (node, interest.client))
+                .collect::<HashSet<_>>()
+                .len();
             Service {
                 pattern: pattern.clone(),
                 mode: mode.clone(),
@@ -176,7 +217,7 @@ impl NatsAgent {
         Ok(services.iter().map(describe).collect())
     }
 
-    /// Up to `count` live actors of a service, the busiest first.
+    /// Collects from all nodes up to `count` active actors of a service, those with the most waiting calls first.
     pub async fn live_actors(&self, pattern: &str, count: usize) -> Result<Vec<LiveActor>> {
         self.require_for_cluster(Action::Describe)?;
         self.gateway()
@@ -186,28 +227,35 @@ impl NatsAgent {
             .ok_or_else(|| no_such("service", pattern))?;
 
         let count = count.min(LISTED_MAX);
-        let mut all = Vec::new();
-        for told in self.router.ask_all(Question::Actors(pattern.to_owned(), count)).await {
-            all.extend(if let NodeAnswer::Actors(some) = told { some } else { Vec::new() });
+        let mut busiest = Vec::new();
+        for response in
+            self.router.call_all_nodes(NodeRequest::LiveActors(pattern.to_owned(), count)).await
+        {
+            busiest.extend(if let NodeResponse::LiveActors(node_actors) = response {
+                node_actors
+            } else {
+                Vec::new()
+            });
         }
 
-        keep_busiest(&mut all, count);
-        Ok(all
+        keep_busiest(&mut busiest, count);
+        Ok(busiest
             .into_iter()
-            .map(|(key, it, waiting)| LiveActor {
+            .map(|(key, worker, waiting)| LiveActor {
                 key,
-                worker: format!("{}-{:x}", it.node, it.id),
+                worker: format!("{}-{:x}", worker.node, worker.id),
                 waiting,
             })
             .collect())
     }
 
-    /// Carries out a client's request to the broker. `$WALSER.DECLARE` has a pattern and a mode in JSON.
-    pub(crate) fn take_request(&self, request: Owned) -> crate::session::Pause {
+    /// Returns the future that handles a client's request to the broker itself, and replies to it. The only one is `$WALSER.DECLARE`, which declares a service from a subject pattern and a mode in JSON.
+    pub(crate) fn handle_broker_request(&self, request: Owned) -> crate::session::Pause {
         let agent = self.clone();
         Box::pin(async move {
             let requested = serde_json::from_slice::<(String, Mode)>(&request.payload);
-            let outcome = match (request.subject.strip_prefix(OWN), requested) {
+            let outcome = match (request.subject.strip_prefix(BROKER_API_PREFIX), requested) {
+                // An identical declaration changes nothing, so it needs no permission.
                 (Some("DECLARE"), Ok((pattern, mode)))
                     if agent.gateway().image().services().get(&pattern) == Some(&mode) =>
                 {
@@ -225,25 +273,30 @@ impl NatsAgent {
                 Kind::Unavailable => headers::error(503, &error.message),
                 _ => headers::error(400, &error.message),
             });
-            agent.router.reply(
+            agent.router.send_broker_reply(
                 Message { subject: &request.reply, headers: &headers, ..Message::default() },
-                &mut Round::default(),
+                &mut DeliveryBatch::default(),
             );
         })
     }
 }
 
 impl SubjectRouter {
-    async fn declare(self: &Arc<SubjectRouter>, pattern: &str, mode: Option<Mode>) -> Result<()> {
+    /// Stores a service's declaration in the cluster metadata, or deletes it with `None`, and waits for the other nodes.
+    async fn store_declaration(
+        self: &Arc<SubjectRouter>,
+        pattern: &str,
+        mode: Option<Mode>,
+    ) -> Result<()> {
         Box::pin(self.node().declare(pattern, mode))
             .await?
-            .map_err(|it| Kind::Invalid.because(it))?;
-        self.spread_metadata().await;
+            .map_err(|error| Kind::Invalid.because(error))?;
+        self.wait_for_metadata_propagation().await;
         Ok(())
     }
 
     /// Waits until all live nodes have the metadata that this one has.
-    pub(crate) async fn spread_metadata(self: &Arc<SubjectRouter>) {
-        self.ask_all(Question::Follows(self.node().image().version())).await;
+    pub(crate) async fn wait_for_metadata_propagation(self: &Arc<SubjectRouter>) {
+        self.call_all_nodes(NodeRequest::AwaitMetadataVersion(self.node().image().version())).await;
     }
 }

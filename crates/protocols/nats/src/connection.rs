@@ -1,8 +1,8 @@
-//! A connection after its login: reads within the budget, sends what has come for it, pings it, and cuts it off if it is too slow.
+//! A connection after authentication: reads within the memory budget, sends its messages, pings it, and disconnects it if it is too slow.
 
-mod greeting;
 pub(crate) mod handshake;
-mod outbox;
+mod info;
+mod send_queue;
 mod session;
 
 use std::future::poll_fn;
@@ -15,16 +15,16 @@ use env::clock::{Deadline, Timer};
 use env::net::Stream;
 use listeners::{Backlog, Decoded, Input, Output, Reading, UnsentBytes, is_due, linger};
 
-use self::greeting::ListenerInfo;
-use self::outbox::put_error;
-use self::session::{End, Next, Session};
+use self::info::{Admission, ListenerInfo};
+use self::send_queue::put_error;
+use self::session::{CloseReason, ReadStep, Session};
 use crate::limits::{
     CROWDED_PENDING_BYTES_MAX, MESSAGE_TIME, PINGS_MAX, READS_MAX, STALL_TIME, UNCOUNTED_BYTES,
 };
 use crate::metrics::{DELIVERED, SLOW_CONSUMERS};
 
 /// Operations are carried out straight from the input buffer, so they need no further memory.
-const DECODED: Decoded = Decoded { requests: 0, partial: 0 };
+const NO_DECODED_MEMORY: Decoded = Decoded { requests: 0, partial: 0 };
 
 /// The state of one connection's task.
 pub(crate) struct ClientConnection {
@@ -32,38 +32,46 @@ pub(crate) struct ClientConnection {
     input: Input,
     session: Session,
     listener_info: Arc<ListenerInfo>,
-    /// The bytes that the task has taken from the outbox and not sent yet.
-    sending: Output,
-    /// How many bytes the task has ever taken from the outbox.
-    taken: u64,
-    backlog: Backlog,
-    logout: Logout,
-    ping: Timer,
+    /// The bytes that the task has taken from the send queue and not sent yet.
+    write_buffer: Output,
+    /// How many bytes the task has ever taken from the send queue.
+    total_dequeued_bytes: u64,
+    unsent_watchdog: Backlog,
+    revocation: Logout,
+    ping_timer: Timer,
     /// The pings since the client last sent something.
     unanswered_pings: u8,
     /// Runs while a large message is incomplete.
-    arrival: Option<Timer>,
+    message_timer: Option<Timer>,
     /// Runs while the socket takes nothing.
-    stall: Option<Timer>,
+    stall_timer: Option<Timer>,
     /// Runs while the client is above its quota.
     throttle: Option<broker::security::Pause>,
 }
 
-/// What the task finds when it looks into its outbox.
-struct OutboxPoll {
+/// The state of the send queue after the task has polled it.
+struct SendQueueStatus {
     /// The messages that it has just taken for sending.
-    taken_messages: u64,
+    dequeued_messages: u64,
     /// The bytes that it has just taken for sending.
-    taken_bytes: usize,
-    /// The bytes that stay in the outbox.
-    left_bytes: usize,
-    /// The part of `left_bytes` that the memory budget does not count.
-    left_own_bytes: usize,
+    dequeued_bytes: usize,
+    /// The bytes that stay in the send queue.
+    queued_bytes: usize,
+    /// The part of `queued_bytes` that the memory budget does not count.
+    uncounted_queued_bytes: usize,
     has_overflowed: bool,
-    must_end: bool,
+    must_close: bool,
+}
+
+/// Whether the task takes the bytes of its send queue.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum QueueAccess {
+    Dequeue,
+    Peek,
 }
 
 impl ClientConnection {
+    /// Sets up an authenticated NATS connection. From now on, its input buffer counts against its user's memory quota.
     pub(crate) fn new(
         stream: Stream,
         mut input: Input,
@@ -72,53 +80,53 @@ impl ClientConnection {
     ) -> ClientConnection {
         let gateway = &listener_info.gateway;
         let agent = session.client.agent();
-        let ping = Timer::at(Deadline::after(gateway.config().nats.ping_interval));
+        let ping_timer = Timer::at(Deadline::after(gateway.config().nats.ping_interval));
         input.charge_to(gateway.budget().payer(agent.caller(), "nats"));
-        let logout = agent.logout();
+        let revocation = agent.logout();
 
         ClientConnection {
             stream,
             input,
             session,
             listener_info,
-            sending: Output::default(),
-            taken: 0,
-            backlog: Backlog::default(),
-            logout,
-            ping,
+            write_buffer: Output::default(),
+            total_dequeued_bytes: 0,
+            unsent_watchdog: Backlog::default(),
+            revocation,
+            ping_timer,
             unanswered_pings: 0,
-            arrival: None,
-            stall: None,
+            message_timer: None,
+            stall_timer: None,
             throttle: None,
         }
     }
 
     /// Serves the connection until it ends.
     pub(crate) async fn run(mut self) {
-        let end = poll_fn(|context| match self.poll(context) {
+        let reason = poll_fn(|context| match self.poll(context) {
             Ok(()) => Poll::Pending,
-            Err(end) => Poll::Ready(end),
+            Err(reason) => Poll::Ready(reason),
         })
         .await;
-        Box::pin(self.close(end)).await;
+        Box::pin(self.close(reason)).await;
     }
 
-    /// Ends the subscriptions, and sends what is left unless the client is too slow.
-    async fn close(self, end: End) {
+    /// Ends the connection's subscriptions, and sends its remaining bytes and any final `-ERR`. A slow consumer gets neither.
+    async fn close(self, reason: CloseReason) {
         let ClientConnection {
             mut stream,
-            session: Session { client, outbox, .. },
-            mut sending,
+            session: Session { client, send_queue, .. },
+            mut write_buffer,
             ..
         } = self;
         let user = client.agent().caller().clone();
         drop(client);
 
-        let mut rest = std::mem::take(&mut outbox.queued.lock().output);
-        match end {
-            End::Closed => {}
-            End::Error(text) => put_error(&mut rest, text),
-            End::SlowConsumer => {
+        let mut remaining = std::mem::take(&mut send_queue.state.lock().output);
+        match reason {
+            CloseReason::Closed => {}
+            CloseReason::Error(text) => put_error(&mut remaining, text),
+            CloseReason::SlowConsumer => {
                 SLOW_CONSUMERS.fetch_add(1, Relaxed);
                 tracing::info!(user = user.name(), address = %user.address(), "a slow NATS subscriber was cut off");
                 return;
@@ -127,61 +135,62 @@ impl ClientConnection {
 
         let sent = env::clock::timeout(
             STALL_TIME / 5,
-            poll_fn(|context| sending.poll_send(context, &mut stream, 0)),
+            poll_fn(|context| write_buffer.poll_send(context, &mut stream, 0)),
         );
         if let Some(Ok(())) = sent.await {
-            linger(stream, rest).await;
+            linger(stream, remaining).await;
         }
     }
 
-    /// Does all that can be done now. An error ends the connection.
-    fn poll(&mut self, context: &mut Context<'_>) -> Result<(), End> {
-        if self.logout.poll(context).is_ready() {
-            self.session.outbox.write(|it| *it = Output::default());
-            return Err(End::Error("User Authentication Expired"));
+    /// Reads operations, runs the timers and writes messages, as far as that is possible now. An error is the reason to close the connection.
+    fn poll(&mut self, context: &mut Context<'_>) -> Result<(), CloseReason> {
+        if self.revocation.poll(context).is_ready() {
+            // A client whose credentials were revoked must not get the messages that are still queued.
+            self.session.send_queue.write(|output| *output = Output::default());
+            return Err(CloseReason::Error("User Authentication Expired"));
         }
-        self.read(context)?;
+        self.read_operations(context)?;
 
         let reading = match self.session.pause {
             Some(_) => Reading::PausedByNode,
             None => Reading::Active,
         };
-        if self.input.settle(context, "nats", &self.stream, DECODED, reading).is_err() {
-            return Err(End::Error("Stale Connection"));
+        // Returns unneeded input memory, and fails if the client stalls while it holds some.
+        if self.input.settle(context, "nats", &self.stream, NO_DECODED_MEMORY, reading).is_err() {
+            return Err(CloseReason::Error("Stale Connection"));
         }
 
         self.poll_timers(context)?;
-        self.write(context)
+        self.write_messages(context)
     }
 
-    /// Reads and carries out operations, until the socket is empty or the session pauses, which means that an operation has to finish
-    /// before the next may begin. After `READS_MAX` reads it wakes itself and returns, so that other tasks get to run.
-    fn read(&mut self, context: &mut Context<'_>) -> Result<(), End> {
+    /// Reads and executes the client's NATS operations, until the socket is empty or the session pauses, which means that an operation has to finish before the next may begin. After `READS_MAX` reads it wakes itself and returns, so that other tasks get to run.
+    fn read_operations(&mut self, context: &mut Context<'_>) -> Result<(), CloseReason> {
         for _ in 0..READS_MAX {
-            if self.session.is_paused(context) {
+            if self.session.poll_paused(context) {
                 self.reset_timeouts();
                 return Ok(());
             }
 
-            let (used_bytes, next) = self.session.perform_all(self.input.bytes());
+            let (used_bytes, next) = self.session.execute_operations(self.input.bytes());
             if used_bytes > 0 {
                 self.input.take(used_bytes);
                 self.reset_timeouts();
             }
-            self.session.end_round();
+            self.session.end_batch();
 
-            let Next::Operation { len_max } = next? else { break };
+            let ReadStep::Operation { len_max } = next? else { break };
             if self.session.pause.is_some() {
                 continue;
             }
 
             let budget = self.listener_info.gateway.budget();
-            if self.input.poll_room(context, budget, DECODED, len_max).is_pending() {
+            if self.input.poll_room(context, budget, NO_DECODED_MEMORY, len_max).is_pending() {
                 return Ok(());
             }
             match self.input.poll_fill(context, &mut self.stream) {
                 Poll::Ready(Ok(())) => {}
-                Poll::Ready(Err(_)) => return Err(End::Closed),
+                Poll::Ready(Err(_)) => return Err(CloseReason::Closed),
                 Poll::Pending => return Ok(()),
             }
         }
@@ -193,14 +202,15 @@ impl ClientConnection {
     /// Forgets the unanswered pings, and how long the current message has taken to arrive.
     fn reset_timeouts(&mut self) {
         self.unanswered_pings = 0;
-        self.arrival = None;
+        self.message_timer = None;
     }
 
     /// Pings the client. Fails if the client leaves too many pings unanswered, or sends a large message too slowly.
-    fn poll_timers(&mut self, context: &mut Context<'_>) -> Result<(), End> {
+    fn poll_timers(&mut self, context: &mut Context<'_>) -> Result<(), CloseReason> {
         let is_reading_paused = self.session.pause.is_some() || self.input.waits_for_memory();
-        while self.ping.poll(context).is_ready() {
-            self.ping.set(Deadline::after(self.listener_info.gateway.config().nats.ping_interval));
+        while self.ping_timer.poll(context).is_ready() {
+            self.ping_timer
+                .set(Deadline::after(self.listener_info.gateway.config().nats.ping_interval));
 
             // The client cannot be blamed while the broker does not read or write.
             if is_reading_paused || self.throttle.is_some() {
@@ -209,118 +219,131 @@ impl ClientConnection {
                 self.unanswered_pings += 1;
             }
             if self.unanswered_pings > PINGS_MAX {
-                return Err(End::Error("Stale Connection"));
+                return Err(CloseReason::Error("Stale Connection"));
             }
             self.session.write_line(b"PING\r\n");
         }
 
         let is_arriving =
             !is_reading_paused && self.input.bytes().len() > listeners::UNCOUNTED_BYTES;
-        if is_due(&mut self.arrival, is_arriving, MESSAGE_TIME, context) {
-            return Err(End::Error("Stale Connection"));
+        if is_due(&mut self.message_timer, is_arriving, MESSAGE_TIME, context) {
+            return Err(CloseReason::Error("Stale Connection"));
         }
         Ok(())
     }
 
-    /// Sends what the outbox has. Fails if the client is a slow consumer, or the node has told the connection to end.
-    fn write(&mut self, context: &mut Context<'_>) -> Result<(), End> {
-        self.announce_changes();
+    /// Writes the connection's queued messages to the socket, within the client's quota. Fails if the client is a slow consumer, or the node has told the connection to close.
+    fn write_messages(&mut self, context: &mut Context<'_>) -> Result<(), CloseReason> {
+        self.send_info_if_changed();
 
-        // What was taken before goes first. Only when it is all sent can the rest be taken.
-        let unsent_before = self.sending.len();
-        let mut is_sent = (unsent_before == 0 && self.stall.is_none()) || self.send(context);
+        // The write buffer goes first. Only when it is all sent can more be dequeued.
+        let unsent_before = self.write_buffer.len();
+        let mut is_sent =
+            (unsent_before == 0 && self.stall_timer.is_none()) || self.flush_write_buffer(context);
         self.poll_throttle(context);
-        let outbox = self.poll_outbox(context, is_sent && self.throttle.is_none());
+        let may_dequeue = is_sent && self.throttle.is_none();
+        let access = if may_dequeue { QueueAccess::Dequeue } else { QueueAccess::Peek };
+        let queue_status = self.poll_send_queue(context, access);
 
-        if outbox.taken_messages > 0 {
-            DELIVERED.fetch_add(outbox.taken_messages, Relaxed);
-            self.throttle = self.session.client.charge_sent(outbox.taken_bytes);
+        if queue_status.dequeued_messages > 0 {
+            DELIVERED.fetch_add(queue_status.dequeued_messages, Relaxed);
+            self.throttle = self.session.client.charge_sent(queue_status.dequeued_bytes);
             self.poll_throttle(context);
         }
 
-        if outbox.taken_bytes > 0 {
-            self.taken += outbox.taken_bytes as u64;
-            is_sent = self.send(context);
-            self.session.outbox.queued.lock().taken = self.sending.len();
+        if queue_status.dequeued_bytes > 0 {
+            self.total_dequeued_bytes += queue_status.dequeued_bytes as u64;
+            is_sent = self.flush_write_buffer(context);
+            self.session.send_queue.state.lock().dequeued_bytes = self.write_buffer.len();
         }
 
-        let has_progressed = outbox.taken_bytes > 0 || self.sending.len() < unsent_before;
+        let has_progressed =
+            queue_status.dequeued_bytes > 0 || self.write_buffer.len() < unsent_before;
         if has_progressed {
-            self.stall = None;
+            self.stall_timer = None;
         }
-        let is_stalled = is_due(&mut self.stall, !is_sent, STALL_TIME, context);
-        if outbox.has_overflowed || is_stalled || self.takes_too_much(context, &outbox) {
-            return Err(End::SlowConsumer);
+        let is_stalled = is_due(&mut self.stall_timer, !is_sent, STALL_TIME, context);
+        if queue_status.has_overflowed
+            || is_stalled
+            || self.holds_too_much_memory(context, &queue_status)
+        {
+            return Err(CloseReason::SlowConsumer);
         }
-        if outbox.must_end { Err(End::Closed) } else { Ok(()) }
+        if queue_status.must_close { Err(CloseReason::Closed) } else { Ok(()) }
     }
 
     /// Ends the pause for the quota once its time is over.
     fn poll_throttle(&mut self, context: &mut Context<'_>) {
-        self.throttle.take_if(|it| it.poll(context).is_ready());
+        self.throttle.take_if(|throttle| throttle.poll(context).is_ready());
     }
 
-    /// Registers the task with its outbox. If `may_take` is set, it also moves the outbox's bytes to `sending`.
-    fn poll_outbox(&mut self, context: &Context<'_>, may_take: bool) -> OutboxPoll {
-        let mut queued = self.session.outbox.queued.lock();
-        let mut taken_messages = 0;
-        let mut taken_bytes = 0;
-        if may_take && queued.output.len() > 0 {
-            std::mem::swap(&mut self.sending, &mut queued.output);
-            taken_messages = std::mem::take(&mut queued.messages);
-            taken_bytes = self.sending.len();
+    /// Registers the task to be woken by the send queue, which publishers fill. With `Dequeue`, it also moves the queue's bytes to the write buffer.
+    fn poll_send_queue(&mut self, context: &Context<'_>, access: QueueAccess) -> SendQueueStatus {
+        let mut queued = self.session.send_queue.state.lock();
+        let mut dequeued_messages = 0;
+        let mut dequeued_bytes = 0;
+        if access == QueueAccess::Dequeue && queued.output.len() > 0 {
+            std::mem::swap(&mut self.write_buffer, &mut queued.output);
+            dequeued_messages = std::mem::take(&mut queued.messages);
+            dequeued_bytes = self.write_buffer.len();
         }
 
-        queued.taken = self.sending.len();
+        queued.dequeued_bytes = self.write_buffer.len();
         queued.task.get_or_insert_with(|| context.waker().clone());
-        OutboxPoll {
-            taken_messages,
-            taken_bytes,
-            left_bytes: queued.output.len(),
-            left_own_bytes: queued.output.own_len(),
+        SendQueueStatus {
+            dequeued_messages,
+            dequeued_bytes,
+            queued_bytes: queued.output.len(),
+            uncounted_queued_bytes: queued.output.own_len(),
             has_overflowed: queued.has_overflowed,
-            must_end: queued.must_end,
+            must_close: queued.must_close,
         }
     }
 
-    /// Writes to the socket. Returns whether all that was taken is sent, or discarded after an error.
-    fn send(&mut self, context: &mut Context<'_>) -> bool {
-        let sent = self.sending.poll_send(context, &mut self.stream, 0);
-        // What the peer has sent before may still be readable. Its end follows there.
+    /// Flushes the write buffer to the socket. Returns whether all of it is sent, or discarded after an error.
+    fn flush_write_buffer(&mut self, context: &mut Context<'_>) -> bool {
+        let sent = self.write_buffer.poll_send(context, &mut self.stream, 0);
+        // The connection stays open, because what the peer has sent before may still be readable. The read reports the end.
         if let Poll::Ready(Err(_)) = sent {
-            self.sending = Output::default();
+            self.write_buffer = Output::default();
         }
         sent.is_ready()
     }
 
-    /// Whether the node cannot afford the memory of what is unsent.
-    fn takes_too_much(&mut self, context: &mut Context<'_>, outbox: &OutboxPoll) -> bool {
+    /// Whether the connection has to be closed as a slow consumer, because its unsent bytes hold memory that the node needs for others.
+    fn holds_too_much_memory(
+        &mut self,
+        context: &mut Context<'_>,
+        queue_status: &SendQueueStatus,
+    ) -> bool {
         let budget = self.listener_info.gateway.budget();
-        let unsent_bytes = outbox.left_bytes + self.sending.len();
-        let sent = self.taken - self.sending.len() as u64;
-        let unsent = (unsent_bytes > UNCOUNTED_BYTES)
-            .then(|| UnsentBytes { own: outbox.left_own_bytes + self.sending.own_len(), sent });
-        let left_max = CROWDED_PENDING_BYTES_MAX.max(self.session.options.payload_max * 2);
-        let is_far_behind = outbox.left_bytes > left_max;
+        let unsent_bytes = queue_status.queued_bytes + self.write_buffer.len();
+        let sent = self.total_dequeued_bytes - self.write_buffer.len() as u64;
+        let unsent = (unsent_bytes > UNCOUNTED_BYTES).then(|| UnsentBytes {
+            own: queue_status.uncounted_queued_bytes + self.write_buffer.own_len(),
+            sent,
+        });
+        let queued_max = CROWDED_PENDING_BYTES_MAX.max(self.session.options.payload_max * 2);
+        let is_far_behind = queue_status.queued_bytes > queued_max;
 
-        self.backlog.is_in_the_way(context, (budget, "nats"), unsent)
+        self.unsent_watchdog.is_in_the_way(context, (budget, "nats"), unsent)
             || (is_far_behind && budget.deliveries().is_full())
             // Publishers on other nodes do not wait for this one.
-            || (unsent.is_some() && self.stall.is_some() && budget.deliveries().is_overrun())
+            || (unsent.is_some() && self.stall_timer.is_some() && budget.deliveries().is_overrun())
     }
 
-    /// Queues a new `INFO` if one is due and the client can take it.
-    fn announce_changes(&self) {
-        let Session { client, outbox, options, has_ponged, .. } = &self.session;
-        if !*has_ponged || !options.takes_info {
+    /// Queues a new `INFO` if the cluster's addresses have changed. The client must support that, and must have got its first `PONG`.
+    fn send_info_if_changed(&self) {
+        let Session { client, send_queue, options, has_ponged, .. } = &self.session;
+        if !*has_ponged || !options.supports_async_info {
             return;
         }
 
-        let has_changed = std::mem::take(&mut outbox.queued.lock().has_changed);
+        let has_changed = std::mem::take(&mut send_queue.state.lock().needs_info);
         if has_changed {
             let address = client.agent().caller().address();
-            let is_admitted = true;
-            let info = self.listener_info.info(address, options.payload_max, is_admitted);
+            let info =
+                self.listener_info.info_line(address, options.payload_max, Admission::Admitted);
             self.session.write_line(&info);
         }
     }

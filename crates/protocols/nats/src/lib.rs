@@ -24,19 +24,19 @@ use self::driver::router::SubjectRouter;
 use self::driver::signal::SIGNAL;
 pub use self::driver::state::ActorState;
 pub use self::metrics::METRICS;
-pub use self::session::asking::Reply;
+pub use self::session::connectionless::Reply;
 
-/// Starts what every node runs for subjects and actors. Any node may lead its partitions, so that does not depend on a listener.
+/// Starts what every node runs for NATS subjects and actors, and registers their admin requests and metrics. Any node may lead a partition of actors, so this does not depend on a listener.
 pub fn attach(gateway: &Gateway) {
-    let remote = gateway.remote();
-    let router = Arc::new(SubjectRouter::new(remote.clone(), gateway.budget().clone()));
-    remote.router.receive(SIGNAL, &router, SubjectRouter::signal_reader);
-    remote.run(&router.actors.coordinator);
-    remote.spawn(router.clone().patrol());
-    remote.spawn(router.clone().serve_actors());
-    driver::state::serve(remote);
+    let internal_client = gateway.remote();
+    let router = Arc::new(SubjectRouter::new(internal_client.clone(), gateway.budget().clone()));
+    internal_client.router.receive(SIGNAL, &router, SubjectRouter::signal_reader);
+    internal_client.run(&router.actor_shards.coordinator);
+    internal_client.spawn(router.clone().run_maintenance());
+    internal_client.spawn(router.clone().serve_actors());
+    driver::state::serve_state_requests(internal_client);
     gateway.attach(&router);
-    insight::add(gateway, Arc::new(driver::inspect::Subjects(router)));
+    insight::add(gateway, Arc::new(driver::inspect::SubjectInspector(router)));
     gateway.administer::<admin::request::NatsRequest>();
     gateway.add_metrics(METRICS);
 }

@@ -16,11 +16,12 @@ pub(crate) static DELIVERED: AtomicU64 = AtomicU64::new(0);
 /// Subscribers that were cut off.
 pub(crate) static SLOW_CONSUMERS: AtomicU64 = AtomicU64::new(0);
 
-static DROPPED: [AtomicU64; Dropped::ALL.len()] = [const { AtomicU64::new(0) }; Dropped::ALL.len()];
+static DROPPED: [AtomicU64; DropReason::ALL.len()] =
+    [const { AtomicU64::new(0) }; DropReason::ALL.len()];
 
 /// Why a message was not delivered or stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Dropped {
+pub(crate) enum DropReason {
     /// The publisher may not write the subject.
     Denied,
     /// Too much waits for the connection to another node.
@@ -29,25 +30,25 @@ pub(crate) enum Dropped {
     NoLeader,
     /// The topic has not confirmed a stored event.
     NotStored,
-    /// Retention deleted a stretch of the log before a subscriber had read it. This counts stretches.
-    Overtaken,
+    /// Retention deleted a range of the log before a subscriber had read it. This counts ranges.
+    DeletedByRetention,
 }
 
-impl Dropped {
+impl DropReason {
     /// All reasons, with their labels.
-    const ALL: [(Dropped, &str); 5] = [
-        (Dropped::Denied, "denied"),
-        (Dropped::Overloaded, "overloaded"),
-        (Dropped::NoLeader, "no_leader"),
-        (Dropped::NotStored, "not_stored"),
-        (Dropped::Overtaken, "overtaken"),
+    const ALL: [(DropReason, &str); 5] = [
+        (DropReason::Denied, "denied"),
+        (DropReason::Overloaded, "overloaded"),
+        (DropReason::NoLeader, "no_leader"),
+        (DropReason::NotStored, "not_stored"),
+        (DropReason::DeletedByRetention, "overtaken"),
     ];
 
-    /// Counts one.
-    pub(crate) fn count(self) {
-        // The guard notes its own refusals.
-        if self != Dropped::Denied {
-            drops::note("nats", Dropped::ALL[self as usize].1, 1, DropDetails::default());
+    /// Counts one dropped message.
+    pub(crate) fn record(self) {
+        // The authorizer records its own denials.
+        if self != DropReason::Denied {
+            drops::note("nats", DropReason::ALL[self as usize].1, 1, DropDetails::default());
         }
         DROPPED[self as usize].fetch_add(1, Relaxed);
     }
@@ -67,24 +68,25 @@ pub static METRICS: &[Metric] = &[
         |_, out| out.one(SLOW_CONSUMERS.load(Relaxed))),
     counter("walser_nats_dropped", "Messages on subjects that were refused, or found no room on their way.", dropped)
         .panel("NATS drops", "reason"),
-    gauge("walser_actors", "Live actors that this node coordinates.", |it, out| out.one(total(it).0.live)),
-    gauge("walser_actors_waiting", "Calls that wait for those actors, or run.", |it, out| out.one(total(it).0.waiting)),
+    gauge("walser_actors", "Live actors that this node coordinates.", |scrape, out| out.one(actor_totals(scrape).0.live)),
+    gauge("walser_actors_waiting", "Calls that wait for those actors, or run.", |scrape, out| out.one(actor_totals(scrape).0.waiting)),
     gauge("walser_actors_stored_bytes", "The memory of their states, reminders and stored replies.",
-        |it, out| out.one(total(it).1)),
+        |scrape, out| out.one(actor_totals(scrape).1)),
 ];
 
 fn dropped(_: &Scrape, out: &mut Samples<'_>) {
-    for (reason, label) in Dropped::ALL {
+    for (reason, label) in DropReason::ALL {
         out.add(&[("reason", label)], reason.total());
     }
 }
 
-/// The figures of all services together, and the memory of what they have stored.
-fn total(scrape: &Scrape) -> (Figures, usize) {
-    let mut total = (Figures::default(), 0);
+/// The stats of all services on this node together, and the memory of what their actors have stored.
+fn actor_totals(scrape: &Scrape) -> (Figures, usize) {
+    let mut stats = Figures::default();
+    let mut stored_bytes = 0;
     scrape.look(|HostedActors { shard, .. }| {
-        total.0 = shard.figures().fold(total.0, |sum, it| sum + it.1);
-        total.1 += shard.stored_bytes();
+        stats = shard.figures().fold(stats, |sum, (_, service_stats)| sum + service_stats);
+        stored_bytes += shard.stored_bytes();
     });
-    total
+    (stats, stored_bytes)
 }

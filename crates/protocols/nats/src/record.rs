@@ -11,64 +11,68 @@ use subjects::Message;
 use subjects::headers::{self, Block};
 
 /// Precedes a header whose name means something to the broker or to another protocol.
-const ESCAPE: &str = "nats.";
+const ESCAPE_PREFIX: &str = "nats.";
 /// How NATS and HTTP clients write [`CONTENT_TYPE`].
-const MEDIA_TYPE: &str = "Content-Type";
+const NATS_CONTENT_TYPE: &str = "Content-Type";
 /// A Kafka producer can put any id into a header.
 const ID_BYTES_MAX: usize = 255;
 
-/// Adds an event to a batch as a record. It leaves out the broker's headers, and escapes those that mean something to other protocols.
-pub(crate) fn push(batch: &mut BatchBuilder, now: Timestamp, message: &Message<'_>) {
-    let named = headers::all(message.headers).filter(|it| !headers::is_reserved(it.0));
-    let named = named.filter_map(|(name, value)| match str::from_utf8(name).ok()? {
+/// Adds a NATS message to a batch as a Kafka record, with its subject as the key. It leaves out the broker's headers, and escapes those that mean something to other protocols.
+pub(crate) fn append_message(batch: &mut BatchBuilder, now: Timestamp, message: &Message<'_>) {
+    let converted = headers::all(message.headers).filter(|(name, _)| !headers::is_reserved(name));
+    let converted = converted.filter_map(|(name, value)| match str::from_utf8(name).ok()? {
         name if name.eq_ignore_ascii_case(CONTENT_TYPE) => Some((CONTENT_TYPE.into(), value)),
         name @ (CORRELATION_ID | REPLY_TO) => Some((name.into(), value)),
-        name if is_reserved(name) || name.starts_with(ESCAPE) => {
-            Some(([ESCAPE, name].concat().into(), value))
+        name if is_reserved(name) || name.starts_with(ESCAPE_PREFIX) => {
+            Some(([ESCAPE_PREFIX, name].concat().into(), value))
         }
         name => Some((Cow::from(name), value)),
     });
-    let named = Vec::from_iter(named);
-    let all = Vec::from_iter(named.iter().map(|(name, value)| (&**name, Some(*value))));
-    batch.push(now, Some(message.subject.as_bytes()), Some(message.payload), &all);
+    let converted = Vec::from_iter(converted);
+    let record_headers =
+        Vec::from_iter(converted.iter().map(|(name, value)| (&**name, Some(*value))));
+    batch.push(now, Some(message.subject.as_bytes()), Some(message.payload), &record_headers);
 }
 
-/// The subject of a record: its key, if `pattern` matches that. Otherwise it is the pattern, with the key for the first wildcard and `_`
-/// for all others.
+/// The NATS subject of a Kafka record: its key, if `pattern` matches that. Otherwise it is the pattern, with the key for the first wildcard and `_` for all others. If that is invalid too, all wildcards become `_`.
 pub(crate) fn subject_of<'a>(pattern: &str, record: &Record<'a>) -> Cow<'a, str> {
-    let key = record.key.and_then(|it| str::from_utf8(it).ok()).unwrap_or_default();
-    let fits = |it: &str| subjects::is_subject(it) && subjects::covers(pattern, it);
-    let fill = |mut first: Option<&'a str>| {
-        let tokens = pattern
-            .split('.')
-            .map(|it| if matches!(it, "*" | ">") { first.take().unwrap_or("_") } else { it });
+    let key = record.key.and_then(|key| str::from_utf8(key).ok()).unwrap_or_default();
+    let matches_pattern =
+        |subject: &str| subjects::is_subject(subject) && subjects::covers(pattern, subject);
+    let fill_wildcards = |mut first: Option<&'a str>| {
+        let tokens = pattern.split('.').map(|token| {
+            if matches!(token, "*" | ">") { first.take().unwrap_or("_") } else { token }
+        });
         Vec::from_iter(tokens).join(".")
     };
 
-    if fits(key) {
+    if matches_pattern(key) {
         key.into()
     } else {
-        Some(fill(Some(key))).filter(|it| fits(it)).unwrap_or_else(|| fill(None)).into()
+        Some(fill_wildcards(Some(key)))
+            .filter(|subject| matches_pattern(subject))
+            .unwrap_or_else(|| fill_wildcards(None))
+            .into()
     }
 }
 
-/// The NATS headers of a record, with its id, partition and offset. Headers that NATS cannot carry are left out.
+/// Encodes the NATS headers of a Kafka record, with its id, partition and offset. Headers that NATS cannot carry, reserved ones and those beyond the size limit are left out.
 pub(crate) fn headers_of(record: &Record<'_>, id: &str, partition: i32, offset: i64) -> Vec<u8> {
     let block = Block::default()
         .with(headers::PARTITION, partition.to_string())
         .with(headers::OFFSET, offset.to_string())
         .with(headers::ID, &id[..id.floor_char_boundary(ID_BYTES_MAX)]);
-    let mut room = FOREIGN_HEADERS_BYTES_MAX;
+    let mut bytes_left = FOREIGN_HEADERS_BYTES_MAX;
     let carried = shared_headers(record).filter_map(|(name, value)| {
         let name = str::from_utf8(name).ok()?;
         let value = str::from_utf8(value.unwrap_or_default()).ok()?;
-        let shown = if name == CONTENT_TYPE {
-            MEDIA_TYPE
+        let nats_name = if name == CONTENT_TYPE {
+            NATS_CONTENT_TYPE
         } else {
-            name.strip_prefix(ESCAPE).unwrap_or(name)
+            name.strip_prefix(ESCAPE_PREFIX).unwrap_or(name)
         };
-        room = room.checked_sub(name.len() + value.len())?;
-        (!headers::is_reserved(shown.as_bytes())).then_some((shown, value))
+        bytes_left = bytes_left.checked_sub(name.len() + value.len())?;
+        (!headers::is_reserved(nats_name.as_bytes())).then_some((nats_name, value))
     });
     carried.fold(block, |block, (name, value)| block.with(name, value)).finish()
 }
@@ -101,7 +105,7 @@ mod tests {
         let own = "Content-Type: a/b\r\nmqtt.retain: 1\r\nnats.x: 2\r\nA: 3\r\n\r\n";
         let headers = format!("NATS/1.0\r\n{own}");
         let mut batch = BatchBuilder::new(Codec::None);
-        push(
+        append_message(
             &mut batch,
             Timestamp(1),
             &Message { headers: headers.as_bytes(), ..Message::default() },

@@ -2,7 +2,7 @@
 //!
 //! No operation waits. Where the connection must not go on at once, it gets a [`Pause`].
 
-pub(crate) mod asking;
+pub(crate) mod connectionless;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,40 +20,47 @@ use subjects::service::{Mode, Per};
 use subjects::{Message, NOTICES, RESULTS};
 
 use crate::agent::NatsAgent;
-use crate::driver::clients::{ClientState, Refusal, Subscription};
+use crate::driver::append_queue::{AppendQueue, PendingEvent};
+use crate::driver::clients::{ClientState, OperationError, Subscription};
 use crate::driver::router::SubjectRouter;
-use crate::driver::routing::{Audience, callbacks};
+use crate::driver::routing::{Audience, callback_subjects};
 use crate::driver::signal::Identity;
-use crate::driver::sink::{Round, Sink};
-use crate::driver::storing::{Backlog, Event};
-use crate::driver::table::Table;
+use crate::driver::sink::{DeliveryBatch, MessageSink};
+use crate::driver::table::RoutingTable;
 use crate::limits::{BACKLOG_BYTES_MAX, CROWDED_PAUSE, ROUND_BYTES_MAX, SUBSCRIPTIONS_BYTES_MAX};
-use crate::metrics::{Dropped, PUBLISHED};
+use crate::metrics::{DropReason, PUBLISHED};
 
-/// The longest wait of a publisher for delivery memory. With a longer one, it would miss the answers to its pings.
-const ROOM_WAIT: Duration = Duration::from_secs(1);
+/// The longest wait of a publisher for delivery memory. With a longer one, it would miss the responses to its pings.
+const MEMORY_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Clients ask JetStream under this prefix, and report "no responders" as its absence.
-const JETSTREAM: &str = "$JS.API.";
+const JETSTREAM_API_PREFIX: &str = "$JS.API.";
 /// Requests to the broker itself begin with this.
-pub(crate) const OWN: &str = "$WALSER.";
+pub(crate) const BROKER_API_PREFIX: &str = "$WALSER.";
 
 /// What a connection waits for before its next operation.
 pub type Pause = BoxFuture<'static, ()>;
 
+/// Whether a connection gets its own messages.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Echo {
+    On,
+    Off,
+}
+
 /// A connection that publishes and subscribes. Dropping it ends its subscriptions.
 pub struct Client {
     agent: NatsAgent,
-    client: Arc<ClientState>,
-    round: Round,
+    state: Arc<ClientState>,
+    batch: DeliveryBatch,
     published: Published,
     /// Whether its subscriptions have changed since the last flush, so that other nodes may not know them.
-    has_changed: bool,
+    has_unflushed_subscriptions: bool,
     /// Its events that wait to be stored in topics.
-    backlog: Option<Arc<Backlog>>,
+    append_queue: Option<Arc<AppendQueue>>,
 }
 
-/// What a connection has published in the current round.
+/// What a connection has published in the current delivery batch.
 #[derive(Default)]
 struct Published {
     messages: u64,
@@ -61,37 +68,37 @@ struct Published {
 }
 
 impl NatsAgent {
-    /// Begins a connection whose messages go to `sink`.
-    pub async fn join(&self, sink: Arc<dyn Sink>, has_echo: bool) -> Result<Client> {
+    /// Registers a connection with this node's NATS router. The messages of its subscriptions go to `sink`. Fails if the node cannot serve or is shutting down.
+    pub async fn connect(&self, sink: Arc<dyn MessageSink>, echo: Echo) -> Result<Client> {
         let router = &self.router;
         self.require_service()?;
-        router.until_in_step().await;
+        router.wait_for_remote_interests().await;
 
-        let who = Arc::new(Identity {
+        let identity = Arc::new(Identity {
             principal: self.caller().principal().into(),
             address: self.caller().address(),
         });
         let client = Arc::new(ClientState {
             id: router.next_id(),
             sink,
-            who,
+            identity,
             caller: self.caller().clone(),
-            has_echo,
-            is_known: Default::default(),
+            has_echo: echo == Echo::On,
+            is_tracked_by_shards: Default::default(),
             subscriptions: Default::default(),
-            grants: Default::default(),
+            reply_grants: Default::default(),
         });
 
         let mut table = router.table.write();
-        Kind::Unavailable.unless(!table.is_leaving, "The node stops.")?;
+        Kind::Unavailable.unless(!table.is_shutting_down, "The node stops.")?;
         table.clients.insert(client.id, client.clone());
         Ok(Client {
             agent: self.clone(),
-            client,
-            round: Round::default(),
+            state: client,
+            batch: DeliveryBatch::default(),
             published: Published::default(),
-            has_changed: false,
-            backlog: None,
+            has_unflushed_subscriptions: false,
+            append_queue: None,
         })
     }
 }
@@ -103,241 +110,259 @@ impl Client {
         &self.agent
     }
 
-    /// Publishes a message. Its subscribers are woken by [`Client::end_round`].
+    /// Checks and routes a published message. Depending on the service that its subject belongs to, it goes to subscribers, to a worker (`Timed`), into a topic (`Bound`) or to an actor (`Keyed`). Subscribers are woken by [`Client::end_batch`].
     ///
-    /// A request to the broker itself, whose subject begins with `OWN`, is returned as a [`Pause`]: a future that the connection has to
-    /// await before its next operation.
-    pub fn publish(&mut self, message: Message<'_>) -> std::result::Result<Option<Pause>, Refusal> {
-        let Client { agent, client, round, published, backlog, .. } = self;
+    /// A request to the broker itself is returned as a [`Pause`]: a future that the connection has to await before its next operation.
+    pub fn publish(
+        &mut self,
+        message: Message<'_>,
+    ) -> std::result::Result<Option<Pause>, OperationError> {
+        let Client { agent, state: client, batch, published, append_queue, .. } = self;
         let Message { subject, reply, .. } = message;
         let router = &agent.router;
         published.messages += 1;
         published.bytes += message.size();
 
+        // This is a worker's response to an actor call or a timer tick.
         if subject.starts_with(RESULTS) {
-            router.answer_call(client.id, message, round);
+            router.route_worker_response(client.id, message, batch);
             return Ok(None);
         }
 
-        let checked = headers::checked(message.headers);
-        let message = Message { headers: &checked, ..message };
+        let sanitized_headers = headers::checked(message.headers);
+        let message = Message { headers: &sanitized_headers, ..message };
         let table = router.table.read();
-        let reply_status = |table: &Table, headers: &[u8], round: &mut Round| {
+        let reply_status = |table: &RoutingTable, headers: &[u8], batch: &mut DeliveryBatch| {
             if subjects::is_subject(reply) {
                 let status = Message { subject: reply, headers, ..Message::default() };
-                router.hand_to_client(table, client.id, status, |_| true, round);
+                router.deliver_to_connection(table, client.id, status, |_| true, batch);
             }
         };
 
         let is_valid =
             subjects::is_subject(subject) && (reply.is_empty() || subjects::is_subject(reply));
         if !is_valid {
-            reply_status(&table, headers::NO_RESPONDERS, round);
-            return Err(Refusal::Invalid);
+            reply_status(&table, headers::NO_RESPONDERS, batch);
+            return Err(OperationError::Invalid);
         }
         if headers::is_trace_only(message.headers) {
             return Ok(None);
         }
 
-        if subject.starts_with(JETSTREAM) || subject.starts_with(NOTICES) {
-            reply_status(&table, headers::NO_RESPONDERS, round);
+        // Clients take "no responders" to mean that there is no JetStream. Only the broker may send notices.
+        if subject.starts_with(JETSTREAM_API_PREFIX) || subject.starts_with(NOTICES) {
+            reply_status(&table, headers::NO_RESPONDERS, batch);
             return Ok(None);
         }
 
-        // Reply and callback subjects must not be reserved ones, or a worker's answer would end a call of somebody else.
-        if is_reserved(reply) || callbacks(&message).flatten().any(is_reserved) {
-            return Err(Refusal::DeniedReply);
+        // Reply and callback subjects must not be reserved ones, or a worker's response would end a call of somebody else.
+        if is_reserved(reply) || callback_subjects(&message).flatten().any(is_reserved) {
+            return Err(OperationError::DeniedReply);
         }
 
         let service = table.services.of(subject);
-        if !router.guard().is_open() {
-            authorize_publish(agent, client, &table, &message, service.is_some())
-                .inspect_err(|_| Dropped::Denied.count())?;
+        if !router.auth().is_open() {
+            authorize_publish(agent, client, &table, &message, service)
+                .inspect_err(|_| DropReason::Denied.record())?;
         }
 
         match service {
-            None if subject.starts_with(OWN) => {
-                return Ok(Some(agent.take_request(message.owned())));
+            None if subject.starts_with(BROKER_API_PREFIX) => {
+                return Ok(Some(agent.handle_broker_request(message.owned())));
             }
             None => {
-                let is_received = router.route(&table, message, Audience::All(Some(client)), round);
+                let is_received = router.route(&table, message, Audience::All(Some(client)), batch);
                 if !is_received {
-                    reply_status(&table, headers::NO_RESPONDERS, round);
+                    reply_status(&table, headers::NO_RESPONDERS, batch);
                 }
             }
             Some((pattern, Mode::Timed { .. })) => {
                 let block = Block::default()
                     .with(headers::SERVICE, &**pattern)
-                    .with(headers::PRINCIPAL, &*client.who.principal);
+                    .with(headers::PRINCIPAL, &*client.identity.principal);
                 let headers = block.with_those(message.headers, |_| true).finish();
                 let message = Message { headers: &headers, ..message };
 
-                let is_received = router.route(&table, message, Audience::Workers, round);
+                let is_received = router.route(&table, message, Audience::Workers, batch);
                 let (calls, errors) = (1, u64::from(!is_received));
-                router.count(pattern, calls, errors);
+                router.record_calls(pattern, calls, errors);
                 if !is_received {
-                    reply_status(&table, headers::NO_RESPONDERS, round);
+                    reply_status(&table, headers::NO_RESPONDERS, batch);
                 }
             }
             Some((pattern, Mode::Bound(topic))) => {
                 broker::activity::note_write(topic);
-                let backlog = backlog.get_or_insert_with(|| {
-                    Arc::new(Backlog::new(agent.clone(), Arc::downgrade(&client.sink)))
+                let append_queue = append_queue.get_or_insert_with(|| {
+                    Arc::new(AppendQueue::new(agent.clone(), Arc::downgrade(&client.sink)))
                 });
-                backlog.push(Event {
+                append_queue.push(PendingEvent {
                     pattern: pattern.clone(),
                     topic: topic.clone(),
                     message: message.owned(),
                 });
             }
             Some((pattern, Mode::Keyed(options))) => {
-                let caller = router.peer(client.id);
+                let caller = router.local_peer(client.id);
                 let Some(actor) = Id::of(pattern, options.per, subject, caller) else {
                     reply_status(
                         &table,
                         &headers::error(400, "A key has at most 256 bytes."),
-                        round,
+                        batch,
                     );
                     return Ok(None);
                 };
 
                 // A shard that keeps an actor for this connection has to be told when the connection ends.
                 let has_session_actor = options.per == Per::Session;
-                client.is_known.fetch_or(has_session_actor, Relaxed);
+                client.is_tracked_by_shards.fetch_or(has_session_actor, Relaxed);
                 drop(table);
-                let principal = client.who.principal.clone();
-                router.call(Call { actor, caller, principal, message: message.owned() }, round);
+                let principal = client.identity.principal.clone();
+                router
+                    .route_call(Call { actor, caller, principal, message: message.owned() }, batch);
             }
         }
         Ok(None)
     }
 
-    /// Subscribes. Stored events that are published after the pause reach the subscription.
+    /// Checks the permissions and limits of a subscription, and adds it. If its subjects are stored in a topic, this may return a pause, a future to await before the next operation. Messages published after that reach the subscription.
     pub fn subscribe(
         &mut self,
         sid: &[u8],
         filter: &str,
         queue: Option<&str>,
-    ) -> std::result::Result<Option<Pause>, Refusal> {
+    ) -> std::result::Result<Option<Pause>, OperationError> {
         let router = self.agent.router.clone();
-        let client = self.client.clone();
+        let client = self.state.clone();
         if !subjects::is_filter(filter) {
-            return Err(Refusal::Invalid);
+            return Err(OperationError::Invalid);
         }
 
         let may_read = {
             let table = router.table.read();
-            let would_work = queue.is_some()
+            let would_be_worker = queue.is_some()
                 && matches!(
                     table.services.of(filter),
                     Some((_, Mode::Keyed(_) | Mode::Timed { .. }))
                 );
-            if would_work && !router.may_work(&client.who, filter) {
-                return Err(deny(&self.agent, Action::Alter, filter));
+            if would_be_worker && !router.may_be_worker(&client.identity, filter) {
+                return Err(audit_denial(&self.agent, Action::Alter, filter));
             }
-            router.may_read(&client.who, filter, table.services.topic_of(filter))
+            router.may_read(&client.identity, filter, table.services.topic_of(filter))
         };
-        if queue.is_some_and(|it| self.agent.require(Action::Read, Resource::group(it)).is_err()) {
-            return Err(Refusal::Denied);
+        if queue
+            .is_some_and(|group| self.agent.require(Action::Read, Resource::group(group)).is_err())
+        {
+            return Err(OperationError::Denied);
         }
 
         let is_inbox = subjects::inbox_of(filter).is_some();
+        // The name of an inbox is a secret, so it stays out of the activity stats.
         broker::activity::note_filter(if is_inbox { "_INBOX" } else { filter });
 
         let filter = Arc::<str>::from(filter);
         let size = 64 + sid.len() + filter.len() + queue.map_or(0, str::len);
-        let share =
-            router.table.read().bytes.take(self.agent.caller(), size, SUBSCRIPTIONS_BYTES_MAX);
+        let memory = router.table.read().subscription_memory.take(
+            self.agent.caller(),
+            size,
+            SUBSCRIPTIONS_BYTES_MAX,
+        );
         let subscription = Subscription {
-            _share: share.ok_or(Refusal::TooMany)?,
+            _memory: memory.ok_or(OperationError::TooMany)?,
             id: router.next_id(),
             client,
             sid: sid.into(),
             filter: filter.clone(),
             queue: queue.map(Arc::from),
             delivered: 0.into(),
-            most: u64::MAX.into(),
+            max_messages: u64::MAX.into(),
         };
 
         let outcome = if may_read {
-            router.subscribe(subscription, &mut self.round)
+            router.subscribe(subscription, &mut self.batch)
         } else {
-            Err(Refusal::Denied)
+            Err(OperationError::Denied)
         };
         match outcome {
-            Err(Refusal::Denied) => return Err(deny(&self.agent, Action::Read, &filter)),
+            Err(OperationError::Denied) => {
+                return Err(audit_denial(&self.agent, Action::Read, &filter));
+            }
             outcome => outcome?,
         }
-        self.has_changed = true;
+        self.has_unflushed_subscriptions = true;
 
-        if router.are_feeds_placed(&filter) {
+        if router.are_feeds_positioned(&filter) {
             return Ok(None);
         }
-        Ok(Some(async move { router.until_feeds_are_placed(&filter).await }.boxed()))
+        Ok(Some(async move { router.wait_for_feed_positions(&filter).await }.boxed()))
     }
 
     /// Ends a subscription once it has had `messages_max` messages, which may be at once.
     pub fn unsubscribe(&mut self, sid: &[u8], messages_max: u64) {
-        self.router().unsubscribe(&self.client, sid, messages_max);
-        self.has_changed = true;
+        self.router().unsubscribe(&self.state, sid, messages_max);
+        self.has_unflushed_subscriptions = true;
     }
 
-    /// A pause until all nodes know the connection's subscriptions, and its stored events have an outcome. `None` if that is
-    /// already so.
+    /// Returns a future that ends once all nodes know the connection's subscriptions, and its messages for topics are appended or have failed. `None` if that is already so.
     pub fn flush(&mut self) -> Option<Pause> {
-        let must_ask = std::mem::take(&mut self.has_changed)
+        let must_sync_nodes = std::mem::take(&mut self.has_unflushed_subscriptions)
             && self.agent.gateway().image().brokers().nth(1).is_some();
-        let router = must_ask.then(|| self.router().clone());
-        let backlog = self.backlog.clone().filter(|it| it.bytes() > 0);
-        if router.is_none() && backlog.is_none() {
+        let router = must_sync_nodes.then(|| self.router().clone());
+        let append_queue = self.append_queue.clone().filter(|queue| queue.bytes() > 0);
+        if router.is_none() && append_queue.is_none() {
             return None;
         }
 
         let flushing = async move {
-            OptionFuture::from(router.as_ref().map(SubjectRouter::flush)).await;
-            OptionFuture::from(backlog.map(|it| it.until_at_most(0))).await;
+            OptionFuture::from(router.as_ref().map(SubjectRouter::flush_interests)).await;
+            OptionFuture::from(append_queue.map(|queue| queue.wait_until_at_most(0))).await;
         };
         Some(flushing.boxed())
     }
 
-    /// Whether the connection has published so much that its subscribers should get their turn.
+    /// Whether the connection has published so much that its subscribers should get to run.
     #[must_use]
-    pub fn is_round_full(&self) -> bool {
-        self.round.bytes >= ROUND_BYTES_MAX
+    pub fn is_batch_full(&self) -> bool {
+        self.batch.bytes >= ROUND_BYTES_MAX
     }
 
-    /// Wakes the subscribers of what the connection has published. Returns a pause if they, the log or the quota cannot keep up.
-    pub fn end_round(&mut self) -> Option<Pause> {
-        let Round { is_crowded, bytes: delivered, .. } = std::mem::take(&mut self.round);
+    /// Ends a batch of publishes, and wakes their subscribers. Returns a pause, a future to await before the next operation, if the subscribers, the log, the node's memory or the quota cannot keep up.
+    pub fn end_batch(&mut self) -> Option<Pause> {
+        let DeliveryBatch { is_congested, bytes: delivered, .. } = std::mem::take(&mut self.batch);
         let published = std::mem::take(&mut self.published);
         if published.messages == 0 {
             return None;
         }
         PUBLISHED.fetch_add(published.messages, Relaxed);
-        self.router().reap();
+        self.router().remove_exhausted();
 
         let lacks_memory = self.router().budget.is_crowded();
-        let pause = self.agent.pause_for(QuotaKind::Produce, published.bytes);
-        let delay = if is_crowded || lacks_memory { CROWDED_PAUSE } else { Duration::ZERO };
+        let quota_pause = self.agent.pause_for(QuotaKind::Produce, published.bytes);
+        let delay = if is_congested || lacks_memory { CROWDED_PAUSE } else { Duration::ZERO };
 
-        // A backlog outlives its connection, so a full disk could gather any number of them.
-        let backlog_max = if lacks_memory { 0 } else { BACKLOG_BYTES_MAX };
-        let backlog = self.backlog.as_ref().filter(|it| it.bytes() > backlog_max).cloned();
+        // An append queue outlives its connection, so a full disk could gather any number of them.
+        let queued_max = if lacks_memory { 0 } else { BACKLOG_BYTES_MAX };
+        let append_queue =
+            self.append_queue.as_ref().filter(|queue| queue.bytes() > queued_max).cloned();
 
-        // Plain messages cannot wait in a log, so the publisher waits until the next ones have room.
-        let mut room = self.agent.gateway().budget().deliveries().urgent_room();
-        let room = (!room.try_count(delivered)).then_some(room);
+        // Plain messages cannot wait in a log, so the publisher waits until there is memory for the next ones.
+        let mut reservation = self.agent.gateway().budget().deliveries().urgent_room();
+        let reservation = (!reservation.try_count(delivered)).then_some(reservation);
 
-        if backlog.is_none() && room.is_none() && pause.is_none() && delay.is_zero() {
+        if append_queue.is_none()
+            && reservation.is_none()
+            && quota_pause.is_none()
+            && delay.is_zero()
+        {
             return None;
         }
         let pausing = async move {
             sleep(delay).await;
-            OptionFuture::from(pause).await;
-            if let Some(mut room) = room {
-                env::clock::timeout(ROOM_WAIT, room.turn()).await;
+            OptionFuture::from(quota_pause).await;
+            if let Some(mut reservation) = reservation {
+                env::clock::timeout(MEMORY_WAIT_MAX, reservation.turn()).await;
             }
-            OptionFuture::from(backlog.map(|it| it.until_at_most(backlog_max / 2))).await;
+            OptionFuture::from(append_queue.map(|queue| queue.wait_until_at_most(queued_max / 2)))
+                .await;
         };
         Some(pausing.boxed())
     }
@@ -352,32 +377,39 @@ impl Client {
         &self.agent.router
     }
 
-    pub(crate) fn client(&self) -> &ClientState {
-        &self.client
+    pub(crate) fn state(&self) -> &ClientState {
+        &self.state
     }
 }
 
 impl Drop for Client {
     fn drop(&mut self) {
-        self.router().dismiss(&self.client);
+        self.router().remove_client(&self.state);
     }
+}
+
+/// Who publishes to a reply or callback subject.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Responder {
+    /// The broker, which has no ACLs of its own to check.
+    Broker,
+    Subscriber,
 }
 
 /// Checks that a connection may publish a message, and may name its reply and callback subjects.
 ///
-/// Receivers get the right to answer on those subjects, and the broker answers for a service. So the publisher must be entitled
-/// to them.
+/// Receivers get the permission to reply on those subjects, and the broker replies for a service. So the publisher must be entitled to them. `service` is the one that the message's subject belongs to.
 fn authorize_publish(
     agent: &NatsAgent,
     client: &ClientState,
-    table: &Table,
+    table: &RoutingTable,
     message: &Message<'_>,
-    is_service: bool,
-) -> std::result::Result<(), Refusal> {
+    service: Option<(&Arc<str>, &Mode)>,
+) -> std::result::Result<(), OperationError> {
     let Message { subject, reply, .. } = *message;
-    let Identity { principal, address } = &*client.who;
+    let Identity { principal, address } = &*client.identity;
     let may_write = |subject: &str| {
-        (subjects::inbox_of(subject).is_some() && client.is_granted(subject))
+        (subjects::inbox_of(subject).is_some() && client.has_reply_grant(subject))
             || agent.gateway().guard().permits_subjects(
                 (principal, *address),
                 Action::Write,
@@ -385,42 +417,43 @@ fn authorize_publish(
             )
     };
 
-    let is_to_broker = subject.starts_with(OWN);
+    let is_to_broker = subject.starts_with(BROKER_API_PREFIX);
     if !is_to_broker && !may_write(subject) {
-        return Err(deny(agent, Action::Write, subject));
+        return Err(audit_denial(agent, Action::Write, subject));
     }
 
-    let may_name = |target: &str, is_answered_by_broker: bool| {
+    let may_name = |target: &str, responder: Responder| {
         if subjects::inbox_of(target).is_some() {
-            return !table.inboxes.is_foreign(target, &client.who) || client.is_granted(target);
+            return !table.inbox_owners.is_owned_by_other(target, &client.identity)
+                || client.has_reply_grant(target);
         }
         if target.is_empty() {
             return true;
         }
-        let needs_permission = is_answered_by_broker || table.services.of(target).is_some();
+        let needs_permission =
+            responder == Responder::Broker || table.services.of(target).is_some();
         !needs_permission || may_write(target)
     };
-    let may_name_callback = |target: &str| {
-        let is_answered_by_broker = false;
-        may_name(target, is_answered_by_broker)
-    };
-    if may_name(reply, is_service || is_to_broker)
-        && callbacks(message).all(|callback| callback.is_some_and(may_name_callback))
+    let may_name_callback = |target: &str| may_name(target, Responder::Subscriber);
+    let responder =
+        if service.is_some() || is_to_broker { Responder::Broker } else { Responder::Subscriber };
+    if may_name(reply, responder)
+        && callback_subjects(message).all(|callback| callback.is_some_and(may_name_callback))
     {
         return Ok(());
     }
 
-    deny(agent, Action::Write, reply);
-    Err(Refusal::DeniedReply)
+    audit_denial(agent, Action::Write, reply);
+    Err(OperationError::DeniedReply)
 }
 
 /// Whether a subject belongs to the broker itself.
 fn is_reserved(subject: &str) -> bool {
-    [RESULTS, NOTICES, OWN].iter().any(|it| subject.starts_with(it))
+    [RESULTS, NOTICES, BROKER_API_PREFIX].iter().any(|prefix| subject.starts_with(prefix))
 }
 
-/// Writes a refusal to the audit log, whose lines must not grow with what a client sends.
-fn deny(agent: &NatsAgent, action: Action, subject: &str) -> Refusal {
+/// Writes a denied access to the audit log, and returns the error. The subject is truncated, because the log's lines must not grow with what a client sends.
+fn audit_denial(agent: &NatsAgent, action: Action, subject: &str) -> OperationError {
     let subject = format!("subject {}", &subject[..subject.floor_char_boundary(ID_BYTES_MAX)]);
     agent.gateway().guard().denied(
         agent.caller(),
@@ -428,5 +461,5 @@ fn deny(agent: &NatsAgent, action: Action, subject: &str) -> Refusal {
         &subject,
         "no rule allows it, or one denies it",
     );
-    Refusal::Denied
+    OperationError::Denied
 }

@@ -1,6 +1,6 @@
 //! Asks the running instances of services what they are, with the services API of NATS's clients.
 //!
-//! Their answers are their own words. One that cannot be read is left out.
+//! The instances describe themselves. A response that cannot be parsed is left out.
 
 use crate::agent::NatsAgent;
 use env::clock::timeout;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use subjects::Message;
 
 use crate::driver::routing::Audience;
-use crate::driver::sink::Round;
+use crate::driver::sink::DeliveryBatch;
 use crate::limits::{INSTANCES_MAX, INSTANCES_WAIT};
 
 /// A running application that uses the NATS services API.
@@ -51,33 +51,36 @@ pub struct Endpoint {
 }
 
 impl NatsAgent {
-    /// The instances that answer within a moment, by name.
+    /// Broadcasts `$SRV.STATS`, the discovery request of NATS's services API, and returns the instances that respond within `INSTANCES_WAIT`, sorted by name. Oversized or malformed responses are skipped.
     pub async fn service_instances(&self) -> Result<Vec<Instance>> {
         self.require_for_cluster(broker::access::Action::Describe)?;
-        let (mut watch, reply) = self.new_inbox().await?;
+        let (mut inbox, reply) = self.new_inbox().await?;
         let router = &self.router;
-        let mut all = Vec::<Instance>::new();
-        let question = Message { subject: "$SRV.STATS", reply: &reply, ..Message::default() };
-        let is_heard = router.route(
+        let mut instances = Vec::<Instance>::new();
+        let request = Message { subject: "$SRV.STATS", reply: &reply, ..Message::default() };
+        let has_subscribers = router.route(
             &router.table.read(),
-            question,
-            Audience::All(Some(watch.client.client())),
-            &mut Round::default(),
+            request,
+            Audience::All(Some(inbox.client.state())),
+            &mut DeliveryBatch::default(),
         );
 
         let collecting = async {
-            while is_heard
-                && all.len() < INSTANCES_MAX
-                && let Ok(answers) = watch.next().await
+            while has_subscribers
+                && instances.len() < INSTANCES_MAX
+                && let Ok(responses) = inbox.next().await
             {
-                let small = answers.iter().filter(|it| it.payload.len() <= 64 << 10);
-                all.extend(small.filter_map(|it| serde_json::from_slice(&it.payload).ok()));
+                let small = responses.iter().filter(|response| response.payload.len() <= 64 << 10);
+                instances.extend(
+                    small.filter_map(|response| serde_json::from_slice(&response.payload).ok()),
+                );
             }
         };
 
         timeout(INSTANCES_WAIT, collecting).await;
-        all.sort_unstable_by(|one, other| (&one.name, &one.id).cmp(&(&other.name, &other.id)));
-        all.truncate(INSTANCES_MAX);
-        Ok(all)
+        instances
+            .sort_unstable_by(|one, other| (&one.name, &one.id).cmp(&(&other.name, &other.id)));
+        instances.truncate(INSTANCES_MAX);
+        Ok(instances)
     }
 }

@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 use subjects::headers::Block;
 use subjects::service::Mode;
 
-/// A request. Each has the arguments and the answer of the agent's operation.
+use super::StoredData;
+
+/// A request. Each has the arguments and the response of the agent's operation.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NatsRequest {
@@ -30,13 +32,14 @@ pub enum NatsRequest {
     Request(String, Vec<(String, String)>, Vec<u8>, Duration),
     /// [`NatsAgent::publish`]
     Publish(String, Vec<(String, String)>, Vec<u8>),
-    /// [`NatsAgent::watch`]. The answer is the token of the subscription.
+    /// [`NatsAgent::subscribe`]. The response is the token of the subscription.
     Subscribe(String),
 }
 
 impl AdminRequest for NatsRequest {
     const NAME: &'static str = "live";
 
+    /// Runs a request of the command line with the caller's permissions, and returns its result as JSON.
     async fn handle(self, agent: Agent) -> Vec<u8> {
         let agent = NatsAgent::new(agent);
         match self {
@@ -44,25 +47,26 @@ impl AdminRequest for NatsRequest {
                 json(&agent.declare_service(&pattern, mode).await)
             }
             NatsRequest::Delete(pattern, purges) => {
-                json(&agent.delete_service(&pattern, purges).await)
+                let stored_data = if purges { StoredData::Purge } else { StoredData::Keep };
+                json(&agent.delete_service(&pattern, stored_data).await)
             }
             NatsRequest::List => json(&agent.services().await),
             NatsRequest::Instances => json(&agent.service_instances().await),
             NatsRequest::Actors(pattern, count) => json(&agent.live_actors(&pattern, count).await),
             NatsRequest::State(subject) => json(&agent.actor_state(&subject).await),
-            NatsRequest::Request(subject, headers, payload, within) => {
-                json(&agent.request(&subject, block_of(&headers), &payload, within).await)
+            NatsRequest::Request(subject, headers, payload, timeout) => {
+                json(&agent.request(&subject, to_header_block(&headers), &payload, timeout).await)
             }
             NatsRequest::Publish(subject, headers, payload) => {
-                json(&agent.publish(&subject, block_of(&headers), &payload).await)
+                json(&agent.publish(&subject, to_header_block(&headers), &payload).await)
             }
             NatsRequest::Subscribe(filter) => {
-                json(&insight::subscriptions::open(&agent, agent.watch(&filter)).await)
+                json(&insight::subscriptions::open(&agent, agent.subscribe(&filter)).await)
             }
         }
     }
 }
 
-fn block_of(headers: &[(String, String)]) -> Block {
-    headers.iter().fold(Block::default(), |block, it| block.with(&it.0, &it.1))
+fn to_header_block(headers: &[(String, String)]) -> Block {
+    headers.iter().fold(Block::default(), |block, (name, value)| block.with(name, value))
 }

@@ -31,8 +31,8 @@ use subjects::headers::{self, Block};
 use subjects::service::{Keyed, Mode, Per};
 
 use super::instances::Instance;
-use super::{LiveActor, Service};
-use crate::session::asking::Reply;
+use super::{LiveActor, Service, StoredData};
+use crate::session::connectionless::Reply;
 
 /// The routes.
 #[must_use]
@@ -51,7 +51,7 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-fn agent(call: &Call) -> NatsAgent {
+fn nats_agent(call: &Call) -> NatsAgent {
     NatsAgent::new(call.agent.clone())
 }
 
@@ -144,16 +144,22 @@ impl Input for Request {
 
 impl From<Declaration> for Mode {
     fn from(declaration: Declaration) -> Mode {
-        let (per, it) = match declaration {
-            Declaration::Keyed(it) => (Per::Key, it),
-            Declaration::Serial(it) => (Per::Service, it),
-            Declaration::PerSession(it) => (Per::Session, it),
+        let (per, options) = match declaration {
+            Declaration::Keyed(options) => (Per::Key, options),
+            Declaration::Serial(options) => (Per::Service, options),
+            Declaration::PerSession(options) => (Per::Session, options),
             Declaration::Timed { every_ms, mute_empty } => {
                 return Mode::Timed { every_ms, mutes_empty: mute_empty };
             }
             Declaration::Stored { topic } => return Mode::Bound(topic.into()),
         };
-        Mode::Keyed(Keyed::with(per, it.durable, it.idle_ms, it.timeout_ms, it.mailbox))
+        Mode::Keyed(Keyed::with(
+            per,
+            options.durable,
+            options.idle_ms,
+            options.timeout_ms,
+            options.mailbox,
+        ))
     }
 }
 
@@ -183,17 +189,17 @@ impl From<Mode> for Declaration {
 
 /// Lists the declared services, with their workers and their counts of calls.
 async fn list(call: Call, (): ()) -> Result<Json<All<DeclaredService>>> {
-    let show = |Service {
-                    pattern,
-                    mode,
-                    workers,
-                    live,
-                    waiting,
-                    calls,
-                    errors,
-                    calls_per_second,
-                    errors_per_second,
-                }| {
+    let to_response = |Service {
+                           pattern,
+                           mode,
+                           workers,
+                           live,
+                           waiting,
+                           calls,
+                           errors,
+                           calls_per_second,
+                           errors_per_second,
+                       }| {
         let pattern = str::to_owned(&pattern);
         let declaration = mode.into();
         DeclaredService {
@@ -208,47 +214,57 @@ async fn list(call: Call, (): ()) -> Result<Json<All<DeclaredService>>> {
             errors_per_second,
         }
     };
-    Ok(Json(All { items: agent(&call).services().await?.into_iter().map(show).collect() }))
+    Ok(Json(All {
+        items: nats_agent(&call).services().await?.into_iter().map(to_response).collect(),
+    }))
 }
 
 async fn declare(call: Call, Json(declaration): Json<Declaration>) -> Result<()> {
-    Ok(agent(&call).declare_service(call.name("pattern"), declaration.into()).await?)
+    Ok(nats_agent(&call).declare_service(call.name("pattern"), declaration.into()).await?)
 }
 
 async fn delete(call: Call, Query(Deletion { purge }): Query<Deletion>) -> Result<()> {
-    Ok(agent(&call).delete_service(call.name("pattern"), purge).await?)
+    let stored_data = if purge { StoredData::Purge } else { StoredData::Keep };
+    Ok(nats_agent(&call).delete_service(call.name("pattern"), stored_data).await?)
 }
 
-async fn actors(call: Call, Query(wanted): Query<Busiest>) -> Result<Json<All<LiveActor>>> {
+async fn actors(call: Call, Query(query): Query<Busiest>) -> Result<Json<All<LiveActor>>> {
     Ok(Json(All {
-        items: agent(&call).live_actors(call.name("pattern"), limit(wanted.limit, 100)?).await?,
+        items: nats_agent(&call)
+            .live_actors(call.name("pattern"), limit(query.limit, 100)?)
+            .await?,
     }))
 }
 
 async fn instances(call: Call, (): ()) -> Result<Json<All<Instance>>> {
-    Ok(Json(All { items: agent(&call).service_instances().await? }))
+    Ok(Json(All { items: nats_agent(&call).service_instances().await? }))
 }
 
 /// Sends the body as a request to a subject, and answers with the reply. An idempotency key becomes the message's id.
 async fn call(call: Call, Request(CallQuery { wait_ms }, body): Request) -> Result<Response> {
-    let wait_ms = Some(wait_ms.unwrap_or(10_000)).filter(|it| (1..=WAIT_MS_MAX).contains(it));
-    let within = Duration::from_millis(
+    let wait_ms = Some(wait_ms.unwrap_or(10_000)).filter(|ms| (1..=WAIT_MS_MAX).contains(ms));
+    let reply_timeout = Duration::from_millis(
         wait_ms.ok_or_else(|| invalid("wait_ms lies between 1 and 100000."))?,
     );
     let key = ["idempotency-key", "nats-msg-id"]
         .into_iter()
-        .find_map(|it| header(&call.head.headers, it));
-    if key.is_some_and(|it| !(1..=256).contains(&it.len())) {
+        .find_map(|name| header(&call.head.headers, name));
+    if key.is_some_and(|key| !(1..=256).contains(&key.len())) {
         return Err(invalid("An Idempotency-Key or a Nats-Msg-Id has 1 to 256 ASCII characters."));
     }
 
-    let block =
+    let header_block =
         Block::default().with_some("Content-Type", header(&call.head.headers, "content-type"));
-    match agent(&call)
-        .request(call.name("subject"), block.with_some(headers::MESSAGE_ID, key), &body, within)
+    match nats_agent(&call)
+        .request(
+            call.name("subject"),
+            header_block.with_some(headers::MESSAGE_ID, key),
+            &body,
+            reply_timeout,
+        )
         .await
     {
-        Ok(reply) => Ok(respond(reply)),
+        Ok(reply) => Ok(to_http_response(reply)),
         Err(error) if error.is(Kind::TimedOut) => Err(Code::TimedOut.says(error.message)),
         Err(error) => Err(error.into()),
     }
@@ -256,22 +272,22 @@ async fn call(call: Call, Request(CallQuery { wait_ms }, body): Request) -> Resu
 
 /// Turns a worker's reply into an HTTP response. The worker chooses the status of its errors, but 401, 503 and 504 become 502, because
 /// they would look like the broker's own.
-fn respond(Reply { headers: block, payload }: Reply) -> Response {
-    let code = headers::get(&block, headers::ERROR_CODE);
-    let status = code.map(|it| {
-        it.parse::<u16>()
+fn to_http_response(Reply { headers: reply_headers, payload }: Reply) -> Response {
+    let code = headers::get(&reply_headers, headers::ERROR_CODE);
+    let status = code.map(|code| {
+        code.parse::<u16>()
             .ok()
-            .filter(|it| (400..600).contains(it) && ![401, 503, 504].contains(it))
+            .filter(|code| (400..600).contains(code) && ![401, 503, 504].contains(code))
             .unwrap_or(502)
     });
 
     let mut response = match status {
         Some(_) if payload.is_empty() => Code::ServiceFailed
-            .says(headers::get(&block, headers::ERROR).unwrap_or_default())
+            .says(headers::get(&reply_headers, headers::ERROR).unwrap_or_default())
             .respond(),
         _ => {
             let is_json = serde_json::from_slice::<serde::de::IgnoredAny>(&payload).is_ok();
-            let guess = if is_json {
+            let guessed_type = if is_json {
                 JSON
             } else if str::from_utf8(&payload).is_ok() {
                 "text/plain; charset=utf-8"
@@ -279,34 +295,36 @@ fn respond(Reply { headers: block, payload }: Reply) -> Response {
                 BINARY
             };
 
-            let mut response = typed(guess, payload.into());
+            let mut response = typed(guessed_type, payload.into());
             // A worker must not serve a page under the console's origin.
-            let is_media = |it: &&str| {
-                ["image/", "audio/", "video/"].iter().any(|kind| it.starts_with(kind))
-                    && !it.contains(['+', ','])
+            let is_media = |content_type: &&str| {
+                ["image/", "audio/", "video/"].iter().any(|kind| content_type.starts_with(kind))
+                    && !content_type.contains(['+', ','])
             };
-            headers::get(&block, "Content-Type")
+            headers::get(&reply_headers, "Content-Type")
                 .filter(is_media)
-                .inspect(|it| set(&mut response, "content-type", it));
+                .inspect(|content_type| set(&mut response, "content-type", content_type));
             response
         }
     };
 
-    headers::get(&block, headers::ERROR).inspect(|it| set(&mut response, "nats-service-error", it));
+    headers::get(&reply_headers, headers::ERROR)
+        .inspect(|text| set(&mut response, "nats-service-error", text));
     *response.status_mut() =
-        status.and_then(|it| StatusCode::from_u16(it).ok()).unwrap_or(StatusCode::OK);
+        status.and_then(|code| StatusCode::from_u16(code).ok()).unwrap_or(StatusCode::OK);
     response
 }
 
 /// Streams the messages that match a filter as server-sent events. The stream ends with the first failure.
 async fn subscribe(call: Call, (): ()) -> Result<Response> {
-    let state = (stream_place(&call)?, agent(&call).watch(call.name("filter")).await?);
+    let state = (stream_place(&call)?, nats_agent(&call).subscribe(call.name("filter")).await?);
     let events = stream::unfold(Some(state), |state| async move {
-        let (place, mut watch) = state?;
-        let text = match timeout(IDLE_PERIOD, watch.next()).await {
-            Some(Ok(messages)) => {
-                messages.iter().map(|it| format!("data: {}\n\n", json_text(&shown(it)))).collect()
-            }
+        let (stream_permit, mut subscription) = state?;
+        let text = match timeout(IDLE_PERIOD, subscription.next()).await {
+            Some(Ok(messages)) => messages
+                .iter()
+                .map(|message| format!("data: {}\n\n", json_text(&to_event_json(message))))
+                .collect(),
             Some(Err(error)) => {
                 return Some((
                     format!("event: failure\ndata: {}\n\n", json!(Error::from(error))),
@@ -315,28 +333,28 @@ async fn subscribe(call: Call, (): ()) -> Result<Response> {
             }
             None => "event: idle\ndata: {}\n\n".to_owned(),
         };
-        Some((text, Some((place, watch))))
+        Some((text, Some((stream_permit, subscription))))
     });
     let ready = stream::iter(["event: ready\ndata: {}\n\n".to_owned()]);
     Ok(event_stream(Body::from_stream(ready.chain(events).map(Ok::<_, Infallible>))))
 }
 
-/// A message as the JSON of an event. A payload that is not UTF-8 is in `payload_base64`.
-fn shown(message: &Owned) -> Value {
-    let lossy = |it| String::from_utf8_lossy(it).into_owned();
-    let named: Map<String, Value> = headers::all(&message.headers)
+/// Converts a NATS message to the JSON of a server-sent event. A payload that is not UTF-8 is in `payload_base64`.
+fn to_event_json(message: &Owned) -> Value {
+    let lossy = |bytes| String::from_utf8_lossy(bytes).into_owned();
+    let header_map: Map<String, Value> = headers::all(&message.headers)
         .map(|(name, value)| (lossy(name), lossy(value).into()))
         .collect();
-    let mut shown = json!({"subject": message.subject, "headers": named});
+    let mut event = json!({"subject": message.subject, "headers": header_map});
     match str::from_utf8(&message.payload) {
-        Ok(text) => shown["payload"] = text.into(),
+        Ok(text) => event["payload"] = text.into(),
         Err(_) => {
-            shown["payload_base64"] = base64::Engine::encode(
+            event["payload_base64"] = base64::Engine::encode(
                 &base64::engine::general_purpose::STANDARD,
                 &message.payload,
             )
             .into();
         }
     }
-    shown
+    event
 }

@@ -1,4 +1,4 @@
-//! From an accepted socket to a connection: `INFO`, TLS or WebSocket, `CONNECT` and the login.
+//! From an accepted socket to a connection: `INFO`, TLS or WebSocket, `CONNECT` and authentication.
 //!
 //! The server speaks first, so the first bytes cannot tell the transports apart. Each has its own listener.
 
@@ -17,13 +17,15 @@ use subjects::codec::{self, Op, ParseOutcome};
 use tokio::io::AsyncWriteExt;
 
 use super::ClientConnection;
-use super::greeting::{Connect, ListenerInfo};
-use super::outbox::{Outbox, put_error};
+use super::info::{Admission, Connect, ListenerInfo};
+use super::send_queue::{SendQueue, put_error};
 use super::session::{ClientOptions, Session};
 use crate::agent::NatsAgent;
+use crate::driver::discovery::NodeHealth;
 use crate::driver::router::SubjectRouter;
-use crate::driver::sink::{Notice, Sink};
+use crate::driver::sink::{MessageSink, NodeEvent};
 use crate::limits::{HANDSHAKE_TIME, NAME_BYTES_MAX, OPEN_HANDSHAKE_TIME, WEBSOCKET_BYTES_MAX};
+use crate::session::Echo;
 
 /// What the clients of a listener speak below NATS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,16 +44,16 @@ pub struct Server {
 }
 
 /// How a client has connected, and the user that its certificate authenticates.
-type Proof = (Entrance, Option<Caller>);
+type TransportAuth = (Entrance, Option<Caller>);
 
 impl Server {
-    /// A front end that does not listen yet. `open_files_max` is the limit of the process.
+    /// Creates the NATS server, which does not listen yet. Its connections are limited by `nats.max.connections` and by `open_files_max`, the limit of the process.
     #[must_use]
     pub fn new(gateway: Arc<Gateway>, open_files_max: usize) -> Server {
         let id = random_text(gateway.env());
-        let of_limits = gateway.clone();
+        let limits_gateway = gateway.clone();
         let limits = move |_| {
-            let config = of_limits.config();
+            let config = limits_gateway.config();
             Limits::of_many(
                 &config,
                 (config.nats.connections_max, "nats.max.connections"),
@@ -79,7 +81,7 @@ impl Server {
     pub fn listen(&self, listener: Listener, tls: Tls, transport: Transport) {
         let listener_info = Arc::new(ListenerInfo {
             gateway: self.gateway.clone(),
-            counts: self.service.counts(),
+            connection_counts: self.service.counts(),
             server_id: self.id.clone(),
             address: listener.local_address().unwrap_or_else(|_| ([0; 4], 0).into()),
             // Some clients use TLS wherever it is offered, so it cannot be optional.
@@ -89,28 +91,32 @@ impl Server {
         self.service.listen(listener, move |stream, peer| {
             let listener_info = listener_info.clone();
             async move {
-                let _stranger = listener_info.gateway.guard().count_stranger(peer.ip())?;
-                let opened = open(listener_info, stream, tls, peer).await;
-                opened
+                // Drops the connection if its address has too many unauthenticated ones.
+                let _unauthenticated_slot =
+                    listener_info.gateway.guard().count_stranger(peer.ip())?;
+                let handshake = handshake(listener_info, stream, tls, peer).await;
+                handshake
                     .inspect_err(|error| tracing::debug!(%peer, %error, "NATS handshake failed"))
                     .ok()
             }
         });
     }
 
-    /// Sends the server's clients to other nodes, and stops serving.
+    /// Tells the server's clients to move to other nodes, and stops serving.
     pub async fn stop(self) {
         self.service.close();
-        self.gateway
-            .part::<SubjectRouter>()
-            .send_clients_away(self.gateway.obstacle().is_none())
-            .await;
+        let router = self.gateway.part::<SubjectRouter>();
+        let health = match self.gateway.obstacle() {
+            None => NodeHealth::Serving,
+            Some(_) => NodeHealth::Unavailable,
+        };
+        router.drain_clients(health).await;
         self.service.stop().await;
     }
 }
 
-/// Greets and authenticates a client. Returns the future that serves it, or that tells it why it is refused.
-async fn open(
+/// Sends `INFO` to a new NATS client, reads its `CONNECT` and authenticates it. Returns the future that serves the connection, or one that tells the client why it is rejected.
+async fn handshake(
     listener_info: Arc<ListenerInfo>,
     stream: Stream,
     tls: Tls,
@@ -118,26 +124,28 @@ async fn open(
 ) -> io::Result<Serving> {
     let gateway = &listener_info.gateway;
     let address = peer.ip().to_canonical();
-    // The socket is just closed, because an `-ERR` would make clients give the whole cluster up.
-    if let Some(obstacle) = gateway.obstacle() {
-        return Err(io::Error::other(obstacle));
+    // A node that cannot serve just closes the socket, because an `-ERR` would make clients give the whole cluster up.
+    if let Some(unavailable_reason) = gateway.obstacle() {
+        return Err(io::Error::other(unavailable_reason));
     }
 
     let config = gateway.config();
-    let is_open = gateway.guard().is_open();
-    let info = listener_info.info(address, config.nats.payload_bytes_max, is_open);
-    let greeted = timeout(HANDSHAKE_TIME, greet(&listener_info, stream, tls, peer, &info)).await;
-    let (mut stream, proof) = greeted.ok_or(io::ErrorKind::TimedOut)??;
+    let allows_anonymous = gateway.guard().is_open();
+    let admission = if allows_anonymous { Admission::Admitted } else { Admission::Pending };
+    let info = listener_info.info_line(address, config.nats.payload_bytes_max, admission);
+    let greeted =
+        timeout(HANDSHAKE_TIME, set_up_transport(&listener_info, stream, tls, peer, &info)).await;
+    let (mut stream, transport_auth) = greeted.ok_or(io::ErrorKind::TimedOut)??;
 
     let mut input = Input::default();
-    let admitting = async {
+    let authentication = async {
         io::Result::Ok(match read_connect(&mut stream, &mut input).await? {
-            Ok(connect) => admit(&listener_info, proof, connect).await,
+            Ok(connect) => authenticate(&listener_info, transport_auth, connect).await,
             Err(text) => Err(text),
         })
     };
-    let login_time = if is_open { OPEN_HANDSHAKE_TIME } else { HANDSHAKE_TIME };
-    let admitted = timeout(login_time, admitting).await;
+    let connect_timeout = if allows_anonymous { OPEN_HANDSHAKE_TIME } else { HANDSHAKE_TIME };
+    let admitted = timeout(connect_timeout, authentication).await;
     let (agent, connect) = match admitted.transpose()?.unwrap_or(Err("Authentication Timeout")) {
         Ok(admitted) => admitted,
         Err(text) => {
@@ -149,64 +157,65 @@ async fn open(
     };
 
     let pending_bytes_max = config.nats.pending_bytes_max.max(2 * config.nats.payload_bytes_max);
-    let outbox = Arc::new(Outbox::new(&connect, pending_bytes_max));
+    let send_queue = Arc::new(SendQueue::new(&connect, pending_bytes_max));
+    let echo = if connect.echo.unwrap_or(true) { Echo::On } else { Echo::Off };
     let client = agent
-        .join(outbox.clone(), connect.echo.unwrap_or(true))
+        .connect(send_queue.clone(), echo)
         .await
-        .map_err(|it| io::Error::other(it.message))?;
+        .map_err(|error| io::Error::other(error.message))?;
     let options = ClientOptions {
         is_verbose: connect.verbose.unwrap_or(true),
         is_pedantic: connect.pedantic.unwrap_or(true),
-        takes_info: connect.protocol >= Some(1),
+        supports_async_info: connect.protocol >= Some(1),
         payload_max: config.nats.payload_bytes_max,
     };
 
     // The client gets `INFO` again if the first was incomplete, or came before TLS and so could be forged.
-    let is_admitted = true;
     if listener_info.has_tls
-        || info != listener_info.info(address, options.payload_max, is_admitted)
+        || info != listener_info.info_line(address, options.payload_max, Admission::Admitted)
     {
-        outbox.notify(Notice::Changed);
+        send_queue.notify(NodeEvent::ClusterChanged);
     }
 
     let caller = client.agent().caller().clone();
-    let session = Session::new(client, outbox, options);
+    let session = Session::new(client, send_queue, options);
     let connection = ClientConnection::new(stream, input, session, listener_info);
     Ok((Box::pin(connection.run()), Some(caller)))
 }
 
-/// Sets up TLS or WebSocket, and sends the first `INFO`: before TLS on plain TCP, and after the handshake on WebSocket.
-async fn greet(
+/// Sets up TLS or WebSocket, and sends the first `INFO`: before TLS on plain TCP, and after the handshake on WebSocket. Also returns how the client has connected, and the user of its client certificate.
+async fn set_up_transport(
     listener_info: &ListenerInfo,
     mut stream: Stream,
     tls: Tls,
     peer: SocketAddr,
     info: &[u8],
-) -> io::Result<(Stream, Proof)> {
-    let guard = listener_info.gateway.guard();
-    let mut entrance = Entrance::new(FrontEnd::Nats, peer.ip());
+) -> io::Result<(Stream, TransportAuth)> {
+    let auth = listener_info.gateway.guard();
+    let mut connection_info = Entrance::new(FrontEnd::Nats, peer.ip());
     if !listener_info.is_websocket {
         stream.write_all(info).await?;
         let tls = if listener_info.has_tls { Tls::Required } else { Tls::Off };
-        let (stream, certified) =
-            listeners::secure_with_login(guard, stream, &mut entrance, tls, &[]).await?;
-        return Ok((stream, (entrance, certified)));
+        let (stream, certificate_user) =
+            listeners::secure_with_login(auth, stream, &mut connection_info, tls, &[]).await?;
+        return Ok((stream, (connection_info, certificate_user)));
     }
 
-    let (stream, certified) =
-        listeners::secure_with_login(guard, stream, &mut entrance, tls, &[b"http/1.1"]).await?;
+    let (stream, certificate_user) =
+        listeners::secure_with_login(auth, stream, &mut connection_info, tls, &[b"http/1.1"])
+            .await?;
     let origins = listener_info.gateway.config().http().allowed_origins;
-    let terms = websocket::HandshakeOptions {
+    let options = websocket::HandshakeOptions {
         subprotocols: &[],
-        origins: guard.is_open().then_some(&origins),
+        origins: auth.is_open().then_some(&origins),
         message_bytes_max: WEBSOCKET_BYTES_MAX,
         is_text: false,
     };
 
-    let mut stream = Box::pin(websocket::accept(stream, bytes::Bytes::new(), terms)).await?;
+    let mut stream = Box::pin(websocket::accept(stream, bytes::Bytes::new(), options)).await?;
     stream.write_all(info).await?;
     stream.flush().await?;
-    Ok((stream, (entrance, certified)))
+    Ok((stream, (connection_info, certificate_user)))
 }
 
 /// Reads the options of the `CONNECT` in the first line, which stays in the input. As in nats-server, a client that begins without one
@@ -228,10 +237,10 @@ async fn read_connect(
     }
 }
 
-/// Authenticates a client, and checks its options and its user's connection limit. An error is the text for `-ERR`.
-async fn admit(
+/// Authenticates a NATS client by its token, password or certificate, and checks its options and its user's connection limit. An error is the text for `-ERR`.
+async fn authenticate(
     listener_info: &ListenerInfo,
-    proof: Proof,
+    transport_auth: TransportAuth,
     connect: Connect,
 ) -> Result<(NatsAgent, Connect), &'static str> {
     let gateway = &listener_info.gateway;
@@ -239,16 +248,16 @@ async fn admit(
         Some(token) if connect.user.is_none() => (Some(BEARER), token.as_str()),
         _ => (connect.user.as_deref(), connect.pass.as_deref().unwrap_or_default()),
     };
-    let caller = listeners::log_in(gateway.guard(), proof, user, secret.as_bytes()).await;
+    let caller = listeners::log_in(gateway.guard(), transport_auth, user, secret.as_bytes()).await;
     let caller = caller.and_then(Result::ok).ok_or("Authorization Violation")?;
     if connect.no_responders == Some(true) && connect.headers != Some(true) {
         return Err("no responders requires headers support");
     }
 
-    let name = connect.name.as_deref().filter(|it| !it.is_empty()).unwrap_or("nats");
+    let name = connect.name.as_deref().filter(|name| !name.is_empty()).unwrap_or("nats");
     let name = &name[..name.floor_char_boundary(NAME_BYTES_MAX)];
     let agent = NatsAgent::new(Agent::new(gateway.clone(), caller, name.into()));
-    if listener_info.counts.refusal_of(agent.caller()).is_some() {
+    if listener_info.connection_counts.refusal_of(agent.caller()).is_some() {
         return Err("Maximum Account Active Connections Exceeded");
     }
     Ok((agent, connect))

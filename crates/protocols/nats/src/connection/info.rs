@@ -12,7 +12,7 @@ use crate::driver::router::SubjectRouter;
 /// What all connections of one listener share, and what `INFO` tells them.
 pub(crate) struct ListenerInfo {
     pub gateway: Arc<Gateway>,
-    pub counts: Arc<listeners::Counts>,
+    pub connection_counts: Arc<listeners::Counts>,
     /// New with each start of the node, as clients expect.
     pub server_id: String,
     pub address: SocketAddr,
@@ -37,17 +37,34 @@ pub(crate) struct Connect {
     pub auth_token: Option<String>,
 }
 
+/// Whether a client may know the addresses of the cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Admission {
+    /// The client has yet to authenticate.
+    Pending,
+    /// The client has authenticated, or need not.
+    Admitted,
+}
+
 impl ListenerInfo {
     /// Builds a complete `INFO` line, because clients forget what a later one leaves out. Only an admitted client gets the addresses of
     /// other nodes.
-    pub(crate) fn info(&self, client: IpAddr, payload_max: usize, is_admitted: bool) -> Vec<u8> {
-        let (mut addresses, is_leaving) = self.gateway.part::<SubjectRouter>().advertised();
-        if !client.is_loopback() {
+    pub(crate) fn info_line(
+        &self,
+        client_ip: IpAddr,
+        payload_max: usize,
+        admission: Admission,
+    ) -> Vec<u8> {
+        let (mut addresses, is_shutting_down) =
+            self.gateway.part::<SubjectRouter>().advertised_addresses();
+        // A remote client cannot reach a loopback address.
+        if !client_ip.is_loopback() {
             addresses.retain(|address| {
-                !address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback())
+                !address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
             });
         }
 
+        // `ldm` is NATS's lame duck mode: the server is about to stop.
         let mut info = json!({
             "server_id": self.server_id,
             "server_name": format!("walser-{}", self.gateway.node()),
@@ -58,12 +75,15 @@ impl ListenerInfo {
             "port": self.address.port(),
             "headers": true,
             "max_payload": payload_max,
-            "client_ip": client,
+            "client_ip": client_ip,
             "auth_required": !self.gateway.guard().is_open(),
             "tls_required": self.has_tls && !self.is_websocket,
-            "ldm": is_leaving,
+            "ldm": is_shutting_down,
         });
-        if is_admitted && !self.is_websocket && self.gateway.image().brokers().nth(1).is_some() {
+        if admission == Admission::Admitted
+            && !self.is_websocket
+            && self.gateway.image().brokers().nth(1).is_some()
+        {
             info["connect_urls"] = addresses.into();
         }
         format!("INFO {info} \r\n").into_bytes()

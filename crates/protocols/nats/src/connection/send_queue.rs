@@ -8,76 +8,79 @@ use listeners::Output;
 use parking_lot::Mutex;
 use subjects::{Message, codec, headers};
 
-use super::greeting::Connect;
-use crate::driver::sink::{Delivery, Fill, Notice, Round, Sink};
+use super::info::Connect;
+use crate::driver::sink::{BufferLevel, Delivery, DeliveryBatch, MessageSink, NodeEvent};
 
 /// The unsent bytes of one connection.
-pub(crate) struct Outbox {
-    pub queued: Mutex<Queued>,
-    has_headers: bool,
+pub(crate) struct SendQueue {
+    pub state: Mutex<SendQueueState>,
+    supports_headers: bool,
     wants_no_responders: bool,
     bytes_max: usize,
 }
 
 #[derive(Default)]
-pub(crate) struct Queued {
+pub(crate) struct SendQueueState {
     pub output: Output,
     /// The number of messages in `output`.
     pub messages: u64,
     /// The bytes that the task has taken and not sent yet.
-    pub taken: usize,
+    pub dequeued_bytes: usize,
     pub task: Option<Waker>,
     /// The client needs a new `INFO`.
-    pub has_changed: bool,
+    pub needs_info: bool,
     /// The node has told the connection to end.
-    pub must_end: bool,
+    pub must_close: bool,
     /// The client was too slow, and has lost messages.
     pub has_overflowed: bool,
 }
 
-impl Outbox {
-    pub(crate) fn new(connect: &Connect, bytes_max: usize) -> Outbox {
-        let has_headers = connect.headers == Some(true);
+impl SendQueue {
+    pub(crate) fn new(connect: &Connect, bytes_max: usize) -> SendQueue {
+        let supports_headers = connect.headers == Some(true);
         let wants_no_responders = connect.no_responders == Some(true);
-        Outbox { queued: Mutex::default(), has_headers, wants_no_responders, bytes_max }
+        SendQueue { state: Mutex::default(), supports_headers, wants_no_responders, bytes_max }
     }
 
     /// Adds the connection's own protocol lines, such as `PONG` and `-ERR`.
     pub(crate) fn write(&self, write: impl FnOnce(&mut Output)) {
-        self.add(&mut self.queued.lock(), write);
+        self.append(&mut self.state.lock(), write);
     }
 
-    /// Calls `write`, unless the outbox is over its limit. Then it discards everything, and the connection has to end.
-    fn add(&self, queued: &mut Queued, write: impl FnOnce(&mut Output)) -> Fill {
-        let bytes = queued.taken + queued.output.len();
+    /// Appends to a connection's unsent bytes with `write`, and returns how full the queue is. If the queue is over its limit, it discards everything instead, and the connection will be closed as a slow consumer.
+    fn append(&self, queued: &mut SendQueueState, write: impl FnOnce(&mut Output)) -> BufferLevel {
+        let bytes = queued.dequeued_bytes + queued.output.len();
         if queued.has_overflowed || bytes > self.bytes_max {
             queued.output = Output::default();
             queued.has_overflowed = true;
-            return Fill::Behind;
+            return BufferLevel::Lagging;
         }
         write(&mut queued.output);
-        Fill::of(queued.taken + queued.output.len(), self.bytes_max)
+        BufferLevel::from_bytes(queued.dequeued_bytes + queued.output.len(), self.bytes_max)
     }
 }
 
-impl Sink for Outbox {
+impl MessageSink for SendQueue {
+    /// Encodes a message for the subscription `sid` into the connection's queue. A large payload is shared between subscribers, and not copied. The connection's task is woken at the end of the batch.
     fn deliver(
         &self,
         sid: &[u8],
-        Delivery { message, shared }: &Delivery<'_>,
-        round: &mut Round,
-    ) -> Fill {
+        Delivery { message, shared_payload }: &Delivery<'_>,
+        batch: &mut DeliveryBatch,
+    ) -> BufferLevel {
         // A client that has not asked for this status would take it for an empty reply.
         if !self.wants_no_responders && headers::is_no_responders(message.headers) {
-            return Fill::Low;
+            return BufferLevel::Low;
         }
 
-        let message =
-            Message { headers: if self.has_headers { message.headers } else { &[] }, ..*message };
-        let mut queued = self.queued.lock();
+        let message = Message {
+            headers: if self.supports_headers { message.headers } else { &[] },
+            ..*message
+        };
+        let mut queued = self.state.lock();
         queued.messages += 1;
-        round.wake_later(queued.task.take());
-        self.add(&mut queued, |output| match shared {
+        batch.wake_later(queued.task.take());
+        self.append(&mut queued, |output| match shared_payload {
             None => codec::put_message(output.tail(), Some(sid), &message),
             Some(payload) => {
                 codec::put_head(output.tail(), Some(sid), &message);
@@ -87,16 +90,16 @@ impl Sink for Outbox {
         })
     }
 
-    fn fill(&self) -> Fill {
-        let queued = self.queued.lock();
-        Fill::of(queued.taken + queued.output.len(), self.bytes_max)
+    fn buffer_level(&self) -> BufferLevel {
+        let queued = self.state.lock();
+        BufferLevel::from_bytes(queued.dequeued_bytes + queued.output.len(), self.bytes_max)
     }
 
-    fn notify(&self, notice: Notice) {
-        let mut queued = self.queued.lock();
+    fn notify(&self, notice: NodeEvent) {
+        let mut queued = self.state.lock();
         match notice {
-            Notice::Changed => queued.has_changed = true,
-            Notice::End => queued.must_end = true,
+            NodeEvent::ClusterChanged => queued.needs_info = true,
+            NodeEvent::Close => queued.must_close = true,
         }
         if let Some(task) = queued.task.take() {
             task.wake();

@@ -1,6 +1,6 @@
 //! Appends the stored events of one connection in their order, and confirms them.
 //!
-//! One round is under way at a time. What arrives meanwhile shares the next round, with one batch for each partition.
+//! One batch of events is in flight at a time. What arrives meanwhile shares the next, with one record batch for each partition.
 //!
 //! Events that were waiting when the cluster fenced this node are not stored. Their connection then ends, with all it has sent.
 
@@ -20,48 +20,49 @@ use subjects::{Message, Owned, headers};
 use tokio::sync::Notify;
 
 use super::router::SubjectRouter;
-use super::sink::{Notice, Round, Sink};
-use crate::metrics::Dropped;
+use super::sink::{DeliveryBatch, MessageSink, NodeEvent};
+use crate::metrics::DropReason;
 use crate::record;
 
 /// About what an event takes beside its bytes.
-const EVENT_BYTES: usize = 192;
+const EVENT_OVERHEAD_BYTES: usize = 192;
 
 /// The events of a connection that are not stored yet. It outlives the connection until they are.
-pub(crate) struct Backlog {
+pub(crate) struct AppendQueue {
     agent: NatsAgent,
-    sink: Weak<dyn Sink>,
+    sink: Weak<dyn MessageSink>,
     state: Mutex<State>,
-    shrunk: Notify,
+    drained: Notify,
 }
 
 struct State {
-    waiting: VecDeque<Event>,
-    /// The size of the waiting events and of those in the running round. A task runs while this is not zero.
+    waiting: VecDeque<PendingEvent>,
+    /// The size of the waiting events and of those in flight. A task runs while this is not zero.
     bytes: usize,
-    tally: Tally,
-    /// Set once the cluster has fenced this node during a flow. All later events use that flow too, and so fail.
-    lost: Option<Flow>,
+    memory: Tally,
+    /// Set once the cluster has fenced this node during a flow, an ordered sequence of writes. All later events use that flow too, and so fail.
+    fenced_flow: Option<Flow>,
 }
 
-pub(crate) struct Event {
+/// A published message that a service stores in a topic.
+pub(crate) struct PendingEvent {
     pub pattern: Arc<str>,
     pub topic: Arc<str>,
     pub message: Owned,
 }
 
-impl Event {
+impl PendingEvent {
     fn size(&self) -> usize {
-        EVENT_BYTES + self.message.view().size()
+        EVENT_OVERHEAD_BYTES + self.message.view().size()
     }
 
-    /// Refuses an event with a `Nats-Expected-*` header, except for its own topic as the stream. These conditions are not checked, and a
-    /// JetStream client would believe that they hold.
+    /// Rejects an event with a `Nats-Expected-*` header, except for its own topic as the stream. These conditions are not checked, and a JetStream client would believe that they hold.
     fn check_conditions(&self) -> Result<()> {
         let is_condition = |name: &[u8]| {
-            name.get(..14).is_some_and(|it| it.eq_ignore_ascii_case(b"Nats-Expected-"))
+            name.get(..14).is_some_and(|prefix| prefix.eq_ignore_ascii_case(b"Nats-Expected-"))
         };
-        let mut conditions = headers::all(&self.message.headers).filter(|it| is_condition(it.0));
+        let mut conditions =
+            headers::all(&self.message.headers).filter(|(name, _)| is_condition(name));
         Kind::Invalid.unless(
             conditions.all(|(name, value)| {
                 name.eq_ignore_ascii_case(b"Nats-Expected-Stream") && value == self.topic.as_bytes()
@@ -73,30 +74,31 @@ impl Event {
         )
     }
 
-    fn id(&self) -> Option<&[u8]> {
+    fn message_id(&self) -> Option<&[u8]> {
         headers::values(&self.message.headers, headers::MESSAGE_ID)
             .next()
-            .filter(|it| !it.is_empty())
+            .filter(|id| !id.is_empty())
     }
 }
 
-impl Backlog {
-    pub(crate) fn new(agent: NatsAgent, sink: Weak<dyn Sink>) -> Backlog {
+impl AppendQueue {
+    /// Creates the empty queue of one connection's messages that wait to be appended to topics.
+    pub(crate) fn new(agent: NatsAgent, sink: Weak<dyn MessageSink>) -> AppendQueue {
         let state = State {
             waiting: VecDeque::new(),
             bytes: 0,
-            tally: agent.gateway().budget().tally(),
-            lost: None,
+            memory: agent.gateway().budget().tally(),
+            fenced_flow: None,
         };
-        Backlog { agent, sink, state: Mutex::new(state), shrunk: Notify::new() }
+        AppendQueue { agent, sink, state: Mutex::new(state), drained: Notify::new() }
     }
 
-    /// Adds an event that the connection may publish.
-    pub(crate) fn push(self: &Arc<Backlog>, event: Event) {
+    /// Queues a message that the connection may publish, and starts the task that appends the queue if none runs.
+    pub(crate) fn push(self: &Arc<AppendQueue>, event: PendingEvent) {
         let mut state = self.state.lock();
         if state.bytes == 0 {
-            let flow = state.lost.clone().unwrap_or_else(|| self.agent.flow());
-            self.router().remote().spawn(self.clone().run(flow));
+            let flow = state.fenced_flow.clone().unwrap_or_else(|| self.agent.flow());
+            self.router().internal_client().spawn(self.clone().run(flow));
         }
         state.bytes += event.size();
         state.waiting.push_back(event);
@@ -106,11 +108,11 @@ impl Backlog {
         self.state.lock().bytes
     }
 
-    /// Waits until the backlog has at most `bytes`. It never returns if the connection has to end. Only one task may wait at a time.
-    pub(crate) async fn until_at_most(self: Arc<Backlog>, bytes: usize) {
-        let must_wait = |state: &State| state.bytes > bytes || state.lost.is_some();
+    /// Waits until the queue has at most `bytes`. It never returns if the connection has to close. Only one task may wait at a time.
+    pub(crate) async fn wait_until_at_most(self: Arc<AppendQueue>, bytes: usize) {
+        let must_wait = |state: &State| state.bytes > bytes || state.fenced_flow.is_some();
         while must_wait(&self.state.lock()) {
-            self.shrunk.notified().await;
+            self.drained.notified().await;
         }
     }
 
@@ -118,105 +120,116 @@ impl Backlog {
         &self.agent.router
     }
 
-    /// Stores the waiting events round by round, until none is left.
-    async fn run(self: Arc<Backlog>, flow: Flow) {
+    /// Appends a connection's queued messages batch by batch, until none is left. `flow` keeps the writes in order, and fails them once the cluster has fenced this node. Then the connection is closed.
+    async fn run(self: Arc<AppendQueue>, flow: Flow) {
         loop {
-            let round = self.next_round();
-            self.store_round(&flow, &round).await;
+            let events = self.take_next_batch();
+            self.store_batch(&flow, &events).await;
             if flow.require_epoch().is_err() {
-                self.state.lock().lost = Some(flow.clone());
+                self.state.lock().fenced_flow = Some(flow.clone());
                 if let Some(sink) = self.sink.upgrade() {
-                    sink.notify(Notice::End);
+                    sink.notify(NodeEvent::Close);
                 }
             }
 
             let mut state = self.state.lock();
-            let bytes = state.bytes - round.iter().map(Event::size).sum::<usize>();
+            let bytes = state.bytes - events.iter().map(PendingEvent::size).sum::<usize>();
             state.bytes = bytes;
-            state.tally.count(bytes);
-            self.shrunk.notify_one();
+            state.memory.count(bytes);
+            self.drained.notify_one();
             if bytes == 0 {
                 return state.waiting.shrink_to_fit();
             }
         }
     }
 
-    /// Takes the next events that can be stored together: those of one topic, up to `PACKED_BYTES_MAX`.
+    /// Takes the next queued messages that can be stored together: those of one topic, up to `PACKED_BYTES_MAX`.
     ///
-    /// An event with an id goes alone, because the id becomes the producer of its batch.
-    fn next_round(&self) -> Vec<Event> {
+    /// A message with an id goes alone, because the id becomes the producer id of its batch, for deduplication.
+    fn take_next_batch(&self) -> Vec<PendingEvent> {
         let mut state = self.state.lock();
-        let mut round = Vec::<Event>::new();
+        let mut events = Vec::<PendingEvent>::new();
         let mut bytes = 0;
-        let all = state.bytes;
-        state.tally.count(all);
+        let total_bytes = state.bytes;
+        state.memory.count(total_bytes);
 
         while let Some(next) = state.waiting.pop_front_if(|next| {
-            let fits = bytes + next.size() <= PACKED_BYTES_MAX && next.id().is_none();
-            round
-                .first()
-                .is_none_or(|first| fits && first.id().is_none() && first.topic == next.topic)
+            let fits = bytes + next.size() <= PACKED_BYTES_MAX && next.message_id().is_none();
+            events.first().is_none_or(|first| {
+                fits && first.message_id().is_none() && first.topic == next.topic
+            })
         }) {
             bytes += next.size();
-            round.push(next);
+            events.push(next);
         }
-        round
+        events
     }
 
-    /// Appends the events of one round to the partitions of their subjects, and replies to each.
-    async fn store_round(&self, flow: &Flow, round: &[Event]) {
-        let Some(first) = round.first() else { return };
+    /// Appends messages of one topic to the partitions that their subjects hash to, and replies to each. `flow` keeps the connection's writes in order.
+    async fn store_batch(&self, flow: &Flow, batch: &[PendingEvent]) {
+        let Some(first) = batch.first() else { return };
         let topic = match self.agent.gateway().topic(&first.topic) {
             Ok(topic) => topic,
-            Err(error) => return self.confirm(&Vec::from_iter(round), 0, &Err(error)),
+            Err(error) => return self.acknowledge(&Vec::from_iter(batch), 0, &Err(error)),
         };
 
-        let mut partitions = BTreeMap::<i32, Vec<&Event>>::new();
-        for event in round {
+        let mut partitions = BTreeMap::<i32, Vec<&PendingEvent>>::new();
+        for event in batch {
             if let Err(error) = event.check_conditions() {
-                self.confirm(&[event], 0, &Err(error));
+                self.acknowledge(&[event], 0, &Err(error));
                 continue;
             }
-            let number =
+            let partition_index =
                 client::partition_for_key(event.message.subject.as_bytes(), topic.partitions.len());
-            partitions.entry(number).or_default().push(event);
+            partitions.entry(partition_index).or_default().push(event);
         }
 
-        let store = |(number, events): (i32, Vec<_>)| self.store(flow, (&topic, number), events);
-        join_all(Vec::from_iter(partitions.into_iter().map(store))).await;
+        let store_partition = |(partition_index, events): (i32, Vec<_>)| {
+            self.store_in_partition(flow, (&topic, partition_index), events)
+        };
+        join_all(Vec::from_iter(partitions.into_iter().map(store_partition))).await;
     }
 
-    /// Appends events to one partition, and replies to each. If the batch is refused as invalid or too large, it tries them one by one.
-    async fn store(&self, flow: &Flow, partition: (&TopicImage, i32), events: Vec<&Event>) {
+    /// Appends messages to one partition, and replies to each. If the batch is rejected as invalid or too large, it tries them one by one. `flow` keeps the connection's writes in order.
+    async fn store_in_partition(
+        &self,
+        flow: &Flow,
+        partition: (&TopicImage, i32),
+        events: Vec<&PendingEvent>,
+    ) {
         match self.append(flow, partition, &events).await {
-            // A refusal may be the fault of one event, or of their sum.
+            // The cause may be one message, or their total size.
             Err(error)
                 if events.len() > 1 && matches!(error.kind, Kind::TooLarge | Kind::Invalid) =>
             {
                 for event in events.chunks(1) {
-                    self.confirm(event, partition.1, &self.append(flow, partition, event).await);
+                    self.acknowledge(
+                        event,
+                        partition.1,
+                        &self.append(flow, partition, event).await,
+                    );
                 }
             }
-            outcome => self.confirm(&events, partition.1, &outcome),
+            outcome => self.acknowledge(&events, partition.1, &outcome),
         }
     }
 
-    /// Appends events to a partition as one batch. Returns the first offset.
+    /// Appends messages to a partition as one batch, and returns the first offset. A message with a `Nats-Msg-Id` is written idempotently. `flow` keeps the connection's writes in order.
     async fn append(
         &self,
         flow: &Flow,
         partition: (&TopicImage, i32),
-        events: &[&Event],
+        events: &[&PendingEvent],
     ) -> Result<i64> {
         let gateway = self.agent.gateway();
         let mut batch = BatchBuilder::new(Codec::None);
         let now = Timestamp(gateway.env().clock.latest_ms());
         for event in events {
-            record::push(&mut batch, now, &event.message.view());
+            record::append_message(&mut batch, now, &event.message.view());
         }
 
-        let batch = batch.build().map_err(|it| Kind::TooLarge.because(it))?;
-        let done = match events.first().and_then(|it| it.id()) {
+        let batch = batch.build().map_err(|error| Kind::TooLarge.because(error))?;
+        let appended = match events.first().and_then(|event| event.message_id()) {
             // The prefix keeps these ids apart from the idempotency keys of HTTP, whose records have another content.
             Some(id) => {
                 let key = self.agent.idempotency_key(&[b"nats\n", id].concat(), 0);
@@ -226,24 +239,30 @@ impl Backlog {
             }
             None => {
                 let is_delayed = false;
-                flow.append(&self.agent.router.remote.producer, partition, batch, is_delayed).await
+                flow.append(
+                    &self.agent.router.internal_client.producer,
+                    partition,
+                    batch,
+                    is_delayed,
+                )
+                .await
             }
         };
-        Ok(done?.offset)
+        Ok(appended?.offset)
     }
 
-    /// Counts the outcome of an append, and sends each event with a reply subject an acknowledgement or an error in JetStream's format.
-    fn confirm(&self, events: &[&Event], partition: i32, outcome: &Result<i64>) {
-        let mut round = Round::default();
+    /// Counts the outcome of an append, and sends each message with a reply subject an acknowledgement or an error in JetStream's format. `outcome` has the first offset.
+    fn acknowledge(&self, events: &[&PendingEvent], partition: i32, outcome: &Result<i64>) {
+        let mut batch = DeliveryBatch::default();
         let count = events.len() as u64;
         if let Some(first) = events.first() {
             let errors = if outcome.is_ok() { 0 } else { count };
-            self.router().count(&first.pattern, count, errors);
+            self.router().record_calls(&first.pattern, count, errors);
         }
 
-        for (delta, Event { topic, message, .. }) in (0..).zip(events) {
+        for (delta, PendingEvent { topic, message, .. }) in (0..).zip(events) {
             if outcome.is_err() {
-                Dropped::NotStored.count();
+                DropReason::NotStored.record();
             }
             if message.reply.is_empty() {
                 continue;
@@ -277,7 +296,7 @@ impl Backlog {
                 headers: &headers,
                 payload: payload.as_bytes(),
             };
-            self.router().reply(reply, &mut round);
+            self.router().send_broker_reply(reply, &mut batch);
         }
     }
 }

@@ -1,7 +1,6 @@
-//! Carries the calls of actors: from the caller to the leader of their shard, from there to a worker, and the answer back.
+//! Carries the calls of actors: from the caller to the leader of their shard, from there to a worker, and the response back.
 //!
-//! The reply subject that a worker sees names the leader's node, the shard and the ticket. So an answer finds its way without
-//! state at the worker's node, which adds the worker's identity.
+//! The reply subject that a worker sees names the leader's node, the shard and the ticket. So a response finds its way without state at the worker's node, which adds the worker's identity.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,11 +13,12 @@ use subjects::service::{Keyed, Mode};
 use subjects::{Message, Peer, RESULTS};
 
 use super::router::SubjectRouter;
-use super::shards::{Actors, Job};
+use super::routing::DeliveryKind;
+use super::shards::{ActorShards, ShardJob};
 use super::signal::Signal;
-use super::sink::{Delivery, Round};
-use super::table::{Member, Table};
-use crate::metrics::Dropped;
+use super::sink::{Delivery, DeliveryBatch};
+use super::table::{RoutingTable, Subscriber};
+use crate::metrics::DropReason;
 
 /// Stands for the shard in the reply subject of a tick.
 pub(crate) const TICK: &str = "tick";
@@ -32,225 +32,273 @@ impl World for SubjectRouter {
         }
     }
 
-    /// Chooses the worker for a call: `current` if it can still serve the subject, and otherwise the next in turn. It takes `suspect` or
-    /// a silent worker only if there is no other.
-    fn worker(&self, subject: &str, current: Option<Peer>, suspect: Option<Peer>) -> Option<Peer> {
+    /// Chooses the worker, a member of a queue group, for an actor's call: `current` if it can still serve the subject, and otherwise any other. It takes `avoided`, or a worker that keeps timing out, only if there is no other.
+    fn worker(&self, subject: &str, current: Option<Peer>, avoided: Option<Peer>) -> Option<Peer> {
         let table = self.table.read();
-        let selection = table.router.select(subject);
-        let is_work = true;
-        let can_work = |it: &&Member| self.may_serve(it, subject, "", is_work);
-        let is_current = |it: &&Member| Some(it.client(self.here)) == current;
-        let unchanged = current.and_then(|it| {
-            selection.members(None, Some(it.node), 0).filter(is_current).find(can_work)
+        let selection = table.subject_tree.select(subject);
+        let can_work =
+            |member: &&Subscriber| self.is_eligible_member(member, subject, "", DeliveryKind::Call);
+        let is_current = |member: &&Subscriber| Some(member.connection(self.node_id)) == current;
+        let unchanged = current.and_then(|worker| {
+            selection.members(None, Some(worker.node), 0).filter(is_current).find(can_work)
         });
         let replacement = || {
-            let mut all = selection.members(None, None, self.turn()).filter(can_work);
-            let first = all.next()?;
+            let mut candidates =
+                selection.members(None, None, self.random_start_index()).filter(can_work);
+            let first = candidates.next()?;
             [first]
                 .into_iter()
-                .chain(all)
-                .find(|it| {
-                    let worker = it.client(self.here);
-                    let now = || self.remote().router.now();
-                    Some(worker) != suspect && self.silence.admits(worker, now)
+                .chain(candidates)
+                .find(|member| {
+                    let worker = member.connection(self.node_id);
+                    let now = || self.internal_client().router.now();
+                    Some(worker) != avoided && self.worker_timeouts.try_assign(worker, now)
                 })
                 .or(Some(first))
         };
-        unchanged.or_else(replacement).map(|it| it.client(self.here))
+        unchanged.or_else(replacement).map(|member| member.connection(self.node_id))
     }
 
     fn note_timeout(&self, worker: Peer) {
-        self.silence.note_timeout(worker, self.remote().router.now());
+        self.worker_timeouts.record_timeout(worker, self.internal_client().router.now());
     }
 }
 
 impl SubjectRouter {
-    pub(crate) fn actors(&self) -> &Actors {
-        &self.actors
+    pub(crate) fn actors(&self) -> &ActorShards {
+        &self.actor_shards
     }
 
-    /// Serves the shards that this node leads.
+    /// Runs the timers of the actor shards that this node leads, and sends their messages once their records are committed.
     pub(crate) async fn serve_actors(self: Arc<SubjectRouter>) {
-        let perform = |number, job| match job {
-            Job::Tick => _ = self.change_shard(number, Shard::tick, &mut Round::default()),
-            Job::Send(effects) => self.perform(number, effects, &mut Round::default()),
+        let run_job = |shard_index, job| match job {
+            ShardJob::Tick => {
+                _ = self.update_shard(shard_index, Shard::tick, &mut DeliveryBatch::default());
+            }
+            ShardJob::Send(effects) => {
+                self.send_effects(shard_index, effects, &mut DeliveryBatch::default());
+            }
         };
-        self.actors().run(perform).await;
+        self.actors().run(run_job).await;
     }
 
     /// The node that leads a shard.
-    pub(crate) fn leader_of(&self, number: i32) -> Option<i32> {
-        Some(self.node().image().topic(ACTORS_TOPIC)?.partition(number)?.leader?.0)
+    pub(crate) fn shard_leader(&self, shard_index: i32) -> Option<i32> {
+        Some(self.node().image().topic(ACTORS_TOPIC)?.partition(shard_index)?.leader?.0)
     }
 
-    /// Routes the call of a local connection to the leader of its shard, or refuses it if that is not possible.
-    pub(crate) fn call(&self, call: Call, round: &mut Round) {
+    /// Routes an actor call of a local connection to the node that leads the actor's shard (its partition of `__actors`). Replies with an error if that is not possible.
+    pub(crate) fn route_call(&self, call: Call, batch: &mut DeliveryBatch) {
         // A node that wakes from a freeze must not forward calls, because their caller may have made newer ones elsewhere.
         let is_in_cluster =
             !self.node().is_cut_off() && self.node().image().is_alive(self.node().id);
-        let number = if is_in_cluster { self.actors().partition_of(&call.actor) } else { None };
-        match number.and_then(|it| Some((it, self.leader_of(it)?))) {
-            Some((number, node)) if node == self.here => self.call_here(number, call, round),
-            Some((number, node)) if self.send(node, &Signal::Call(number, call.clone()), round) => {
+        let shard_index =
+            if is_in_cluster { self.actors().partition_of(&call.actor) } else { None };
+        match shard_index.and_then(|index| Some((index, self.shard_leader(index)?))) {
+            Some((shard_index, node)) if node == self.node_id => {
+                self.enqueue_local_call(shard_index, call, batch);
             }
-            _ => self.refuse(&call, round),
+            // The guard sends the call. If the link is overloaded, the call is rejected below.
+            Some((shard_index, node))
+                if self.send_data(node, &Signal::ActorCall(shard_index, call.clone()), batch) => {}
+            _ => self.reject_call(&call, batch),
         }
     }
 
-    /// Passes a call to the local shard `number`, or refuses it if that shard is not ready.
-    pub(crate) fn call_here(&self, number: i32, call: Call, round: &mut Round) {
+    /// Passes a call to an actor shard that this node leads, or rejects it if that shard is not ready.
+    pub(crate) fn enqueue_local_call(
+        &self,
+        shard_index: i32,
+        call: Call,
+        batch: &mut DeliveryBatch,
+    ) {
+        // The closure runs only if the shard is ready. Otherwise the call stays here.
         let mut call = Some(call);
-        self.change_shard(
-            number,
+        self.update_shard(
+            shard_index,
             |shard, turn| {
                 if let Some(call) = call.take() {
                     shard.call(call, turn);
                 }
             },
-            round,
+            batch,
         );
         if let Some(call) = call {
-            self.refuse(&call, round);
+            self.reject_call(&call, batch);
         }
     }
 
-    pub(crate) fn refuse(&self, call: &Call, round: &mut Round) {
-        Dropped::NoLeader.count();
+    /// Replies with 503 to an actor call whose shard has no leader that is ready.
+    pub(crate) fn reject_call(&self, call: &Call, batch: &mut DeliveryBatch) {
+        DropReason::NoLeader.record();
         if let Some(reply) =
             call.failure(503, "The actor's partition has no leader that can take calls.")
         {
-            self.reply(reply.view(), round);
+            self.send_broker_reply(reply.view(), batch);
         }
     }
 
-    /// Routes the answer of a local worker to the node that its reply subject names.
-    pub(crate) fn answer_call(&self, client: u64, message: Message<'_>, round: &mut Round) {
-        match parse(message.subject) {
-            Some((node, ..)) if node == self.here => {
-                self.answer_here(self.peer(client), message.subject, Some(message), round);
+    /// Routes a local worker's response to an actor call or timer tick to the node that its subject names. A malformed subject, or one with an unknown node, is dropped.
+    pub(crate) fn route_worker_response(
+        &self,
+        connection_id: u64,
+        message: Message<'_>,
+        batch: &mut DeliveryBatch,
+    ) {
+        match parse_response_subject(message.subject) {
+            Some((node, ..)) if node == self.node_id => {
+                self.handle_worker_response(
+                    self.local_peer(connection_id),
+                    message.subject,
+                    Some(message),
+                    batch,
+                );
             }
             Some((node, ..)) if self.node().image().broker(NodeId(node)).is_some() => {
-                self.send(node, &Signal::Answer(client, message), round);
+                self.send_data(node, &Signal::WorkerResponse(connection_id, message), batch);
             }
             _ => {}
         }
     }
 
-    /// Passes a worker's answer to the local shard or timer that `subject` names. Without an `answer`, the worker has not received the
-    /// call.
-    pub(crate) fn answer_here(
+    /// Passes a worker's response to the local actor shard or push timer that `subject` names. A `response` of `None` means that the worker has not received the call.
+    pub(crate) fn handle_worker_response(
         &self,
         worker: Peer,
         subject: &str,
-        answer: Option<Message<'_>>,
-        round: &mut Round,
+        response: Option<Message<'_>>,
+        batch: &mut DeliveryBatch,
     ) {
-        let Some((_, shard, ticket)) = parse(subject) else { return };
+        let Some((_, shard, ticket)) = parse_response_subject(subject) else { return };
         if shard == TICK {
-            return self.end_tick(worker, ticket, answer);
+            return self.complete_tick(worker, ticket, response);
         }
 
-        let Some((number, ticket)) = shard.parse().ok().zip(Ticket::parse(ticket)) else { return };
-        self.silence.forget(|it| it == worker && answer.is_some());
-        let change = |shard: &mut Shard, turn: &mut Turn<'_>| match answer {
-            Some(answer) => shard.answer(worker, ticket, &answer, turn),
+        let Some((shard_index, ticket)) = shard.parse().ok().zip(Ticket::parse(ticket)) else {
+            return;
+        };
+        // A worker that responds is no longer considered unresponsive.
+        self.worker_timeouts.forget(|peer| peer == worker && response.is_some());
+        let change = |shard: &mut Shard, turn: &mut Turn<'_>| match response {
+            Some(response) => shard.answer(worker, ticket, &response, turn),
             None => shard.decline(worker, ticket, turn),
         };
-        self.change_shard(number, change, round);
+        self.update_shard(shard_index, change, batch);
     }
 
-    /// Tells the timers and shards of this node that connections have ended, here or at other nodes.
-    pub(crate) fn leave(&self, is_gone: impl Fn(Peer) -> bool) {
-        self.ticks.lock().retain(|_, it| !is_gone(it.0));
-        self.silence.forget(&is_gone);
-        for number in self.actors().led() {
-            self.change_shard(
-                number,
+    /// Tells the push timers and actor shards of this node that connections have closed, here or at other nodes.
+    pub(crate) fn handle_disconnects(&self, is_gone: impl Fn(Peer) -> bool) {
+        self.pending_ticks.lock().retain(|_, (worker, _)| !is_gone(*worker));
+        self.worker_timeouts.forget(&is_gone);
+        for shard_index in self.actors().leader_partitions() {
+            self.update_shard(
+                shard_index,
                 |shard, turn| shard.leave(&is_gone, turn),
-                &mut Round::default(),
+                &mut DeliveryBatch::default(),
             );
         }
     }
 
-    /// Calls `change` with a local shard, and sends its immediate effects. Returns false if the shard is not ready at this node.
-    pub(crate) fn change_shard(
+    /// Runs `change` on an actor shard that this node leads, and sends the resulting messages that need no commit. Returns false if the shard is not ready at this node.
+    pub(crate) fn update_shard(
         &self,
-        number: i32,
+        shard_index: i32,
         change: impl FnOnce(&mut Shard, &mut Turn<'_>),
-        round: &mut Round,
+        batch: &mut DeliveryBatch,
     ) -> bool {
         self.actors()
-            .change(number, self, change)
-            .map(|effects| self.perform(number, effects, round))
+            .update(shard_index, self, change)
+            .map(|effects| self.send_effects(shard_index, effects, batch))
             .is_some()
     }
 
-    /// Sends the replies, notices and calls of shard `number`. A call that cannot be sent is declined, which may cause further effects.
-    fn perform(&self, number: i32, effects: Vec<Effect>, round: &mut Round) {
+    /// Sends the replies, activation notices and calls that an actor shard has produced. A call that cannot be sent goes back to the shard, which may cause further effects.
+    fn send_effects(&self, shard_index: i32, effects: Vec<Effect>, batch: &mut DeliveryBatch) {
         let mut effects = VecDeque::from(effects);
         while let Some(effect) = effects.pop_front() {
             match effect {
-                Effect::Reply(message) => self.reply(message.view(), round),
-                Effect::Notice(Peer { node, id }, message) if node == self.here => {
-                    self.notice_here(id, message.view(), round);
+                Effect::Reply(message) => self.send_broker_reply(message.view(), batch),
+                Effect::Notice(Peer { node, id }, message) if node == self.node_id => {
+                    self.deliver_local_notice(id, message.view(), batch);
                 }
                 Effect::Notice(Peer { node, id }, message) => {
-                    _ = self.send(node, &Signal::Notice(id, message.view()), round);
+                    _ = self.send_data(node, &Signal::Notice(id, message.view()), batch);
                 }
                 Effect::Call(worker, ticket, message) => {
-                    let reply = format!("{RESULTS}{}.{number}.{ticket}", self.here);
-                    if !self.give_work(worker, Message { reply: &reply, ..message.view() }, round) {
-                        let declined = self.actors().change(number, self, |shard, turn| {
-                            shard.decline(worker, ticket, turn);
-                        });
-                        effects.extend(declined.into_iter().flatten());
+                    let reply = format!("{RESULTS}{}.{shard_index}.{ticket}", self.node_id);
+                    if !self.send_to_worker(
+                        worker,
+                        Message { reply: &reply, ..message.view() },
+                        batch,
+                    ) {
+                        let further_effects =
+                            self.actors().update(shard_index, self, |shard, turn| {
+                                shard.decline(worker, ticket, turn);
+                            });
+                        effects.extend(further_effects.into_iter().flatten());
                     }
                 }
             }
         }
     }
 
-    /// Sends a call or a tick to a worker on any node. Returns false if the worker certainly does not get it.
-    pub(crate) fn give_work(
+    /// Sends an actor call or a timer tick to a worker on any node. Returns false if the worker certainly does not get it.
+    pub(crate) fn send_to_worker(
         &self,
         Peer { node, id }: Peer,
         message: Message<'_>,
-        round: &mut Round,
+        batch: &mut DeliveryBatch,
     ) -> bool {
-        if node == self.here {
-            self.work_here(id, message, round)
+        if node == self.node_id {
+            self.deliver_to_local_worker(id, message, batch)
         } else {
-            self.send(node, &Signal::Work(id, message), round)
+            self.send_data(node, &Signal::WorkerCall(id, message), batch)
         }
     }
 
-    /// Gives a call or a tick to a queue subscription of the local connection `client`. Returns whether it has one for the subject.
-    pub(crate) fn work_here(&self, client: u64, message: Message<'_>, round: &mut Round) -> bool {
-        let table: &Table = &self.table.read();
-        if let Some(worker) = table.clients.get(&client) {
-            worker.is_known.store(true, Relaxed);
+    /// Delivers an actor call or a timer tick to a queue subscription of a local connection. Returns whether it has one for the subject. A filter that begins with a wildcard does not count.
+    pub(crate) fn deliver_to_local_worker(
+        &self,
+        connection_id: u64,
+        message: Message<'_>,
+        batch: &mut DeliveryBatch,
+    ) -> bool {
+        let table: &RoutingTable = &self.table.read();
+        // Shards have to be told when this connection closes.
+        if let Some(worker) = table.clients.get(&connection_id) {
+            worker.is_tracked_by_shards.store(true, Relaxed);
         }
 
-        let is_member = |it: &Member| {
-            it.local().is_some_and(|it| it.queue.is_some() && !it.filter.starts_with(['*', '>']))
+        let is_worker_subscription = |member: &Subscriber| {
+            member.as_local().is_some_and(|subscription| {
+                subscription.queue.is_some() && !subscription.filter.starts_with(['*', '>'])
+            })
         };
-        self.hand_to_client(table, client, message, is_member, round)
+        self.deliver_to_connection(table, connection_id, message, is_worker_subscription, batch)
     }
 
-    pub(crate) fn notice_here(&self, client: u64, message: Message<'_>, round: &mut Round) {
+    /// Delivers the notice that an actor was activated or deactivated to all matching subscriptions of a local connection.
+    pub(crate) fn deliver_local_notice(
+        &self,
+        connection_id: u64,
+        message: Message<'_>,
+        batch: &mut DeliveryBatch,
+    ) {
         let table = self.table.read();
         let delivery = Delivery::new(message, &self.budget);
-        let selection = table.router.select(message.subject);
-        let all = selection
-            .members(None, Some(self.here), 0)
+        let selection = table.subject_tree.select(message.subject);
+        let subscriptions = selection
+            .members(None, Some(self.node_id), 0)
             .chain(selection.plain())
-            .filter_map(Member::local);
-        all.filter(|it| it.client.id == client).for_each(|it| _ = self.hand(it, &delivery, round));
+            .filter_map(Subscriber::as_local);
+        subscriptions
+            .filter(|subscription| subscription.client.id == connection_id)
+            .for_each(|subscription| _ = self.deliver(subscription, &delivery, batch));
     }
 }
 
-/// The node, the shard and the ticket in the subject of an answer.
-fn parse(subject: &str) -> Option<(i32, &str, &str)> {
+/// Splits the subject of a worker's response into the node, the shard and the ticket that identifies the call.
+fn parse_response_subject(subject: &str) -> Option<(i32, &str, &str)> {
     let mut tokens = subject.strip_prefix(RESULTS)?.splitn(3, '.');
     Some((tokens.next()?.parse().ok()?, tokens.next()?, tokens.next()?))
 }

@@ -11,15 +11,15 @@ use env::clock::Deadline;
 use parking_lot::Mutex;
 
 use super::signal::Identity;
-use super::sink::Sink;
+use super::sink::MessageSink;
 
-/// A permission to answer to an inbox lasts for one to two times `GRANT_TIME`, or for one to two times `GRANTS_MAX` later requests.
+/// A permission to reply to an inbox lasts for one to two times `GRANT_TIME`, or for one to two times `GRANTS_MAX` later requests.
 const GRANT_TIME: Duration = Duration::from_secs(120);
 const GRANTS_MAX: usize = 65_536;
 
-/// Why a client's message or subscription is not taken. The connection can go on.
+/// Why a client's message or subscription is rejected. The connection can continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum OperationError {
     /// The text is no subject or no filter.
     Invalid,
     /// The client lacks the permission.
@@ -32,16 +32,16 @@ pub enum Refusal {
 
 pub(crate) struct ClientState {
     pub id: u64,
-    pub sink: Arc<dyn Sink>,
-    pub who: Arc<Identity>,
+    pub sink: Arc<dyn MessageSink>,
+    pub identity: Arc<Identity>,
     pub caller: broker::security::Caller,
     /// Whether it gets its own messages.
     pub has_echo: bool,
     /// Shards may know it as a worker or a session, so they have to hear of its end.
-    pub is_known: AtomicBool,
+    pub is_tracked_by_shards: AtomicBool,
     /// Its subscriptions, by their `sid`. They change only under the table's write lock.
     pub subscriptions: Mutex<HashMap<Box<[u8]>, Arc<Subscription>>>,
-    pub grants: Mutex<Option<Box<Grants>>>,
+    pub reply_grants: Mutex<Option<Box<ReplyGrants>>>,
 }
 
 pub(crate) struct Subscription {
@@ -52,63 +52,63 @@ pub(crate) struct Subscription {
     pub queue: Option<Arc<str>>,
     pub delivered: AtomicU64,
     /// The subscription ends once it has delivered this many messages.
-    pub most: AtomicU64,
+    pub max_messages: AtomicU64,
     /// Counts the subscription's size against the node's limit for as long as it exists.
-    pub _share: broker::security::Portion,
+    pub _memory: broker::security::Portion,
 }
 
-/// The inboxes that a connection may answer to, as hashes in two generations.
-pub(crate) struct Grants {
+/// The inboxes that a connection may reply to, as hashes in two generations.
+pub(crate) struct ReplyGrants {
     hasher: RandomState,
     newer: HashSet<u64>,
     older: HashSet<u64>,
-    /// When `newer` becomes `older`, and when its entries expire.
-    until: [Deadline; 2],
+    /// When `newer` becomes `older`.
+    rotates_at: Deadline,
+    /// When the entries of `newer` expire.
+    expires_at: Deadline,
 }
 
 impl Subscription {
-    pub(crate) fn is_spent(&self) -> bool {
-        self.delivered.load(Relaxed) >= self.most.load(Relaxed)
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.delivered.load(Relaxed) >= self.max_messages.load(Relaxed)
     }
 }
 
 impl ClientState {
-    /// Allows the connection to publish to a subject for a while.
-    pub(crate) fn grant(&self, subject: &str) {
-        let mut grants = self.grants.lock();
+    /// Allows the connection to publish to a reply subject for a while, because it has received a request that names it.
+    pub(crate) fn grant_reply(&self, subject: &str) {
+        let mut grants = self.reply_grants.lock();
         let grants = grants.get_or_insert_with(|| {
-            Box::new(Grants {
+            Box::new(ReplyGrants {
                 hasher: Default::default(),
                 newer: Default::default(),
                 older: Default::default(),
-                until: Grants::terms(),
+                rotates_at: Deadline::after(GRANT_TIME),
+                expires_at: Deadline::after(2 * GRANT_TIME),
             })
         });
-        grants.age();
+        grants.rotate_if_due();
         grants.newer.insert(grants.hasher.hash_one(subject));
     }
 
-    pub(crate) fn is_granted(&self, subject: &str) -> bool {
-        self.grants.lock().as_mut().is_some_and(|grants| {
-            grants.age();
+    pub(crate) fn has_reply_grant(&self, subject: &str) -> bool {
+        self.reply_grants.lock().as_mut().is_some_and(|grants| {
+            grants.rotate_if_due();
             let hash = grants.hasher.hash_one(subject);
             grants.newer.contains(&hash) || grants.older.contains(&hash)
         })
     }
 }
 
-impl Grants {
-    fn terms() -> [Deadline; 2] {
-        [GRANT_TIME, 2 * GRANT_TIME].map(Deadline::after)
-    }
-
+impl ReplyGrants {
     /// Starts a new generation if `newer` is full or old enough. That forgets the grants in `older`.
-    fn age(&mut self) {
-        if self.newer.len() >= GRANTS_MAX || self.until[0].has_passed() {
+    fn rotate_if_due(&mut self) {
+        if self.newer.len() >= GRANTS_MAX || self.rotates_at.has_passed() {
             let newer = std::mem::take(&mut self.newer);
-            let has_expired = self.until[1].has_passed();
+            let has_expired = self.expires_at.has_passed();
             self.older = if has_expired { HashSet::new() } else { newer };
-            self.until = Grants::terms();
+            self.rotates_at = Deadline::after(GRANT_TIME);
+            self.expires_at = Deadline::after(2 * GRANT_TIME);
         }
     }
 }

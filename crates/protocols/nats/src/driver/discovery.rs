@@ -3,54 +3,64 @@
 use super::router::SubjectRouter;
 use env::clock::sleep;
 
-use super::sink::Notice;
+use super::sink::NodeEvent;
+
+/// Whether a node that stops could still serve its clients.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NodeHealth {
+    Serving,
+    Unavailable,
+}
 
 impl SubjectRouter {
     /// Tells the cluster where NATS clients reach this node.
     pub(crate) fn advertise(&self, address: String) {
         self.set_address(&mut self.table.write(), Some(address));
-        self.used.notify_one();
+        self.first_use.notify_one();
     }
 
-    /// Where NATS clients reach the live nodes, and whether this one is about to stop.
-    pub(crate) fn advertised(&self) -> (Vec<String>, bool) {
+    /// Returns the addresses at which NATS clients reach the live nodes, and whether this node is shutting down.
+    pub(crate) fn advertised_addresses(&self) -> (Vec<String>, bool) {
         let table = self.table.read();
         (
             table
-                .address
+                .advertised_address
                 .iter()
-                .chain(table.others.values().flat_map(|it| &it.address))
+                .chain(table.remote_nodes.values().flat_map(|node| &node.address))
                 .cloned()
                 .collect(),
-            table.is_leaving,
+            table.is_shutting_down,
         )
     }
 
-    /// Warns the clients of subjects that this node stops, and then ends their connections one after the other.
-    pub(crate) async fn send_clients_away(&self, can_serve: bool) {
+    /// Runs NATS's lame duck mode: warns the clients that this node stops, and closes their connections gradually in the second half of the period, so that they do not all reconnect at once.
+    pub(crate) async fn drain_clients(&self, health: NodeHealth) {
         const STEPS: u32 = 20;
-        let all = || Vec::from_iter(self.table.read().clients.values().map(|it| it.sink.clone()));
+        let all_sinks =
+            || Vec::from_iter(self.table.read().clients.values().map(|client| client.sink.clone()));
         {
             let mut table = self.table.write();
-            table.is_leaving = true;
-            if table.address.is_some() {
+            table.is_shutting_down = true;
+            if table.advertised_address.is_some() {
                 self.set_address(&mut table, None);
             }
         }
 
-        for sink in &all() {
-            sink.notify(Notice::Changed);
+        for sink in &all_sinks() {
+            sink.notify(NodeEvent::ClusterChanged);
         }
 
-        // Without another node, they have nowhere to go.
-        let has_others = !self.advertised().0.is_empty() && can_serve;
+        // Without another node they have nowhere to go, and an unavailable node is of no use to them. Then the period is cut short.
+        let is_graceful =
+            !self.advertised_addresses().0.is_empty() && health == NodeHealth::Serving;
         let step =
-            self.node().config().nats.lame_duck / if has_others { STEPS } else { 20 * STEPS };
+            self.node().config().nats.lame_duck / if is_graceful { STEPS } else { 20 * STEPS };
 
-        for left in (1..=STEPS as usize).rev() {
-            let sinks = all();
-            let count = if left > STEPS as usize / 2 { 0 } else { sinks.len().div_ceil(left) };
-            sinks.iter().take(count).for_each(|it| it.notify(Notice::End));
+        for steps_left in (1..=STEPS as usize).rev() {
+            let sinks = all_sinks();
+            let count =
+                if steps_left > STEPS as usize / 2 { 0 } else { sinks.len().div_ceil(steps_left) };
+            sinks.iter().take(count).for_each(|sink| sink.notify(NodeEvent::Close));
             if !sinks.is_empty() {
                 sleep(step).await;
             }

@@ -12,113 +12,129 @@ use std::time::Duration;
 use env::clock::{sleep, timeout};
 use gateway::following::{EpochBoundary, FollowOutcome};
 use gateway::limits::{RETRY_PAUSE, SPREAD_WAIT};
-use gateway::stored::{parse, within};
+use gateway::stored;
 use gateway::{Position, Result, Stored};
 use subjects::Message;
 use subjects::service::Mode;
 
 use super::clients::Subscription;
 use super::router::SubjectRouter;
-use super::sink::{Delivery, Fill, Round};
-use super::table::{Feed, Member, Progress, Table, WithTask};
-use crate::metrics::Dropped;
+use super::routing::DeliveryKind;
+use super::sink::{BufferLevel, Delivery, DeliveryBatch};
+use super::table::{
+    FeedProgress, InterestChange, PartitionFeed, RoutingTable, Subscriber, WithTask,
+};
+use crate::metrics::DropReason;
 use crate::record;
 
 /// How long one read of a feed waits. After twice that it is repeated, because its outcome can be lost with a link.
-const READ_WAIT: Duration = Duration::from_secs(3);
-/// How often a subscriber that is behind is asked whether it has room.
-const ROOM_PERIOD: Duration = Duration::from_millis(5);
+const FETCH_WAIT: Duration = Duration::from_secs(3);
+/// How often a lagging subscriber is checked for free buffer space.
+const BUFFER_POLL_PERIOD: Duration = Duration::from_millis(5);
 
 impl SubjectRouter {
-    /// Counts a local interest that is added (`comes`) or removed, and starts or stops the feeds of the stored events that it matches.
-    pub(crate) fn want(self: &Arc<SubjectRouter>, table: &mut Table, filter: &str, comes: bool) {
+    /// Counts a local subscription filter that is added or removed, for each overlapping service that stores its subjects in a topic. The first one starts this node's readers (feeds) of that topic, and the last one stops them.
+    pub(crate) fn update_feed_demand(
+        self: &Arc<SubjectRouter>,
+        table: &mut RoutingTable,
+        filter: &str,
+        change: InterestChange,
+    ) {
         let mut has_changed = false;
-        for pattern in Table::stored_in(&table.services, filter) {
-            let count = table.wanted.entry(pattern.clone()).or_default();
-            *count = if comes { *count + 1 } else { count.saturating_sub(1) };
-            has_changed |= *count == usize::from(comes);
+        for pattern in RoutingTable::stored_patterns_overlapping(&table.services, filter) {
+            let count = table.feed_demand.entry(pattern.clone()).or_default();
+            match change {
+                InterestChange::Added => {
+                    *count += 1;
+                    has_changed |= *count == 1;
+                }
+                InterestChange::Removed => {
+                    *count = count.saturating_sub(1);
+                    has_changed |= *count == 0;
+                }
+            }
         }
         if has_changed {
-            self.follow_topics(table);
+            self.reconcile_feeds(table);
         }
     }
 
-    /// Counts anew how many local interests match each pattern of stored events.
-    pub(crate) fn count_wanted(table: &mut Table) {
-        table.wanted.clear();
-        for pattern in
-            table.own.values().flat_map(|it| Table::stored_in(&table.services, &it.filter))
-        {
-            *table.wanted.entry(pattern.clone()).or_default() += 1;
+    /// Recounts the local subscription filters that overlap each service which stores its subjects in a topic.
+    pub(crate) fn recount_feed_demand(table: &mut RoutingTable) {
+        table.feed_demand.clear();
+        for pattern in table.local_interests.values().flat_map(|interest| {
+            RoutingTable::stored_patterns_overlapping(&table.services, &interest.filter)
+        }) {
+            *table.feed_demand.entry(pattern.clone()).or_default() += 1;
         }
     }
 
-    /// Starts and ends feeds. A partition that appears under a subscription is read from its start.
-    pub(crate) fn follow_topics(self: &Arc<SubjectRouter>, table: &mut Table) {
+    /// Starts a feed, a task that tails a partition for this node's subscribers, for each partition that they need, and stops the others. A new feed starts at the log's end. But a partition that is added under an existing subscription is read from its start.
+    pub(crate) fn reconcile_feeds(self: &Arc<SubjectRouter>, table: &mut RoutingTable) {
         let image = self.node().image();
-        let mut fed = HashSet::new();
+        let mut followed_topics = HashSet::new();
         let mut partitions = HashSet::new();
-        for (pattern, _) in table.wanted.iter().filter(|it| *it.1 > 0) {
-            let Some(Mode::Bound(name)) = table.services.get(pattern) else { continue };
-            let pair = (pattern.clone(), name.clone());
-            let ids = image.topic(name).into_iter().flat_map(|topic| {
-                (0..).take(topic.partitions.len()).map(|it| PartitionId::of(topic, it))
+        for (pattern, _) in table.feed_demand.iter().filter(|(_, demand)| **demand > 0) {
+            let Some(Mode::Bound(topic_name)) = table.services.get(pattern) else { continue };
+            let pattern_and_topic = (pattern.clone(), topic_name.clone());
+            let ids = image.topic(topic_name).into_iter().flat_map(|topic| {
+                (0..).take(topic.partitions.len()).map(|index| PartitionId::of(topic, index))
             });
 
             for id in ids {
                 partitions.insert(id);
-                if table
-                    .feeds
-                    .get(&id)
-                    .is_none_or(|it| (&it.0.pattern, &it.0.topic) != (pattern, name))
-                {
-                    let progress = Progress {
-                        position: table.fed.contains(&pair).then_some(0),
-                        epoch: self.remote.epoch(id),
-                        ..Progress::default()
+                if table.feeds.get(&id).is_none_or(|feed| {
+                    (&feed.state.pattern, &feed.state.topic) != (pattern, topic_name)
+                }) {
+                    let progress = FeedProgress {
+                        position: table.followed_topics.contains(&pattern_and_topic).then_some(0),
+                        epoch: self.internal_client.epoch(id),
+                        ..FeedProgress::default()
                     };
-                    let feed = Arc::new(Feed {
+                    let feed = Arc::new(PartitionFeed {
                         partition: id,
                         pattern: pattern.clone(),
-                        topic: name.clone(),
+                        topic: topic_name.clone(),
                         progress: progress.into(),
                     });
                     table.feeds.insert(
                         id,
-                        WithTask(feed.clone(), self.remote().spawn(self.clone().follow(feed))),
+                        WithTask {
+                            state: feed.clone(),
+                            task: self.internal_client().spawn(self.clone().run_feed(feed)),
+                        },
                     );
                 }
             }
-            fed.insert(pair);
+            followed_topics.insert(pattern_and_topic);
         }
 
         table.feeds.retain(|id, _| partitions.contains(id));
-        table.fed = fed;
+        table.followed_topics = followed_topics;
     }
 
     /// Whether all feeds whose pattern overlaps `filter` have found their start offset.
-    pub(crate) fn are_feeds_placed(&self, filter: &str) -> bool {
+    pub(crate) fn are_feeds_positioned(&self, filter: &str) -> bool {
         let table = self.table.read();
-        let mut reached =
-            table.feeds.values().filter(|it| subjects::overlap(&it.0.pattern, filter));
-        reached.all(|it| it.0.progress.lock().position.is_some())
+        let mut overlapping =
+            table.feeds.values().filter(|feed| subjects::overlap(&feed.state.pattern, filter));
+        overlapping.all(|feed| feed.state.progress.lock().position.is_some())
     }
 
-    /// Waits until all feeds whose pattern overlaps `filter` have found their start offset. It gives up after `SPREAD_WAIT`, because a
-    /// partition may have no leader.
-    pub(crate) async fn until_feeds_are_placed(&self, filter: &str) {
+    /// Waits until all feeds (partition readers) whose pattern overlaps `filter` have found their start offset. It gives up after `SPREAD_WAIT`, because a partition may have no leader.
+    pub(crate) async fn wait_for_feed_positions(&self, filter: &str) {
         let waiting = async {
-            while !self.are_feeds_placed(filter) {
+            while !self.are_feeds_positioned(filter) {
                 sleep(Duration::from_millis(1)).await;
             }
         };
         timeout(SPREAD_WAIT, waiting).await;
     }
 
-    /// Reads a feed's partition for the subscribers of its subjects, without end. After a failure, it pauses and retries.
-    async fn follow(self: Arc<SubjectRouter>, feed: Arc<Feed>) {
+    /// Tails a partition for this node's NATS subscribers, until the task is aborted. After a failure, it pauses and retries.
+    async fn run_feed(self: Arc<SubjectRouter>, feed: Arc<PartitionFeed>) {
         loop {
-            if let Err(error) = self.step(&feed).await {
+            if let Err(error) = self.fetch_and_deliver(&feed).await {
                 tracing::debug!(
                     error = error.message,
                     "cannot follow a partition for subscribers of subjects; trying again"
@@ -130,70 +146,73 @@ impl SubjectRouter {
         }
     }
 
-    /// Reads a feed's partition once, and passes the records to the local subscribers. A new feed only looks up the log's end.
+    /// Fetches once from the partition that a feed tails, and delivers the records to the local NATS subscribers. A new feed only looks up the log's end.
     ///
-    /// If the log was truncated, it moves the feed and the subscribers that are behind back instead.
-    async fn step(self: &Arc<SubjectRouter>, feed: &Arc<Feed>) -> Result<()> {
-        let (from, known_epoch) = {
+    /// If the log was truncated, it rewinds the feed and its lagging subscribers instead.
+    async fn fetch_and_deliver(self: &Arc<SubjectRouter>, feed: &Arc<PartitionFeed>) -> Result<()> {
+        let (fetch_offset, last_epoch) = {
             let progress = feed.progress.lock();
             (progress.position, progress.epoch)
         };
-        let Some(from) = from else {
-            let end = self.remote().locate(feed.partition, Position::End).await?;
+        let Some(fetch_offset) = fetch_offset else {
+            let end = self.internal_client().locate(feed.partition, Position::End).await?;
             let mut progress = feed.progress.lock();
             progress.position = Some(end);
-            progress.epoch = self.remote.epoch(feed.partition);
+            progress.epoch = self.internal_client.epoch(feed.partition);
             return Ok(());
         };
 
-        let reading = self.remote().feed(feed.partition, (from, known_epoch), READ_WAIT);
-        let (read, epoch) = match timeout(2 * READ_WAIT, reading).await.transpose()? {
+        let fetch =
+            self.internal_client().feed(feed.partition, (fetch_offset, last_epoch), FETCH_WAIT);
+        let (fetched, epoch) = match timeout(2 * FETCH_WAIT, fetch).await.transpose()? {
+            // The response may have been lost with a link, so fetch again.
             None => return Ok(()),
-            Some(FollowOutcome::Records(read, epoch)) => (read, epoch),
+            Some(FollowOutcome::Records(fetched, epoch)) => (fetched, epoch),
             Some(FollowOutcome::Cut(EpochBoundary { end, epoch })) => {
                 let mut progress = feed.progress.lock();
-                progress.position = Some(from.min(end));
+                progress.position = Some(fetch_offset.min(end));
                 progress.epoch = epoch;
-                progress
-                    .behind
-                    .values_mut()
-                    .for_each(|it| *it = Some(it.map_or(end, |it| it.min(end))));
+                progress.lagging.values_mut().for_each(|rewind_to| {
+                    *rewind_to = Some(rewind_to.map_or(end, |offset| offset.min(end)));
+                });
                 return Ok(());
             }
         };
-        if read.is_early {
-            Dropped::Overtaken.count();
+        // Retention has deleted records before they were read.
+        if fetched.is_early {
+            DropReason::DeletedByRetention.record();
         }
 
-        let mut round = Round::default();
+        let mut batch = DeliveryBatch::default();
         let table = self.table.read();
         let mut progress = feed.progress.lock();
 
         // An aborted feed runs until its next wait, and must not deliver meanwhile.
-        if table.feeds.get(&feed.partition).is_some_and(|it| Arc::ptr_eq(&it.0, feed)) {
-            for stored in &read.messages {
-                self.with_event(feed, stored, |it| {
-                    self.pass_on(&table, feed, &mut progress, stored.offset, it, &mut round);
+        if table.feeds.get(&feed.partition).is_some_and(|current| Arc::ptr_eq(&current.state, feed))
+        {
+            for stored in &fetched.messages {
+                self.with_delivery(feed, stored, |delivery| {
+                    self.fan_out(&table, feed, &mut progress, stored.offset, delivery, &mut batch);
                 });
             }
         }
 
-        progress.position = Some(read.offset);
+        progress.position = Some(fetched.offset);
         progress.epoch = epoch;
         Ok(())
     }
 
-    /// Converts a stored record to a NATS message, and calls `take` with its delivery.
-    fn with_event<T>(
+    /// Converts a record of the partition that `feed` tails to a NATS message, and calls `deliver` with it.
+    fn with_delivery<T>(
         &self,
-        feed: &Feed,
+        feed: &PartitionFeed,
         stored: &Stored,
-        take: impl FnOnce(&Delivery<'_>) -> T,
+        deliver: impl FnOnce(&Delivery<'_>) -> T,
     ) -> T {
-        let record = parse(&stored.record);
+        let record = stored::parse(&stored.record);
         let subject = record::subject_of(&feed.pattern, &record);
-        let place = (&*feed.topic, stored.partition);
-        let id = messages::full_id_of(&record, place, stored.offset, stored.timestamp);
+        let topic_partition = (&*feed.topic, stored.partition);
+        let id = messages::full_id_of(&record, topic_partition, stored.offset, stored.timestamp);
         let headers = record::headers_of(&record, &id, stored.partition, stored.offset);
         let message = Message {
             subject: &subject,
@@ -201,112 +220,128 @@ impl SubjectRouter {
             headers: &headers,
             payload: record.value.unwrap_or_default(),
         };
-        take(&Delivery::new(message, &self.budget))
+        deliver(&Delivery::new(message, &self.budget))
     }
 
-    /// Delivers a stored event to the local subscribers that are not behind. One whose sink fills up leaves the feed, and catches up
-    /// from the log.
-    fn pass_on(
+    /// Delivers a record of a tailed partition to the local subscribers that are not lagging, and to one member of each queue group. A subscriber whose send buffer fills up leaves the shared feed, and catches up from the log by itself.
+    fn fan_out(
         self: &Arc<SubjectRouter>,
-        table: &Table,
-        feed: &Arc<Feed>,
-        progress: &mut Progress,
+        table: &RoutingTable,
+        feed: &Arc<PartitionFeed>,
+        progress: &mut FeedProgress,
         offset: i64,
         delivery: &Delivery<'_>,
-        round: &mut Round,
+        batch: &mut DeliveryBatch,
     ) {
         let subject = delivery.message.subject;
         let topic = &*feed.topic;
-        let selection = table.router.select(subject);
-        let plain = selection
+        let selection = table.subject_tree.select(subject);
+        let ungrouped = selection
             .plain()
-            .filter_map(Member::local)
-            .filter(|it| self.may_read(&it.client.who, subject, topic));
+            .filter_map(Subscriber::as_local)
+            .filter(|subscription| self.may_read(&subscription.client.identity, subject, topic));
         let members = selection
             .groups()
             .into_iter()
-            .filter_map(|group| self.member_for(table, group, subject, topic));
+            .filter_map(|group| self.choose_local_member(table, group, subject, topic));
 
-        for it in plain.chain(members) {
-            if !progress.behind.contains_key(&it.id)
-                && self.hand(it, delivery, round).is_some_and(|it| it > Fill::Low)
+        for subscription in ungrouped.chain(members) {
+            if !progress.lagging.contains_key(&subscription.id)
+                && self
+                    .deliver(subscription, delivery, batch)
+                    .is_some_and(|level| level > BufferLevel::Low)
             {
-                progress.behind.insert(it.id, None);
-                self.remote().spawn(self.clone().catch_up(feed.clone(), it.clone(), offset + 1));
+                progress.lagging.insert(subscription.id, None);
+                self.internal_client().spawn(self.clone().catch_up(
+                    feed.clone(),
+                    subscription.clone(),
+                    offset + 1,
+                ));
             }
         }
     }
 
-    /// The member of a queue group that gets a subject, if it is on this node. Every node with a member follows the topic, and chooses
-    /// the same member by a hash.
-    fn member_for<'a>(
+    /// The member of a queue group that gets a stored message on `subject`, if that member is on this node. Every node with a member tails the topic, and chooses the same member by a hash.
+    fn choose_local_member<'a>(
         &self,
-        table: &'a Table,
+        table: &'a RoutingTable,
         group: &str,
         subject: &str,
         topic: &str,
     ) -> Option<&'a Arc<Subscription>> {
-        let rank = |it: &&Member| {
-            BuildHasherDefault::<DefaultHasher>::new().hash_one((subject, it.client(self.here)))
+        let rank = |member: &&Subscriber| {
+            BuildHasherDefault::<DefaultHasher>::new()
+                .hash_one((subject, member.connection(self.node_id)))
         };
-        let members = table.router.select(subject).members(Some(group), None, 0);
-        let is_work = false;
-        members.filter(|it| self.may_serve(it, subject, topic, is_work)).min_by_key(rank)?.local()
+        let members = table.subject_tree.select(subject).members(Some(group), None, 0);
+        members
+            .filter(|member| self.is_eligible_member(member, subject, topic, DeliveryKind::Message))
+            .min_by_key(rank)?
+            .as_local()
     }
 
-    /// Reads the log from `cursor` for a subscription that has fallen behind, until it reaches the feed's position or ends.
+    /// Reads a partition from `cursor` for a subscription that has fallen behind, at its own pace. Ends when it reaches the position of `feed`, the node's shared reader of that partition, or when the subscription or the feed ends.
     async fn catch_up(
         self: Arc<SubjectRouter>,
-        feed: Arc<Feed>,
+        feed: Arc<PartitionFeed>,
         subscription: Arc<Subscription>,
         mut cursor: i64,
     ) {
         loop {
-            while !subscription.is_spent() && subscription.client.sink.fill() > Fill::Low {
-                sleep(ROOM_PERIOD).await;
+            while !subscription.is_exhausted()
+                && subscription.client.sink.buffer_level() > BufferLevel::Low
+            {
+                sleep(BUFFER_POLL_PERIOD).await;
             }
 
-            let is_fed = self
+            let is_feed_running = self
                 .table
                 .read()
                 .feeds
                 .get(&feed.partition)
-                .is_some_and(|it| Arc::ptr_eq(&it.0, &feed));
+                .is_some_and(|current| Arc::ptr_eq(&current.state, &feed));
 
+            // Rejoining under the feed's lock ensures that no record is missed or delivered twice.
             let (end, epoch) = {
                 let mut progress = feed.progress.lock();
-                let cut = progress.behind.get_mut(&subscription.id).and_then(Option::take);
-                cursor = cut.map_or(cursor, |it| it.min(cursor));
+                let truncated_at =
+                    progress.lagging.get_mut(&subscription.id).and_then(Option::take);
+                cursor = truncated_at.map_or(cursor, |offset| offset.min(cursor));
                 match progress
                     .position
-                    .filter(|end| cursor < *end && is_fed && !subscription.is_spent())
+                    .filter(|end| cursor < *end && is_feed_running && !subscription.is_exhausted())
                 {
                     Some(end) => (end, progress.epoch),
                     None => {
-                        progress.behind.remove(&subscription.id);
+                        progress.lagging.remove(&subscription.id);
                         return;
                     }
                 }
             };
 
-            let read = || async {
-                let _turn = self.remote.turn(feed.partition, cursor).await;
-                self.remote().follow(feed.partition, (cursor, epoch), Duration::ZERO).await
+            let fetch = || async {
+                let _permit = self.internal_client.turn(feed.partition, cursor).await;
+                self.internal_client().follow(feed.partition, (cursor, epoch), Duration::ZERO).await
             };
-            match within(
-                self.budget.deliveries().room_for(&subscription.client.who.principal, &feed.topic),
+            // The fetch counts against the node's memory for deliveries.
+            match stored::within(
+                self.budget
+                    .deliveries()
+                    .room_for(&subscription.client.identity.principal, &feed.topic),
                 FollowOutcome::messages,
-                read,
+                fetch,
             )
             .await
             {
                 Ok(FollowOutcome::Records(read, _)) if read.offset != cursor => {
                     if read.is_early {
-                        Dropped::Overtaken.count();
+                        DropReason::DeletedByRetention.record();
                     }
 
-                    let due = read.messages.iter().take_while(|it| it.offset < end);
-                    cursor = self.resend(&feed, &subscription, due).unwrap_or(read.offset.min(end));
+                    let missed = read.messages.iter().take_while(|stored| stored.offset < end);
+                    cursor = self
+                        .deliver_missed(&feed, &subscription, missed)
+                        .unwrap_or(read.offset.min(end));
                 }
                 _ => sleep(RETRY_PAUSE).await,
             }
@@ -314,29 +349,36 @@ impl SubjectRouter {
         }
     }
 
-    /// Delivers to one subscription the records that it should get. Returns the offset to go on from if its sink fills up or it ends.
-    fn resend<'a>(
+    /// Delivers to one lagging subscription the records that it should get. Returns the offset to continue from if its send buffer fills up or it ends, and `None` if all were handled.
+    fn deliver_missed<'a>(
         &self,
-        feed: &Feed,
+        feed: &PartitionFeed,
         subscription: &Arc<Subscription>,
-        mut records: impl Iterator<Item = &'a Stored>,
+        records: impl Iterator<Item = &'a Stored>,
     ) -> Option<i64> {
-        let mut round = Round::default();
+        let mut batch = DeliveryBatch::default();
         let table = self.table.read();
         let topic = &*feed.topic;
-        let mut fills = |delivery: &Delivery<'_>| {
+        let mut deliver = |delivery: &Delivery<'_>| {
             let subject = delivery.message.subject;
             let is_recipient = match &subscription.queue {
                 Some(group) => self
-                    .member_for(&table, group, subject, topic)
-                    .is_some_and(|it| it.id == subscription.id),
+                    .choose_local_member(&table, group, subject, topic)
+                    .is_some_and(|member| member.id == subscription.id),
                 None => {
                     subjects::matches(&subscription.filter, subject)
-                        && self.may_read(&subscription.client.who, subject, topic)
+                        && self.may_read(&subscription.client.identity, subject, topic)
                 }
             };
-            is_recipient && self.hand(subscription, delivery, &mut round) != Some(Fill::Low)
+            is_recipient
+                && self.deliver(subscription, delivery, &mut batch) != Some(BufferLevel::Low)
         };
-        records.find(|it| self.with_event(feed, it, &mut fills)).map(|it| it.offset + 1)
+        for stored in records {
+            let must_stop = self.with_delivery(feed, stored, &mut deliver);
+            if must_stop {
+                return Some(stored.offset + 1);
+            }
+        }
+        None
     }
 }

@@ -10,72 +10,77 @@ use std::time::Duration;
 use env::clock::Deadline;
 
 use super::signal::{Identity, Interest};
+use super::table::InterestChange;
 
 /// An inbox without a subscription stays its user's for one to two times this period.
-const KEPT_TIME: Duration = Duration::from_secs(600);
+const RESERVATION_PERIOD: Duration = Duration::from_secs(600);
 /// The most inboxes without a subscription that one user keeps per period.
-const KEPT_PER_USER_MAX: usize = 20_000;
+const RESERVED_PER_USER_MAX: usize = 20_000;
 
 #[derive(Default)]
-pub(crate) struct Inboxes {
+pub(crate) struct InboxOwners {
     /// The inboxes with subscriptions, each with its principal and its number of interests.
-    used: HashMap<Box<str>, (Arc<str>, usize)>,
-    newer: HashMap<Box<str>, Arc<str>>,
-    older: HashMap<Box<str>, Arc<str>>,
-    /// How many of the newer ones each principal has.
-    counts: HashMap<Arc<str>, usize>,
-    until: Option<Deadline>,
+    subscribed: HashMap<Box<str>, (Arc<str>, usize)>,
+    recently_released: HashMap<Box<str>, Arc<str>>,
+    previously_released: HashMap<Box<str>, Arc<str>>,
+    /// How many of the recently released ones each principal has.
+    reserved_counts: HashMap<Arc<str>, usize>,
+    period_end: Option<Deadline>,
 }
 
-impl Inboxes {
-    /// Whether a subject or a filter lies in an inbox of another principal.
-    pub(crate) fn is_foreign(&self, filter: &str, who: &Identity) -> bool {
-        let owner = |it| {
-            self.used
-                .get(it)
-                .map(|it| &it.0)
-                .or_else(|| self.newer.get(it))
-                .or_else(|| self.older.get(it))
+impl InboxOwners {
+    /// Whether a subject or a filter lies in a reply inbox that belongs to another principal. An inbox stays its owner's for a while after its last subscription.
+    pub(crate) fn is_owned_by_other(&self, filter: &str, identity: &Identity) -> bool {
+        let owner = |inbox| {
+            self.subscribed
+                .get(inbox)
+                .map(|(principal, _)| principal)
+                .or_else(|| self.recently_released.get(inbox))
+                .or_else(|| self.previously_released.get(inbox))
         };
-        subjects::inbox_of(filter).and_then(owner).is_some_and(|it| *it != who.principal)
+        subjects::inbox_of(filter)
+            .and_then(owner)
+            .is_some_and(|principal| *principal != identity.principal)
     }
 
-    /// Counts an interest in an inbox that is added (`comes`) or removed. The first interest decides who owns the inbox.
-    pub(crate) fn count(&mut self, interest: &Interest, comes: bool) {
+    /// Counts a subscription to a reply inbox that is added or removed. The first one decides which user owns the inbox.
+    pub(crate) fn track_interest(&mut self, interest: &Interest, change: InterestChange) {
         let Some(inbox) = subjects::inbox_of(&interest.filter) else { return };
-        match self.used.get_mut(inbox) {
-            Some((_, count)) if comes => *count += 1,
+        let is_added = change == InterestChange::Added;
+        match self.subscribed.get_mut(inbox) {
+            Some((_, count)) if is_added => *count += 1,
             Some((_, count @ 2..)) => *count -= 1,
             Some(_) => self.release(inbox, interest),
-            None if comes => {
-                _ = self.used.insert(inbox.into(), (interest.who.principal.clone(), 1));
+            None if is_added => {
+                _ = self.subscribed.insert(inbox.into(), (interest.identity.principal.clone(), 1));
             }
             None => {}
         }
     }
 
-    /// Once per `KEPT_TIME`, forgets the inboxes that have had no subscription for a whole period.
-    pub(crate) fn age(&mut self) {
-        if self.until.is_none_or(Deadline::has_passed) {
-            self.older = std::mem::take(&mut self.newer);
-            self.counts = HashMap::new();
-            self.until = Some(Deadline::after(KEPT_TIME));
+    /// Once per `RESERVATION_PERIOD`, forgets the inboxes that have had no subscription for a whole period.
+    pub(crate) fn expire_reservations(&mut self) {
+        if self.period_end.is_none_or(Deadline::has_passed) {
+            self.previously_released = std::mem::take(&mut self.recently_released);
+            self.reserved_counts = HashMap::new();
+            self.period_end = Some(Deadline::after(RESERVATION_PERIOD));
         }
     }
 
-    /// Reserves an inbox for its user after its last interest is gone, unless the user has too many reserved.
+    /// Keeps a reply inbox reserved for its user after its last subscription is gone, so that no other user can take it over. Does not if the user has too many reserved.
     ///
     /// The inboxes of single requests are many, so they leave half of the limit to those with a wildcard.
-    fn release(&mut self, inbox: &str, last: &Interest) {
-        let Some((inbox, (principal, _))) = self.used.remove_entry(inbox) else { return };
-        let reserved_max = if subjects::is_subject(&last.filter) {
-            KEPT_PER_USER_MAX / 2
+    fn release(&mut self, inbox: &str, last_interest: &Interest) {
+        let Some((inbox, (principal, _))) = self.subscribed.remove_entry(inbox) else { return };
+        let reserved_max = if subjects::is_subject(&last_interest.filter) {
+            RESERVED_PER_USER_MAX / 2
         } else {
-            KEPT_PER_USER_MAX
+            RESERVED_PER_USER_MAX
         };
-        let count = self.counts.entry(principal.clone()).or_default();
+        let count = self.reserved_counts.entry(principal.clone()).or_default();
         if *count < reserved_max && inbox.len() <= gateway::limits::ID_BYTES_MAX {
-            *count += usize::from(self.newer.insert(inbox, principal).is_none());
+            let is_new = self.recently_released.insert(inbox, principal).is_none();
+            *count += usize::from(is_new);
         }
     }
 }

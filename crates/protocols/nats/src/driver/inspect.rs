@@ -13,24 +13,27 @@ use subjects::service::Mode;
 use crate::driver::router::SubjectRouter;
 use crate::driver::routing::needs_no_read_permission;
 use crate::driver::shards::HostedActors;
-use crate::driver::table::Member;
+use crate::driver::table::Subscriber;
 
 /// The subscribers that a route names, and those that it names because they nearly match.
-const NAMED_MAX: usize = 200;
-const MISSES_MAX: usize = 20;
+const LISTED_SUBSCRIBERS_MAX: usize = 200;
+const NEAR_MISSES_MAX: usize = 20;
 
-pub(crate) struct Subjects(pub Arc<SubjectRouter>);
+pub(crate) struct SubjectInspector(pub Arc<SubjectRouter>);
 
-impl Inspect for Subjects {
-    /// One reader for each service with reminders in this node's shards, which counts them as running, due or delayed. Without `all`,
-    /// there are none.
-    fn readers<'a>(&'a self, here: &'a Inspector, all: bool) -> BoxFuture<'a, Vec<Reader>> {
+impl Inspect for SubjectInspector {
+    /// Reports the reminders (stored timers) of this node's actors as one consumer for each service, whose backlog counts them as running, due or delayed. Reports nothing unless `includes_all` is set.
+    fn readers<'a>(
+        &'a self,
+        inspector: &'a Inspector,
+        includes_all: bool,
+    ) -> BoxFuture<'a, Vec<Reader>> {
         Box::pin(async move {
-            let now_ms = here.remote.now_ms();
+            let now_ms = inspector.remote.now_ms();
             let mut services = BTreeMap::<String, Reader>::new();
-            here.remote.drivers.look(|HostedActors { shard, .. }| {
+            inspector.remote.drivers.look(|HostedActors { shard, .. }| {
                 for (service, due_ms, is_running) in
-                    all.then(|| shard.reminders()).into_iter().flatten()
+                    includes_all.then(|| shard.reminders()).into_iter().flatten()
                 {
                     if !services.contains_key(service) {
                         services.insert(
@@ -52,6 +55,7 @@ impl Inspect for Subjects {
         })
     }
 
+    /// Explains whether the ACLs allow an action on NATS subjects. `None` if the query is about another kind of resource.
     fn authorize(&self, gateway: &Gateway, query: &PermissionQuery) -> Option<Verdict> {
         let subject = query.resource().subjects()?;
         if query.action == Action::Read && needs_no_read_permission(subject) {
@@ -61,55 +65,57 @@ impl Inspect for Subjects {
 
         let image = gateway.image();
         // A worker's permission is about the service, and not about the topic of its events.
-        let is_work = query.action == Action::Alter;
-        let topic = if is_work { "" } else { image.services().topic_of(subject) };
+        let is_worker_permission = query.action == Action::Alter;
+        let topic = if is_worker_permission { "" } else { image.services().topic_of(subject) };
         Some(gateway.guard().explain_subjects(query.who(), query.action, (subject, topic)).into())
     }
 
     fn route(&self, agent: &Agent, question: &Question) -> Option<Result<RoutePlan>> {
-        (question.protocol == "nats").then(|| self.explain(agent, question))
+        (question.protocol == "nats").then(|| self.explain_route(agent, question))
     }
 }
 
-impl Subjects {
+impl SubjectInspector {
     /// Explains where a message on a subject would go: its service, its subscribers, and the filters that nearly match.
-    fn explain(&self, agent: &Agent, question: &Question) -> Result<RoutePlan> {
-        let is_subject =
-            |it: &&str| subjects::is_filter(it) && !it.split('.').any(|it| it == "*" || it == ">");
-        let subject = question.to.as_deref().or(question.key.as_deref()).filter(is_subject);
+    fn explain_route(&self, agent: &Agent, query: &Question) -> Result<RoutePlan> {
+        let is_subject = |text: &&str| {
+            subjects::is_filter(text) && !text.split('.').any(|token| token == "*" || token == ">")
+        };
+        let subject = query.to.as_deref().or(query.key.as_deref()).filter(is_subject);
         let subject =
             subject.ok_or_else(|| Kind::Invalid.because("Give a subject without * and >."))?;
         agent.require(Action::Describe, Resource::CLUSTER)?;
 
         let table = self.0.table.read();
-        let mut routed = RoutePlan::default();
-        let selection = table.router.select(subject);
+        let mut plan = RoutePlan::default();
+        let selection = table.subject_tree.select(subject);
         let service = table.services.of(subject);
         let has_workers = !selection.groups().is_empty();
         if let Some((pattern, mode)) = service {
-            let (gets_message, why) = match mode {
+            let (gets_message, reason) = match mode {
                 Mode::Bound(topic) => {
-                    routed.topics.push((topic.clone(), Some(subject.into())));
+                    plan.topics.push((topic.clone(), Some(subject.into())));
                     (true, "it stores its events")
                 }
                 _ if has_workers => (true, "one of its workers gets the call"),
                 _ => (false, "no worker subscribes to it in a queue group"),
             };
-            routed.steps.push(Step::new("service", pattern, gets_message, why));
+            plan.steps.push(Step::new("service", pattern, gets_message, reason));
         }
 
-        let all = selection.plain().chain(selection.members(None, None, 0)).take(NAMED_MAX);
-        routed.steps.extend(all.map(|member| {
+        let subscribers =
+            selection.plain().chain(selection.members(None, None, 0)).take(LISTED_SUBSCRIBERS_MAX);
+        plan.steps.extend(subscribers.map(|member| {
             let (filter, queue) = match member {
-                Member::Local(it) => (&it.filter, &it.queue),
-                Member::Remote(_, it) => (&it.filter, &it.queue),
+                Subscriber::Local(subscription) => (&subscription.filter, &subscription.queue),
+                Subscriber::Remote(_, interest) => (&interest.filter, &interest.queue),
             };
 
             // A client needs only the name of an inbox to send to it, so the view hides that name.
-            let who = member.who();
+            let identity = member.identity();
             let filter = if subjects::inbox_of(filter).is_some() { "_INBOX" } else { filter };
-            let may_read = self.0.may_read(who, subject, table.services.topic_of(subject));
-            let why = match queue {
+            let may_read = self.0.may_read(identity, subject, table.services.topic_of(subject));
+            let reason = match queue {
                 _ if !may_read => {
                     format!("its filter '{filter}' matches, but it may not read the subject")
                 }
@@ -118,12 +124,17 @@ impl Subjects {
                 ),
                 None => format!("its filter '{filter}' matches"),
             };
-            Step::new("subscriber", &format!("{} at {}", who.principal, who.address), may_read, why)
+            Step::new(
+                "subscriber",
+                &format!("{} at {}", identity.principal, identity.address),
+                may_read,
+                reason,
+            )
         }));
 
-        if routed.steps.is_empty() {
+        if plan.steps.is_empty() {
             let gets_message = false;
-            routed.steps.push(Step::new(
+            plan.steps.push(Step::new(
                 "subject",
                 subject,
                 gets_message,
@@ -131,22 +142,24 @@ impl Subjects {
             ));
         }
 
-        let remote = table.others.values().flat_map(|it| it.interests.values());
-        let misses = table.own.values().chain(remote).filter(|it| {
-            insight::route::is_near(&it.filter, subject, '.')
-                && subjects::inbox_of(&it.filter).is_none()
-                && !subjects::covers(&it.filter, subject)
-        });
-        routed.steps.extend(misses.take(MISSES_MAX).map(|it| {
-            let who = format!("{} at {}", it.who.principal, it.who.address);
+        let remote_interests = table.remote_nodes.values().flat_map(|node| node.interests.values());
+        let near_misses =
+            table.local_interests.values().chain(remote_interests).filter(|interest| {
+                insight::route::is_near(&interest.filter, subject, '.')
+                    && subjects::inbox_of(&interest.filter).is_none()
+                    && !subjects::covers(&interest.filter, subject)
+            });
+        plan.steps.extend(near_misses.take(NEAR_MISSES_MAX).map(|interest| {
+            let identity =
+                format!("{} at {}", interest.identity.principal, interest.identity.address);
             let gets_message = false;
             Step::new(
                 "subscriber",
-                &who,
+                &identity,
                 gets_message,
-                format!("its filter '{}' does not match", it.filter),
+                format!("its filter '{}' does not match", interest.filter),
             )
         }));
-        Ok(routed)
+        Ok(plan)
     }
 }

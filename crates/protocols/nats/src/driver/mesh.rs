@@ -1,4 +1,4 @@
-//! Keeps the interests of all nodes at each node, and takes the signals of other nodes.
+//! Replicates the interests (subscriptions) of all nodes to each node, and handles the signals of other nodes.
 //!
 //! Each change of a node's interests has the next version, and is sent under the lock that made it. A node that sees a gap
 //! keeps what it has, and asks for the whole table.
@@ -15,255 +15,306 @@ use subjects::Peer;
 use tokio::sync::oneshot;
 
 use super::router::SubjectRouter;
-use super::signal::{Interest, NodeAnswer, Question, Signal};
-use super::sink::{Notice, Round};
-use super::table::{Member, RemoteNode, Table};
+use super::signal::{Interest, NodeRequest, NodeResponse, Signal};
+use super::sink::{DeliveryBatch, NodeEvent};
+use super::table::{InterestChange, RemoteNode, RoutingTable, Subscriber};
 use crate::limits::FLUSH_WAIT;
 
 impl SubjectRouter {
-    /// The signals that arrive together share a round.
+    /// Returns the callback that decodes and handles the signals of the node `from`. Signals that arrive together share one delivery batch.
     pub(crate) fn signal_reader(self: Arc<SubjectRouter>, from: NodeId) -> SignalReader {
-        let mut round = Round::default();
+        let mut batch = DeliveryBatch::default();
         Box::new(move |bytes| {
             if let Ok(signal) = postcard::from_bytes(bytes) {
-                self.take_signal(from, signal, &mut round);
+                self.handle_signal(from, signal, &mut batch);
             }
         })
     }
 
-    /// Handles one signal of the node `from`.
-    fn take_signal(
+    /// Handles one signal, a one-way message from the NATS router of the node `from`: a change of its subscriptions, a forwarded message, actor traffic, or a request or response.
+    fn handle_signal(
         self: &Arc<SubjectRouter>,
         NodeId(from): NodeId,
         signal: Signal<'_>,
-        round: &mut Round,
+        batch: &mut DeliveryBatch,
     ) {
-        self.follow_metadata();
+        self.apply_metadata();
         let peer = |id| Peer { node: from, id };
         match signal {
-            Signal::Resend => self.send_table(&self.table.read(), from),
-            Signal::Table(version, interests, address) => {
-                self.replace(from, version, interests, address);
+            Signal::RequestSnapshot => self.send_snapshot(&self.table.read(), from),
+            Signal::Snapshot(version, interests, address) => {
+                self.apply_snapshot(from, version, interests, address);
             }
-            Signal::Add(version, interest) => self.change(from, version, 1, |table| {
-                self.offer_last(table, from, &interest, round);
-                self.add_remote(table, from, interest);
-            }),
-            Signal::Remove(version, id) => {
-                self.change(from, version, 1, |table| self.remove_remote(table, from, id));
-            }
-            Signal::Beat(version) => self.change(from, version, 0, |_| {}),
-            Signal::Message { message, is_plain, groups, is_passed_on } => {
-                self.arrive(message, is_plain, &groups, is_passed_on, round);
-            }
-            Signal::Push(message) => self.push_here(&self.table.read(), message, false, round),
-            Signal::Last(message) => self.push_here(&self.table.read(), message, true, round),
-            Signal::Call(_, call) if !self.node().image().is_alive(NodeId(from)) => {
-                self.refuse(&call, round);
-            }
-            Signal::Call(number, call) => self.call_here(number, call, round),
-            Signal::Work(id, message) => {
-                if !self.work_here(id, message, round) {
-                    self.tell(from, &Signal::Declined(id, message.reply));
-                }
-            }
-            Signal::Notice(id, message) => self.notice_here(id, message, round),
-            Signal::Answer(id, message) => {
-                self.answer_here(peer(id), message.subject, Some(message), round);
-            }
-            Signal::Declined(id, subject) => self.answer_here(peer(id), subject, None, round),
-            Signal::Gone(id) => self.leave(|it| it == peer(id)),
-            Signal::Ask(id, Question::Knows(version)) => {
-                self.change(from, version, 0, |_| {});
-                let knows =
-                    self.table.read().others.get(&from).is_some_and(|it| it.version.is_some());
-                self.tell(from, &Signal::Tell(id, NodeAnswer::Whether(knows)));
-            }
-            Signal::Ask(id, question) => {
-                let router = self.clone();
-                self.remote().spawn(async move {
-                    router.tell(from, &Signal::Tell(id, router.answer(question).await));
+            Signal::AddInterest(version, interest) => {
+                self.apply_if_in_sequence(from, version, 1, |table| {
+                    self.send_last_value(table, from, &interest, batch);
+                    self.add_remote_interest(table, from, interest);
                 });
             }
-            Signal::Tell(id, told) => drop(self.asked.lock().remove(&id).map(|it| it.send(told))),
+            Signal::RemoveInterest(version, id) => {
+                self.apply_if_in_sequence(from, version, 1, |table| {
+                    self.remove_remote_interest(table, from, id);
+                });
+            }
+            Signal::Heartbeat(version) => self.apply_if_in_sequence(from, version, 0, |_| {}),
+            Signal::Message(forwarded) => self.deliver_forwarded(&forwarded, batch),
+            Signal::TickResult(message) => {
+                self.deliver_tick_result(&self.table.read(), message, batch);
+            }
+            Signal::LastValue(message) => self.adopt_last_value(&self.table.read(), message, batch),
+            // A fenced node may forward calls that their callers have since repeated elsewhere.
+            Signal::ActorCall(_, call) if !self.node().image().is_alive(NodeId(from)) => {
+                self.reject_call(&call, batch);
+            }
+            Signal::ActorCall(shard_index, call) => {
+                self.enqueue_local_call(shard_index, call, batch);
+            }
+            Signal::WorkerCall(id, message) => {
+                if !self.deliver_to_local_worker(id, message, batch) {
+                    self.send_control(from, &Signal::Undelivered(id, message.reply));
+                }
+            }
+            Signal::Notice(id, message) => self.deliver_local_notice(id, message, batch),
+            Signal::WorkerResponse(id, message) => {
+                self.handle_worker_response(peer(id), message.subject, Some(message), batch);
+            }
+            Signal::Undelivered(id, subject) => {
+                self.handle_worker_response(peer(id), subject, None, batch);
+            }
+            Signal::Disconnected(id) => {
+                self.handle_disconnects(|connection| connection == peer(id));
+            }
+            Signal::Request(id, NodeRequest::HasInterestVersion(version)) => {
+                self.apply_if_in_sequence(from, version, 0, |_| {});
+                let is_in_sync = self
+                    .table
+                    .read()
+                    .remote_nodes
+                    .get(&from)
+                    .is_some_and(|node| node.version.is_some());
+                self.send_control(from, &Signal::Response(id, NodeResponse::Confirmed(is_in_sync)));
+            }
+            Signal::Request(id, request) => {
+                let router = self.clone();
+                self.internal_client().spawn(async move {
+                    router.send_control(
+                        from,
+                        &Signal::Response(id, router.handle_node_request(request).await),
+                    );
+                });
+            }
+            Signal::Response(id, response) => {
+                drop(self.pending_requests.lock().remove(&id).map(|sender| sender.send(response)));
+            }
         }
     }
 }
 
-/// Forgets a question whose answer nobody waits for any more.
-struct PendingQuestion<'a>(&'a SubjectRouter, u64);
+/// Forgets a request whose response nobody waits for any more.
+struct PendingRequest<'a>(&'a SubjectRouter, u64);
 
-impl Drop for PendingQuestion<'_> {
+impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
-        self.0.asked.lock().remove(&self.1);
+        self.0.pending_requests.lock().remove(&self.1);
     }
 }
 
 impl SubjectRouter {
-    /// Adds a local interest, and tells all other nodes.
-    pub(crate) fn announce(self: &Arc<SubjectRouter>, table: &mut Table, interest: Interest) {
+    /// Adds a local interest, which is a subscription as other nodes see it, and sends it to all of them under the next version.
+    pub(crate) fn announce_interest(
+        self: &Arc<SubjectRouter>,
+        table: &mut RoutingTable,
+        interest: Interest,
+    ) {
         let interest = Arc::new(interest);
         table.version += 1;
-        table
-            .others
-            .keys()
-            .for_each(|node| self.tell(*node, &Signal::Add(table.version, interest.clone())));
-        let is_added = true;
-        self.count_own(table, &interest, is_added);
-        table.own.insert(interest.id, interest);
+        table.remote_nodes.keys().for_each(|node| {
+            self.send_control(*node, &Signal::AddInterest(table.version, interest.clone()));
+        });
+        self.track_local_interest(table, &interest, InterestChange::Added);
+        table.local_interests.insert(interest.id, interest);
     }
 
     /// Removes a local interest, and tells all other nodes.
-    pub(crate) fn withdraw(self: &Arc<SubjectRouter>, table: &mut Table, id: u64) {
-        let Some(interest) = table.own.remove(&id) else { return };
+    pub(crate) fn withdraw_interest(self: &Arc<SubjectRouter>, table: &mut RoutingTable, id: u64) {
+        let Some(interest) = table.local_interests.remove(&id) else { return };
         table.version += 1;
-        table.others.keys().for_each(|node| self.tell(*node, &Signal::Remove(table.version, id)));
-        let is_added = false;
-        self.count_own(table, &interest, is_added);
+        table
+            .remote_nodes
+            .keys()
+            .for_each(|node| self.send_control(*node, &Signal::RemoveInterest(table.version, id)));
+        self.track_local_interest(table, &interest, InterestChange::Removed);
     }
 
-    fn count_own(self: &Arc<SubjectRouter>, table: &mut Table, interest: &Interest, comes: bool) {
-        if !self.guard().is_open() {
-            table.inboxes.count(interest, comes);
+    fn track_local_interest(
+        self: &Arc<SubjectRouter>,
+        table: &mut RoutingTable,
+        interest: &Interest,
+        change: InterestChange,
+    ) {
+        if !self.auth().is_open() {
+            table.inbox_owners.track_interest(interest, change);
         }
-        self.want(table, &interest.filter, comes);
+        self.update_feed_demand(table, &interest.filter, change);
     }
 
     /// Changes where clients reach this node.
-    pub(crate) fn set_address(&self, table: &mut Table, address: Option<String>) {
-        table.address = address;
-        table.others.keys().for_each(|node| self.send_table(table, *node));
+    pub(crate) fn set_address(&self, table: &mut RoutingTable, address: Option<String>) {
+        table.advertised_address = address;
+        table.remote_nodes.keys().for_each(|node| self.send_snapshot(table, *node));
     }
 
-    /// Waits until all live nodes know the interests that this node has now.
-    pub(crate) async fn flush(self: &Arc<SubjectRouter>) {
-        self.follow_metadata();
+    /// Waits until all live nodes know this node's current subscriptions, and resends them to a node that does not. A node that does not confirm within `FLUSH_WAIT` is marked as unresponsive, and later flushes skip it.
+    pub(crate) async fn flush_interests(self: &Arc<SubjectRouter>) {
+        self.apply_metadata();
         let nodes = Vec::from_iter(
-            self.table.read().others.iter().filter(|it| !it.1.is_silent).map(|it| *it.0),
+            self.table
+                .read()
+                .remote_nodes
+                .iter()
+                .filter(|(_, node)| !node.is_unresponsive)
+                .map(|(id, _)| *id),
         );
-        let flush = |node| async move {
-            let asking = async {
-                while !matches!(self.ask_version(node).await, Some(NodeAnswer::Whether(true))) {
+        let flush_to = |node| async move {
+            let confirmation = async {
+                while !matches!(
+                    self.ask_if_in_sync(node).await,
+                    Some(NodeResponse::Confirmed(true))
+                ) {
                     sleep(FLUSH_WAIT / 50).await;
-                    self.send_table(&self.table.read(), node);
+                    self.send_snapshot(&self.table.read(), node);
                 }
             };
-            if timeout(FLUSH_WAIT, asking).await.is_none() {
-                self.table.write().others.entry(node).and_modify(|it| it.is_silent = true);
-            }
-        };
-        join_all(nodes.into_iter().map(flush)).await;
-    }
-
-    async fn ask_version(&self, node: i32) -> Option<NodeAnswer> {
-        let (_asking, told) = {
-            let table = self.table.read();
-            self.post_question(node, Question::Knows(table.version))
-        };
-        told.await.ok()
-    }
-
-    /// Waits a little for the tables of all nodes. Without them, a request would find no responders.
-    pub(crate) async fn until_in_step(self: &Arc<SubjectRouter>) {
-        self.follow_metadata();
-        let until = Deadline::after(FLUSH_WAIT);
-        let is_awaited = |it: &RemoteNode| it.version.is_none() && !it.is_silent;
-        while self.table.read().others.values().any(is_awaited) {
-            sleep(Duration::from_millis(2)).await;
-            if until.has_passed() {
+            if timeout(FLUSH_WAIT, confirmation).await.is_none() {
                 self.table
                     .write()
-                    .others
+                    .remote_nodes
+                    .entry(node)
+                    .and_modify(|remote_node| remote_node.is_unresponsive = true);
+            }
+        };
+        join_all(nodes.into_iter().map(flush_to)).await;
+    }
+
+    async fn ask_if_in_sync(&self, node: i32) -> Option<NodeResponse> {
+        let (_pending, response) = {
+            let table = self.table.read();
+            self.start_request(node, NodeRequest::HasInterestVersion(table.version))
+        };
+        response.await.ok()
+    }
+
+    /// Waits up to `FLUSH_WAIT` for the subscriptions of all other nodes. Without them, a request would find no responders. Nodes that miss the deadline are marked as unresponsive.
+    pub(crate) async fn wait_for_remote_interests(self: &Arc<SubjectRouter>) {
+        self.apply_metadata();
+        let deadline = Deadline::after(FLUSH_WAIT);
+        let is_awaited = |node: &RemoteNode| node.version.is_none() && !node.is_unresponsive;
+        while self.table.read().remote_nodes.values().any(is_awaited) {
+            sleep(Duration::from_millis(2)).await;
+            if deadline.has_passed() {
+                self.table
+                    .write()
+                    .remote_nodes
                     .values_mut()
-                    .for_each(|it| it.is_silent |= it.version.is_none());
+                    .for_each(|node| node.is_unresponsive |= node.version.is_none());
             }
         }
     }
 
-    /// Asks a node. `None` if it does not answer in time.
-    pub(crate) async fn ask(
+    /// Sends a request to the NATS router of a node, which may be this one. `None` if it does not respond in time.
+    pub(crate) async fn call_node(
         self: &Arc<SubjectRouter>,
         node: i32,
-        question: Question,
-        within: Duration,
-    ) -> Option<NodeAnswer> {
-        if node == self.here {
-            return timeout(within, self.answer(question)).await;
+        request: NodeRequest,
+        time_limit: Duration,
+    ) -> Option<NodeResponse> {
+        if node == self.node_id {
+            return timeout(time_limit, self.handle_node_request(request)).await;
         }
-        let (_asking, told) = self.post_question(node, question);
-        timeout(within, told).await?.ok()
+        let (_pending, response) = self.start_request(node, request);
+        timeout(time_limit, response).await?.ok()
     }
 
-    /// Asks all live nodes, and leaves out those that do not answer.
-    pub(crate) async fn ask_all(self: &Arc<SubjectRouter>, question: Question) -> Vec<NodeAnswer> {
-        self.follow_metadata();
-        let nodes = Vec::from_iter(self.table.read().others.keys().copied().chain([self.here]));
-        let asking = nodes.into_iter().map(|it| self.ask(it, question.clone(), SPREAD_WAIT));
-        join_all(Vec::from_iter(asking)).await.into_iter().flatten().collect()
+    /// Sends a request to all live nodes, and leaves out those that do not respond.
+    pub(crate) async fn call_all_nodes(
+        self: &Arc<SubjectRouter>,
+        request: NodeRequest,
+    ) -> Vec<NodeResponse> {
+        self.apply_metadata();
+        let nodes =
+            Vec::from_iter(self.table.read().remote_nodes.keys().copied().chain([self.node_id]));
+        let calls =
+            nodes.into_iter().map(|node| self.call_node(node, request.clone(), SPREAD_WAIT));
+        join_all(Vec::from_iter(calls)).await.into_iter().flatten().collect()
     }
 
-    /// Sends a question to a node. Returns a guard that forgets the question on drop, and the receiver of the answer.
-    fn post_question(
+    /// Sends a request to a node. Returns a guard that forgets the request on drop, and the receiver of the response.
+    fn start_request(
         &self,
         node: i32,
-        question: Question,
-    ) -> (PendingQuestion<'_>, oneshot::Receiver<NodeAnswer>) {
+        request: NodeRequest,
+    ) -> (PendingRequest<'_>, oneshot::Receiver<NodeResponse>) {
         let id = self.next_id();
-        let (sender, told) = oneshot::channel();
-        self.asked.lock().insert(id, sender);
-        self.tell(node, &Signal::Ask(id, question));
-        (PendingQuestion(self, id), told)
+        let (sender, receiver) = oneshot::channel();
+        self.pending_requests.lock().insert(id, sender);
+        self.send_control(node, &Signal::Request(id, request));
+        (PendingRequest(self, id), receiver)
     }
 
-    /// Tells all other nodes the version of the local interests, and asks for each table that is missing.
-    pub(crate) fn beat(&self) {
+    /// Tells all other nodes the version of this node's subscriptions, so that they notice lost changes. Asks each responsive node whose subscriptions are unknown to resend them.
+    pub(crate) fn send_heartbeats(&self) {
         let table = self.table.read();
-        for (node, other) in &table.others {
-            self.tell(*node, &Signal::Beat(table.version));
-            if other.version.is_none() && !other.is_silent {
-                self.tell(*node, &Signal::Resend);
+        for (node, other) in &table.remote_nodes {
+            self.send_control(*node, &Signal::Heartbeat(table.version));
+            if other.version.is_none() && !other.is_unresponsive {
+                self.send_control(*node, &Signal::RequestSnapshot);
             }
         }
     }
 
-    /// Adds and removes the entries of other nodes to match the metadata. Returns the nodes that have died or restarted.
-    pub(crate) fn follow_nodes(&self, table: &mut Table, image: &Image) -> Vec<i32> {
+    /// Brings the routing table's other nodes in line with the cluster metadata. Drops the subscriptions of nodes that were fenced or restarted, and returns their ids. Asks new nodes for theirs.
+    pub(crate) fn reconcile_nodes(&self, table: &mut RoutingTable, image: &Image) -> Vec<i32> {
         let is_lost = |(node, other): &(&i32, &RemoteNode)| {
             image
                 .broker(NodeId(**node))
-                .is_none_or(|it| it.fenced || it.incarnation != other.incarnation)
+                .is_none_or(|broker| broker.fenced || broker.incarnation != other.incarnation)
         };
-        let lost = Vec::from_iter(table.others.iter().filter(is_lost).map(|it| *it.0));
+        let lost = Vec::from_iter(table.remote_nodes.iter().filter(is_lost).map(|(node, _)| *node));
 
         for node in &lost {
-            self.clear(table, *node);
-            if table.others.remove(node).is_some_and(|it| it.address.is_some()) {
-                table.clients.values().for_each(|it| it.sink.notify(Notice::Changed));
+            self.remove_node_interests(table, *node);
+            // Clients need a new `INFO` without that node's address.
+            if table.remote_nodes.remove(node).is_some_and(|node| node.address.is_some()) {
+                table
+                    .clients
+                    .values()
+                    .for_each(|client| client.sink.notify(NodeEvent::ClusterChanged));
             }
         }
 
-        for node in image.brokers().filter(|it| !it.fenced && it.id.0 != self.here) {
-            table.others.entry(node.id.0).or_insert_with(|| {
-                self.tell(node.id.0, &Signal::Resend);
+        for node in image.brokers().filter(|broker| !broker.fenced && broker.id.0 != self.node_id) {
+            table.remote_nodes.entry(node.id.0).or_insert_with(|| {
+                self.send_control(node.id.0, &Signal::RequestSnapshot);
                 RemoteNode { incarnation: node.incarnation, ..RemoteNode::default() }
             });
         }
         lost
     }
 
-    fn send_table(&self, table: &Table, node: i32) {
-        self.tell(
+    /// Sends a node a snapshot of this node's subscriptions, with their version and this node's address for clients.
+    fn send_snapshot(&self, table: &RoutingTable, node: i32) {
+        self.send_control(
             node,
-            &Signal::Table(
+            &Signal::Snapshot(
                 table.version,
-                table.own.values().cloned().collect(),
-                table.address.clone(),
+                table.local_interests.values().cloned().collect(),
+                table.advertised_address.clone(),
             ),
         );
     }
 
-    /// Replaces the interests and the client address of another node by the whole table that it has sent.
-    fn replace(
+    /// Replaces the interests (subscriptions) and the client address of another node by the snapshot that it has sent.
+    fn apply_snapshot(
         &self,
         node: i32,
         version: u64,
@@ -271,61 +322,86 @@ impl SubjectRouter {
         address: Option<String>,
     ) {
         let mut table = self.table.write();
-        let Some(other) = table.others.get_mut(&node) else { return };
-        let is_known = other.version.replace(version) == Some(version);
-        other.is_silent = false;
+        let Some(other) = table.remote_nodes.get_mut(&node) else { return };
+        let previous_version = other.version.replace(version);
+        let is_unchanged = previous_version == Some(version);
+        other.is_unresponsive = false;
         if other.address != address {
             other.address = address;
-            table.clients.values().for_each(|it| it.sink.notify(Notice::Changed));
+            table.clients.values().for_each(|client| client.sink.notify(NodeEvent::ClusterChanged));
         }
-        if !is_known {
-            self.clear(&mut table, node);
+        if !is_unchanged {
+            self.remove_node_interests(&mut table, node);
             for interest in interests {
-                self.add_remote(&mut table, node, interest);
+                self.add_remote_interest(&mut table, node, interest);
             }
         }
     }
 
-    /// Calls `apply` if `version` is exactly `step` after the known version of a node's interests. Otherwise a change was lost, and this
-    /// asks for the whole table.
-    fn change(&self, node: i32, version: u64, step: u64, apply: impl FnOnce(&mut Table)) {
+    /// Calls `apply` if `version` is exactly `increment` after the last known version of a node's subscriptions: 1 for a change, 0 for a heartbeat. Otherwise a change was lost, and this asks for a snapshot.
+    fn apply_if_in_sequence(
+        &self,
+        node: i32,
+        version: u64,
+        increment: u64,
+        apply: impl FnOnce(&mut RoutingTable),
+    ) {
         let mut table = self.table.write();
-        let Some(other) = table.others.get_mut(&node) else { return };
-        let known_version = other.version;
-        let was_silent = std::mem::take(&mut other.is_silent);
-        let is_in_sequence = known_version.is_some_and(|it| it + step == version);
+        let Some(other) = table.remote_nodes.get_mut(&node) else { return };
+        let last_version = other.version;
+        let was_unresponsive = std::mem::take(&mut other.is_unresponsive);
+        let is_in_sequence = last_version.is_some_and(|previous| previous + increment == version);
         other.version = is_in_sequence.then_some(version);
         match other.version {
             Some(_) => apply(&mut table),
-            None if known_version.is_some() || was_silent => self.tell(node, &Signal::Resend),
+            None if last_version.is_some() || was_unresponsive => {
+                self.send_control(node, &Signal::RequestSnapshot);
+            }
+            // A snapshot has been requested already.
             None => {}
         }
     }
 
-    fn clear(&self, table: &mut Table, node: i32) {
-        let ids = table.others.get(&node).map(|it| Vec::from_iter(it.interests.keys().copied()));
-        ids.into_iter().flatten().for_each(|id| self.remove_remote(table, node, id));
+    fn remove_node_interests(&self, table: &mut RoutingTable, node: i32) {
+        let ids = table
+            .remote_nodes
+            .get(&node)
+            .map(|remote_node| Vec::from_iter(remote_node.interests.keys().copied()));
+        ids.into_iter().flatten().for_each(|id| self.remove_remote_interest(table, node, id));
     }
 
-    /// Adds an interest of another node, so that matching messages are routed there.
-    fn add_remote(&self, table: &mut Table, node: i32, interest: Arc<Interest>) {
+    /// Adds an interest (a subscription) of another node, so that matching messages are routed there. With authentication on, it also tracks who owns a reply inbox.
+    fn add_remote_interest(&self, table: &mut RoutingTable, node: i32, interest: Arc<Interest>) {
         let id = interest.id;
-        let member = Member::Remote(node, interest.clone());
-        table.router.insert(&interest.filter, interest.queue.as_deref(), Peer { node, id }, member);
-        if !self.guard().is_open() {
-            let is_added = true;
-            table.inboxes.count(&interest, is_added);
+        let member = Subscriber::Remote(node, interest.clone());
+        table.subject_tree.insert(
+            &interest.filter,
+            interest.queue.as_deref(),
+            Peer { node, id },
+            member,
+        );
+        if !self.auth().is_open() {
+            table.inbox_owners.track_interest(&interest, InterestChange::Added);
         }
-        table.others.entry(node).and_modify(|it| drop(it.interests.insert(id, interest)));
+        table
+            .remote_nodes
+            .entry(node)
+            .and_modify(|remote_node| drop(remote_node.interests.insert(id, interest)));
     }
 
     /// Removes an interest of another node, if it is known.
-    fn remove_remote(&self, table: &mut Table, node: i32, id: u64) {
-        if let Some(interest) = table.others.get_mut(&node).and_then(|it| it.interests.remove(&id))
+    fn remove_remote_interest(&self, table: &mut RoutingTable, node: i32, id: u64) {
+        if let Some(interest) = table
+            .remote_nodes
+            .get_mut(&node)
+            .and_then(|remote_node| remote_node.interests.remove(&id))
         {
-            table.router.remove(&interest.filter, interest.queue.as_deref(), Peer { node, id });
-            let is_added = false;
-            table.inboxes.count(&interest, is_added);
+            table.subject_tree.remove(
+                &interest.filter,
+                interest.queue.as_deref(),
+                Peer { node, id },
+            );
+            table.inbox_owners.track_interest(&interest, InterestChange::Removed);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Answers the questions that nodes ask each other about services: figures, live actors, purges and versions.
+//! Handles the requests that nodes send each other about services: stats, live actors, purges and versions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,106 +9,121 @@ use env::clock::{sleep, timeout};
 use gateway::limits::SPREAD_WAIT;
 
 use super::router::SubjectRouter;
-use super::signal::{NodeAnswer, Question};
-use super::sink::Round;
+use super::signal::{NodeRequest, NodeResponse};
+use super::sink::DeliveryBatch;
 use crate::limits::BEAT_PERIOD;
 
 impl SubjectRouter {
-    /// Answers the question of a node, which may be this one.
-    pub(crate) async fn answer(self: &Arc<SubjectRouter>, question: Question) -> NodeAnswer {
-        match question {
-            Question::Knows(_) => NodeAnswer::Whether(true),
-            Question::Follows(version) => NodeAnswer::Whether(
-                timeout(SPREAD_WAIT, self.follow_version(version)).await.is_some(),
+    /// Handles a request about NATS services from a node, which may be this one.
+    pub(crate) async fn handle_node_request(
+        self: &Arc<SubjectRouter>,
+        request: NodeRequest,
+    ) -> NodeResponse {
+        match request {
+            // Only a node's request to itself gets here, and it knows its own subscriptions.
+            NodeRequest::HasInterestVersion(_) => NodeResponse::Confirmed(true),
+            NodeRequest::AwaitMetadataVersion(version) => NodeResponse::Confirmed(
+                timeout(SPREAD_WAIT, self.wait_for_metadata_version(version)).await.is_some(),
             ),
-            Question::Figures => {
-                let figures = self.figures();
-                let counts = self.counts.lock();
-                let rate = |pattern: &str| counts.rates.get(pattern).map_or([0.0; 2], |it| it.1);
-                NodeAnswer::Figures(
-                    figures
+            NodeRequest::ServiceStats => {
+                let stats = self.service_stats();
+                let counters = self.service_counters.lock();
+                let rate = |pattern: &str| {
+                    counters.rates.get(pattern).map_or([0.0; 2], |(_, rates)| *rates)
+                };
+                NodeResponse::ServiceStats(
+                    stats
                         .into_iter()
-                        .map(|(pattern, it)| (pattern.clone(), it, rate(&pattern)))
+                        .map(|(pattern, stats)| (pattern.clone(), stats, rate(&pattern)))
                         .collect(),
                 )
             }
-            Question::Actors(pattern, count) => {
-                let mut all = Vec::new();
-                self.actors().look(|shard| {
-                    let mut some = Vec::from_iter(shard.live(&pattern));
-                    keep_busiest(&mut some, count);
-                    all.extend(some.into_iter().map(|it| (it.0.to_owned(), it.1, it.2)));
+            NodeRequest::LiveActors(pattern, count) => {
+                let mut busiest = Vec::new();
+                self.actors().for_each_shard(|shard| {
+                    let mut of_shard = Vec::from_iter(shard.live(&pattern));
+                    keep_busiest(&mut of_shard, count);
+                    busiest.extend(
+                        of_shard
+                            .into_iter()
+                            .map(|(key, worker, calls)| (key.to_owned(), worker, calls)),
+                    );
                 });
-                keep_busiest(&mut all, count);
-                NodeAnswer::Actors(all)
+                keep_busiest(&mut busiest, count);
+                NodeResponse::LiveActors(busiest)
             }
-            Question::Purge(pattern, number) => {
-                let mut has_found = false;
+            NodeRequest::Purge(pattern, shard_index) => {
+                let mut had_records = false;
                 let purge = |shard: &mut Shard, turn: &mut Turn<'_>| {
                     shard.purge(&pattern, turn);
-                    has_found = !turn.effects.records.is_empty();
+                    had_records = !turn.effects.records.is_empty();
                 };
-                let is_done = self.change_shard(number, purge, &mut Round::default())
-                    && self.actors().is_committed(number).await;
-                if is_done { NodeAnswer::Purged(has_found) } else { NodeAnswer::Whether(false) }
+                let is_done = self.update_shard(shard_index, purge, &mut DeliveryBatch::default())
+                    && self.actors().wait_for_commit(shard_index).await;
+                if is_done {
+                    NodeResponse::Purged(had_records)
+                } else {
+                    NodeResponse::Confirmed(false)
+                }
             }
         }
     }
 
-    /// Returns once this node routes by a version of the metadata, and its shards and feeds are ready.
-    async fn follow_version(self: &Arc<SubjectRouter>, version: u64) {
-        let _ = self.node().applied.subscribe().wait_for(|it| *it >= version).await;
-        self.follow_metadata();
-        self.until_feeds_are_placed(">").await;
-        while self
-            .actors()
-            .led()
-            .into_iter()
-            .any(|it| !self.change_shard(it, |_, _| {}, &mut Round::default()))
-        {
+    /// Returns once this node routes by this version of the cluster metadata, follows the topics that its subscribers need, and has loaded the actor shards that it leads.
+    async fn wait_for_metadata_version(self: &Arc<SubjectRouter>, version: u64) {
+        let _ = self.node().applied.subscribe().wait_for(|applied| *applied >= version).await;
+        self.apply_metadata();
+        self.wait_for_feed_positions(">").await;
+        // An empty change succeeds exactly if the shard is ready.
+        while self.actors().leader_partitions().into_iter().any(|shard_index| {
+            !self.update_shard(shard_index, |_, _| {}, &mut DeliveryBatch::default())
+        }) {
             sleep(Duration::from_millis(2)).await;
         }
     }
 
-    /// The figures of each service on this node, summed over its shards, its timers and its services without actors.
-    fn figures(&self) -> BTreeMap<Arc<str>, Figures> {
-        let mut all = self.counts.lock().figures.clone();
-        let mut add = |pattern: &str, figures| {
-            let sum: &mut Figures = all.entry(pattern.into()).or_default();
-            *sum = *sum + figures;
+    /// The stats of each service on this node, summed over its actor shards, its push timers and its services without actors.
+    fn service_stats(&self) -> BTreeMap<Arc<str>, Figures> {
+        let mut totals = self.service_counters.lock().stats.clone();
+        let mut add = |pattern: &str, stats| {
+            let sum: &mut Figures = totals.entry(pattern.into()).or_default();
+            *sum = *sum + stats;
         };
-        self.actors()
-            .look(|shard| shard.figures().for_each(|(pattern, figures)| add(pattern, figures)));
+        self.actors().for_each_shard(|shard| {
+            shard.figures().for_each(|(pattern, stats)| add(pattern, stats));
+        });
 
         let table = self.table.read();
-        for timer in table.timers.values().filter(|it| self.owns(&table, &it.0.subject)) {
-            add(&timer.0.pattern, Figures { live: 1, ..Figures::default() });
+        for timer in
+            table.timers.values().filter(|timer| self.owns_timer(&table, &timer.state.subject))
+        {
+            add(&timer.state.pattern, Figures { live: 1, ..Figures::default() });
         }
-        all
+        totals
     }
 
-    /// Updates the calls and errors per second of each service. Each is a moving average that forgets earlier beats within a few
-    /// seconds.
-    pub(crate) fn measure_rates(&self) {
-        let figures = self.figures();
-        let mut counts = self.counts.lock();
-        let blend = |rate: f64, now: u64, before: u64| {
-            (rate + now.saturating_sub(before) as f64 / BEAT_PERIOD.as_secs_f64()) / 2.0
+    /// Updates the calls and errors per second of each service, once per heartbeat. Each is a moving average that forgets earlier periods within a few seconds.
+    pub(crate) fn update_rates(&self) {
+        let stats = self.service_stats();
+        let mut counters = self.service_counters.lock();
+        let moving_average = |rate: f64, current: u64, previous: u64| {
+            (rate + current.saturating_sub(previous) as f64 / BEAT_PERIOD.as_secs_f64()) / 2.0
         };
-        let measure = |(pattern, now): (Arc<str>, Figures)| {
-            let (before, [calls, errors]) = counts.rates.get(&pattern).copied().unwrap_or_default();
+        let measure = |(pattern, current): (Arc<str>, Figures)| {
+            let (previous, [calls, errors]) =
+                counters.rates.get(&pattern).copied().unwrap_or_default();
             (
                 pattern,
                 (
-                    now,
+                    current,
                     [
-                        blend(calls, now.calls, before.calls),
-                        blend(errors, now.errors, before.errors),
+                        moving_average(calls, current.calls, previous.calls),
+                        moving_average(errors, current.errors, previous.errors),
                     ],
                 ),
             )
         };
-        counts.rates = figures.into_iter().map(measure).collect();
+        counters.rates = stats.into_iter().map(measure).collect();
     }
 }
 

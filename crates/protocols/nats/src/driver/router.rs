@@ -2,7 +2,7 @@
 //!
 //! Lock order: a shard of actors, the table, a feed or a client, a sink. So nothing calls a shard under the table's lock.
 
-use super::shards::Actors;
+use super::shards::ActorShards;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,123 +21,130 @@ use subjects::{Owned, Peer};
 use tokio::sync::{Notify, oneshot};
 
 use super::clients::Subscription;
-use super::signal::{NodeAnswer, Signal};
-use super::sink::{Notice, Round};
-use super::table::Table;
+use super::signal::{NodeResponse, Signal};
+use super::sink::{DeliveryBatch, NodeEvent};
+use super::table::RoutingTable;
 use crate::limits::{BEAT_PERIOD, CROWDED_LINK_BYTES};
-use crate::metrics::Dropped;
+use crate::metrics::DropReason;
 
 pub(crate) struct SubjectRouter {
-    pub(crate) remote: Arc<Remote>,
+    pub(crate) internal_client: Arc<Remote>,
     /// The shards of actors that this node leads.
-    pub(crate) actors: Actors,
+    pub(crate) actor_shards: ActorShards,
     pub(crate) budget: Budget,
     /// The id of this node.
-    pub(crate) here: i32,
-    pub(crate) table: RwLock<Table>,
+    pub(crate) node_id: i32,
+    pub(crate) table: RwLock<RoutingTable>,
     /// It starts at random, so that a restarted node has other ids than its predecessor.
-    next: AtomicU64,
-    /// Subscriptions that have delivered their last message under the table's read lock. [`SubjectRouter::reap`] removes them.
-    pub(crate) spent: Mutex<Vec<Arc<Subscription>>>,
-    pub(crate) has_spent: AtomicBool,
-    pub(crate) ticks: Mutex<HashMap<u64, Tick>>,
-    pub(crate) asked: Mutex<HashMap<u64, oneshot::Sender<NodeAnswer>>>,
-    pub(crate) counts: Mutex<Counts>,
-    pub(crate) used: Notify,
-    pub(crate) silence: super::silence::WorkerTimeouts,
+    id_counter: AtomicU64,
+    /// Subscriptions that have delivered their last message under the table's read lock. [`SubjectRouter::remove_exhausted`] removes them.
+    pub(crate) exhausted_subscriptions: Mutex<Vec<Arc<Subscription>>>,
+    pub(crate) has_exhausted: AtomicBool,
+    pub(crate) pending_ticks: Mutex<HashMap<u64, Tick>>,
+    pub(crate) pending_requests: Mutex<HashMap<u64, oneshot::Sender<NodeResponse>>>,
+    pub(crate) service_counters: Mutex<ServiceCounters>,
+    /// Notified when a client or another node first uses subjects.
+    pub(crate) first_use: Notify,
+    pub(crate) worker_timeouts: super::worker_timeouts::WorkerTimeouts,
 }
 
-/// The worker of a tick that runs, and where its answer goes. `None` says that the worker has not received it.
+/// The worker of a tick that runs, and where its response goes. `None` says that the worker has not received it.
 type Tick = (Peer, oneshot::Sender<Option<Owned>>);
 
 #[derive(Default)]
-pub(crate) struct Counts {
-    /// The figures of the services without actors.
-    pub figures: BTreeMap<Arc<str>, Figures>,
-    /// For each service: its figures at the last beat, and its calls and errors per second.
+pub(crate) struct ServiceCounters {
+    /// The stats of the services without actors.
+    pub stats: BTreeMap<Arc<str>, Figures>,
+    /// For each service: its stats at the last heartbeat, and its calls and errors per second.
     pub rates: BTreeMap<Arc<str>, (Figures, [f64; 2])>,
 }
 
 impl SubjectRouter {
-    pub(crate) fn new(remote: Arc<Remote>, budget: Budget) -> SubjectRouter {
-        let node = remote.node();
-        let here = node.id.0;
-        let first = node.env.random.next_u64() >> 16;
-        let table = RwLock::new(Table { version: first, ..Table::default() });
+    /// Creates the NATS router of a node. Its ids and versions start at a random number, so that a restarted node does not reuse those of its predecessor.
+    pub(crate) fn new(internal_client: Arc<Remote>, budget: Budget) -> SubjectRouter {
+        let node = internal_client.node();
+        let node_id = node.id.0;
+        let first_id = node.env.random.next_u64() >> 16;
+        let table = RwLock::new(RoutingTable { version: first_id, ..RoutingTable::default() });
         SubjectRouter {
-            actors: Actors::new(remote.replicas.node.clone()),
-            remote,
+            actor_shards: ActorShards::new(internal_client.replicas.node.clone()),
+            internal_client,
             budget,
-            here,
+            node_id,
             table,
-            next: first.into(),
-            spent: Default::default(),
-            has_spent: Default::default(),
-            ticks: Default::default(),
-            asked: Default::default(),
-            counts: Default::default(),
-            used: Default::default(),
-            silence: Default::default(),
+            id_counter: first_id.into(),
+            exhausted_subscriptions: Default::default(),
+            has_exhausted: Default::default(),
+            pending_ticks: Default::default(),
+            pending_requests: Default::default(),
+            service_counters: Default::default(),
+            first_use: Default::default(),
+            worker_timeouts: Default::default(),
         }
     }
 
-    pub(crate) fn remote(&self) -> &Arc<Remote> {
-        &self.remote
+    pub(crate) fn internal_client(&self) -> &Arc<Remote> {
+        &self.internal_client
     }
 
     pub(crate) fn node(&self) -> &Node {
-        self.remote.node()
+        self.internal_client.node()
     }
 
-    pub(crate) fn guard(&self) -> &Guard {
-        &self.remote.guard
+    pub(crate) fn auth(&self) -> &Guard {
+        &self.internal_client.guard
     }
 
     pub(crate) fn next_id(&self) -> u64 {
-        self.next.fetch_add(1, Relaxed)
+        self.id_counter.fetch_add(1, Relaxed)
     }
 
-    pub(crate) fn peer(&self, id: u64) -> Peer {
-        Peer { node: self.here, id }
+    pub(crate) fn local_peer(&self, id: u64) -> Peer {
+        Peer { node: self.node_id, id }
     }
 
     /// Sends a control signal to a node, also if the link is overloaded.
-    pub(crate) fn tell(&self, node: i32, signal: &Signal<'_>) {
-        let _ = self.remote().router.signal(NodeId(node), signal, false);
+    pub(crate) fn send_control(&self, node: i32, signal: &Signal<'_>) {
+        let _ = self.internal_client().router.signal(NodeId(node), signal, false);
     }
 
-    /// Sends a signal that carries a message, unless the link is overloaded. Returns whether it was sent.
-    pub(crate) fn send(&self, node: i32, signal: &Signal<'_>, round: &mut Round) -> bool {
-        let backlog = self.remote().router.signal(NodeId(node), signal, true);
-        round.is_crowded |= backlog.is_none_or(|it| it > CROWDED_LINK_BYTES);
-        if backlog.is_none() {
-            Dropped::Overloaded.count();
+    /// Sends a signal that carries a client's message to another node, unless the link is overloaded. Returns whether it was sent. A long queue on the link marks the batch as congested, which slows the publisher down.
+    pub(crate) fn send_data(
+        &self,
+        node: i32,
+        signal: &Signal<'_>,
+        batch: &mut DeliveryBatch,
+    ) -> bool {
+        let queued_bytes = self.internal_client().router.signal(NodeId(node), signal, true);
+        batch.is_congested |= queued_bytes.is_none_or(|bytes| bytes > CROWDED_LINK_BYTES);
+        if queued_bytes.is_none() {
+            DropReason::Overloaded.record();
         }
 
-        backlog.is_some()
+        queued_bytes.is_some()
     }
 
     /// Counts calls of a service without actors.
-    pub(crate) fn count(&self, pattern: &Arc<str>, calls: u64, errors: u64) {
-        let mut counts = self.counts.lock();
-        let figures = counts.figures.entry(pattern.clone()).or_default();
-        *figures = *figures + Figures { calls, errors, ..Figures::default() };
+    pub(crate) fn record_calls(&self, pattern: &Arc<str>, calls: u64, errors: u64) {
+        let mut counters = self.service_counters.lock();
+        let stats = counters.stats.entry(pattern.clone()).or_default();
+        *stats = *stats + Figures { calls, errors, ..Figures::default() };
     }
 
-    /// Follows the metadata, and keeps the other nodes in step. It sleeps until a client or another node uses subjects.
-    pub(crate) async fn patrol(self: Arc<SubjectRouter>) {
-        self.used.notified().await;
+    /// The router's background task. Applies changes of the cluster metadata and the ACLs, and once per `BEAT_PERIOD` sends heartbeats and cleans up. It sleeps until a client or another node uses subjects.
+    pub(crate) async fn run_maintenance(self: Arc<SubjectRouter>) {
+        self.first_use.notified().await;
         let mut applied = self.node().applied.subscribe();
-        let mut cut_off = Duration::ZERO;
-        let mut reviewed = None;
+        let mut isolated_for = Duration::ZERO;
+        let mut last_policy = None;
         loop {
-            let following = async {
+            let watch_metadata = async {
                 loop {
-                    self.follow_metadata();
-                    let policy = self.guard().policy();
-                    if reviewed.replace(policy.clone()).is_none_or(|it| !Arc::ptr_eq(&it, &policy))
-                    {
-                        self.review_timers(&mut self.table.write());
+                    self.apply_metadata();
+                    let policy = self.auth().policy();
+                    let previous = last_policy.replace(policy.clone());
+                    if previous.is_none_or(|previous| !Arc::ptr_eq(&previous, &policy)) {
+                        self.reauthorize_timers(&mut self.table.write());
                     }
                     if applied.changed().await.is_err() {
                         sleep(BEAT_PERIOD).await;
@@ -145,33 +152,39 @@ impl SubjectRouter {
                 }
             };
 
-            let began = self.node().env.clock.monotonic();
-            timeout(BEAT_PERIOD, following).await;
-            // After a freeze or a lost network, the answers to running ticks may be lost. End those ticks, because the other nodes rely
-            // on these timers again.
+            let period_start = self.node().env.clock.monotonic();
+            timeout(BEAT_PERIOD, watch_metadata).await;
+            // After a freeze or a lost network, the responses to running timer ticks may be lost. End those ticks, because the other nodes rely on these timers again.
             if self.node().is_cut_off()
-                || self.node().env.clock.monotonic() > began + 3 * BEAT_PERIOD
+                || self.node().env.clock.monotonic() > period_start + 3 * BEAT_PERIOD
             {
-                self.ticks.lock().clear();
+                self.pending_ticks.lock().clear();
             }
 
-            self.table.write().inboxes.age();
-            self.reap();
-            self.beat();
-            self.measure_rates();
+            self.table.write().inbox_owners.expire_reservations();
+            self.remove_exhausted();
+            self.send_heartbeats();
+            self.update_rates();
 
-            // A node that stays cut off ends its connections. Its subscribers would wait for ever, because it still answers their pings.
-            cut_off = if self.node().is_cut_off() { cut_off + BEAT_PERIOD } else { Duration::ZERO };
-            if cut_off >= OBSTACLE_TIME_MAX {
-                self.table.read().clients.values().for_each(|it| it.sink.notify(Notice::End));
+            // A node that stays cut off from the quorum closes its connections. Its subscribers would wait for ever, because it still responds to their pings.
+            isolated_for =
+                if self.node().is_cut_off() { isolated_for + BEAT_PERIOD } else { Duration::ZERO };
+            if isolated_for >= OBSTACLE_TIME_MAX {
+                self.table
+                    .read()
+                    .clients
+                    .values()
+                    .for_each(|client| client.sink.notify(NodeEvent::Close));
             }
         }
     }
 
-    /// Brings the nodes, the services, the timers and the feeds in line with the metadata.
-    pub(crate) fn follow_metadata(self: &Arc<SubjectRouter>) {
+    /// Brings the router in line with the newest cluster metadata: the other nodes, the declared services, their push timers and the readers of their topics. It does nothing if that version is applied already.
+    pub(crate) fn apply_metadata(self: &Arc<SubjectRouter>) {
         let image = self.node().image();
-        let is_current = |table: &Table| table.followed.is_some_and(|it| it >= image.version());
+        let is_current = |table: &RoutingTable| {
+            table.metadata_version.is_some_and(|version| version >= image.version())
+        };
         if is_current(&self.table.read()) {
             return;
         }
@@ -181,20 +194,24 @@ impl SubjectRouter {
             return;
         }
 
-        self.used.notify_one();
-        table.followed = Some(image.version());
-        let lost = self.follow_nodes(&mut table, &image);
+        self.first_use.notify_one();
+        table.metadata_version = Some(image.version());
+        let lost_nodes = self.reconcile_nodes(&mut table, &image);
         if table.services != *image.services() {
             table.services = image.services().clone();
-            self.counts.lock().figures.retain(|pattern, _| table.services.get(pattern).is_some());
-            self.follow_timed(&mut table);
-            SubjectRouter::count_wanted(&mut table);
+            self.service_counters
+                .lock()
+                .stats
+                .retain(|pattern, _| table.services.get(pattern).is_some());
+            self.reconcile_timers(&mut table);
+            SubjectRouter::recount_feed_demand(&mut table);
         }
 
-        self.follow_topics(&mut table);
+        self.reconcile_feeds(&mut table);
+        // Actor shards must not be called under the table's lock.
         drop(table);
-        if !lost.is_empty() {
-            self.leave(|it| lost.contains(&it.node));
+        if !lost_nodes.is_empty() {
+            self.handle_disconnects(|peer| lost_nodes.contains(&peer.node));
         }
     }
 }

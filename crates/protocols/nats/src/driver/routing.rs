@@ -10,12 +10,12 @@ use subjects::{Message, NOTICES, Selection, headers};
 
 use super::clients::{ClientState, Subscription};
 use super::router::SubjectRouter;
-use super::signal::{Identity, Signal};
-use super::sink::{Delivery, Fill, Round};
-use super::table::{Member, Table};
+use super::signal::{ForwardedMessage, Identity, Signal};
+use super::sink::{BufferLevel, Delivery, DeliveryBatch};
+use super::table::{RoutingTable, Subscriber};
 
-/// The fixed cost of one delivery, counted as bytes of a round.
-const DELIVERY_BYTES: usize = 64;
+/// The fixed cost of one delivery, counted as bytes of a delivery batch.
+const DELIVERY_OVERHEAD_BYTES: usize = 64;
 
 /// Which subscribers a message is for.
 #[derive(Clone, Copy)]
@@ -27,23 +27,40 @@ pub(crate) enum Audience<'a> {
 }
 
 /// Another node that gets a message.
-struct Hop<'a> {
+struct ForwardTarget<'a> {
     node: i32,
     /// Whether the node's subscribers outside of groups get the message.
-    is_plain: bool,
+    includes_ungrouped: bool,
     /// The queue groups in which a member at that node gets the message.
     groups: Vec<&'a str>,
 }
 
-type Hops<'a> = Vec<Hop<'a>>;
+type ForwardTargets<'a> = Vec<ForwardTarget<'a>>;
+
+/// What a member of a queue group is to get.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DeliveryKind {
+    /// An ordinary message.
+    Message,
+    /// A call of a service, which only a worker may get.
+    Call,
+}
+
+/// Which leg of its way between nodes a message is on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ForwardLeg {
+    /// From the publisher's node.
+    First,
+    /// From a node whose queue group had no member left.
+    Second,
+}
 
 /// Which members of a queue group can get a message.
 #[derive(Clone, Copy)]
 struct Eligibility {
     /// The connection of a publisher that wants no echo.
     excluded: Option<u64>,
-    /// Whether the message is a call, which only a worker can get.
-    is_work: bool,
+    kind: DeliveryKind,
 }
 
 /// Inboxes and notices need no ACL, because they are checked in other ways.
@@ -52,12 +69,12 @@ pub(crate) fn needs_no_read_permission(subject: &str) -> bool {
 }
 
 impl SubjectRouter {
-    /// Whether a user may receive a message on `subject`. `topic` is the topic of a stored event, or else empty.
-    pub(crate) fn may_read(&self, who: &Identity, subject: &str, topic: &str) -> bool {
-        self.guard().is_open()
+    /// Whether a user may receive a message on `subject`. `topic` is the topic that stores the message, or else empty.
+    pub(crate) fn may_read(&self, identity: &Identity, subject: &str, topic: &str) -> bool {
+        self.auth().is_open()
             || needs_no_read_permission(subject)
-            || self.guard().permits_subjects(
-                (&who.principal, who.address),
+            || self.auth().permits_subjects(
+                (&identity.principal, identity.address),
                 Action::Read,
                 (subject, topic),
             )
@@ -65,244 +82,280 @@ impl SubjectRouter {
 
     /// Whether a user may be a worker for `subject`. A worker decides what callers and subscribers are told, and changes states, so the
     /// permission to read or write is not enough.
-    pub(crate) fn may_work(&self, who: &Identity, subject: &str) -> bool {
-        self.guard().permits_subjects((&who.principal, who.address), Action::Alter, (subject, ""))
+    pub(crate) fn may_be_worker(&self, identity: &Identity, subject: &str) -> bool {
+        self.auth().permits_subjects(
+            (&identity.principal, identity.address),
+            Action::Alter,
+            (subject, ""),
+        )
     }
 
-    /// Whether a member of a queue group may get a message, or with `is_work` a call. A filter that begins with a wildcard makes no
-    /// worker.
-    pub(crate) fn may_serve(
+    /// Whether the ACLs let a member of a queue group receive a message on `subject`. A service's call also needs the permission of a worker, and a filter that does not begin with a wildcard. `topic` is the topic that stores the message, or else empty.
+    pub(crate) fn is_eligible_member(
         &self,
-        member: &Member,
+        member: &Subscriber,
         subject: &str,
         topic: &str,
-        is_work: bool,
+        kind: DeliveryKind,
     ) -> bool {
-        let who @ Identity { principal, address } = member.who();
-        let guard = self.guard();
+        let identity @ Identity { principal, address } = member.identity();
+        let auth = self.auth();
         let (filter, queue) = match member {
-            Member::Local(it) if it.is_spent() => return false,
-            Member::Local(it) => (&it.filter, &it.queue),
-            Member::Remote(_, it) => (&it.filter, &it.queue),
+            Subscriber::Local(subscription) if subscription.is_exhausted() => return false,
+            Subscriber::Local(subscription) => (&subscription.filter, &subscription.queue),
+            Subscriber::Remote(_, interest) => (&interest.filter, &interest.queue),
         };
+        if kind == DeliveryKind::Call {
+            let is_worker =
+                !filter.starts_with(['*', '>']) && self.may_be_worker(identity, subject);
+            if !is_worker {
+                return false;
+            }
+        }
+
         let group = Resource::group(queue.as_deref().unwrap_or_default());
-        (!is_work || (!filter.starts_with(['*', '>']) && self.may_work(who, subject)))
-            && (guard.is_open()
-                || (self.may_read(who, subject, topic)
-                    && guard.permits_to((principal, *address), Action::Read, group)))
+        auth.is_open()
+            || (self.may_read(identity, subject, topic)
+                && auth.permits_to((principal, *address), Action::Read, group))
     }
 
-    /// Delivers a message to a subscription whose permission is checked already, and lets its connection answer to the message's
-    /// inboxes.
+    /// Delivers a message to a subscription whose permission is checked already, and lets its connection publish to the message's reply inboxes.
     ///
-    /// Returns the fill of its sink, or `None` if the subscription has ended.
-    pub(crate) fn hand(
+    /// Returns how full the connection's send buffer is, or `None` if the subscription has had its maximum number of messages.
+    pub(crate) fn deliver(
         &self,
         subscription: &Arc<Subscription>,
         delivery: &Delivery<'_>,
-        round: &mut Round,
-    ) -> Option<Fill> {
-        let number = subscription.delivered.fetch_add(1, Relaxed) + 1;
-        let most = subscription.most.load(Relaxed);
-        if number > most {
+        batch: &mut DeliveryBatch,
+    ) -> Option<BufferLevel> {
+        let delivered_count = subscription.delivered.fetch_add(1, Relaxed) + 1;
+        let max_messages = subscription.max_messages.load(Relaxed);
+        if delivered_count > max_messages {
             return None;
         }
-        if number == most {
-            self.spent.lock().push(subscription.clone());
-            self.has_spent.store(true, Relaxed);
+        // The table is only read-locked here, so the subscription is removed later.
+        if delivered_count == max_messages {
+            self.exhausted_subscriptions.lock().push(subscription.clone());
+            self.has_exhausted.store(true, Relaxed);
         }
 
         let client = &subscription.client;
         let message = &delivery.message;
-        if !self.guard().is_open() {
-            let answers = [message.reply].into_iter().chain(callbacks(message).flatten());
-            for inbox in answers.filter(|it| subjects::inbox_of(it).is_some()) {
-                client.grant(inbox);
+        if !self.auth().is_open() {
+            let reply_subjects =
+                [message.reply].into_iter().chain(callback_subjects(message).flatten());
+            for inbox in reply_subjects.filter(|subject| subjects::inbox_of(subject).is_some()) {
+                client.grant_reply(inbox);
             }
         }
 
-        let fill = client.sink.deliver(&subscription.sid, delivery, round);
-        round.bytes += DELIVERY_BYTES + message.payload.len();
-        round.is_crowded |= fill == Fill::High;
-        Some(fill)
+        let level = client.sink.deliver(&subscription.sid, delivery, batch);
+        batch.bytes += DELIVERY_OVERHEAD_BYTES + message.payload.len();
+        batch.is_congested |= level == BufferLevel::High;
+        Some(level)
     }
 
-    /// Gives a message to the local subscribers outside of groups. Returns whether there was one.
-    pub(crate) fn hand_to_plain(
+    /// Delivers a message to the local subscribers outside of queue groups, except the connection `excluded`. Returns whether there was one.
+    pub(crate) fn deliver_to_ungrouped(
         &self,
-        selection: &Selection<'_, Member>,
+        selection: &Selection<'_, Subscriber>,
         delivery: &Delivery<'_>,
         excluded: Option<u64>,
-        round: &mut Round,
+        batch: &mut DeliveryBatch,
     ) -> bool {
         let mut is_received = false;
-        for subscription in selection.plain().filter_map(Member::local) {
+        for subscription in selection.plain().filter_map(Subscriber::as_local) {
             if Some(subscription.client.id) != excluded
-                && self.may_read(&subscription.client.who, delivery.message.subject, "")
+                && self.may_read(&subscription.client.identity, delivery.message.subject, "")
             {
-                is_received |= self.hand(subscription, delivery, round).is_some();
+                is_received |= self.deliver(subscription, delivery, batch).is_some();
             }
         }
         is_received
     }
 
-    /// Routes a message that enters the cluster here. Returns whether anybody gets it.
+    /// Routes a message that enters the cluster at this node: to all subscribers outside of queue groups and to one member of each group, here or at other nodes. Returns whether anybody gets it.
     pub(crate) fn route(
         &self,
-        table: &Table,
+        table: &RoutingTable,
         message: Message<'_>,
         audience: Audience<'_>,
-        round: &mut Round,
+        batch: &mut DeliveryBatch,
     ) -> bool {
-        let selection = table.router.select(message.subject);
+        let selection = table.subject_tree.select(message.subject);
         let delivery = Delivery::new(message, &self.budget);
-        let mut hops = Hops::new();
+        let mut targets = ForwardTargets::new();
         let mut is_received = false;
         let mut excluded = None;
-        if let Audience::All(from) = audience {
-            excluded = from.filter(|it| !it.has_echo).map(|it| it.id);
-            is_received = self.hand_to_plain(&selection, &delivery, excluded, round);
-            if !table.others.is_empty() {
-                for node in selection.plain().filter_map(Member::remote) {
-                    hop(&mut hops, node).is_plain = true;
+        if let Audience::All(publisher) = audience {
+            excluded =
+                publisher.filter(|publisher| !publisher.has_echo).map(|publisher| publisher.id);
+            is_received = self.deliver_to_ungrouped(&selection, &delivery, excluded, batch);
+            if !table.remote_nodes.is_empty() {
+                for node in selection.plain().filter_map(Subscriber::remote_node) {
+                    target_for_node(&mut targets, node).includes_ungrouped = true;
                 }
             }
         }
 
-        let eligibility = Eligibility { excluded, is_work: matches!(audience, Audience::Workers) };
+        let kind = match audience {
+            Audience::All(_) => DeliveryKind::Message,
+            Audience::Workers => DeliveryKind::Call,
+        };
+        let eligibility = Eligibility { excluded, kind };
         for group in selection.groups() {
-            is_received |=
-                self.hand_to_member(&selection, group, &delivery, eligibility, &mut hops, round);
+            is_received |= self.deliver_to_group(
+                &selection,
+                group,
+                &delivery,
+                eligibility,
+                &mut targets,
+                batch,
+            );
         }
-        let is_passed_on = false;
-        self.forward(message, hops, is_passed_on, round) || is_received
+        let is_forwarded = self.forward(message, targets, ForwardLeg::First, batch);
+        is_forwarded || is_received
     }
 
-    /// Delivers a message that another node has routed here: to the subscribers outside of groups if `is_plain`, and to one member of
-    /// each of `groups`.
-    pub(crate) fn arrive(
+    /// Delivers a message that another node has forwarded here: to one member of each queue group that it names, and to the subscribers outside of groups if it says so.
+    pub(crate) fn deliver_forwarded(
         &self,
-        message: Message<'_>,
-        is_plain: bool,
-        groups: &[&str],
-        is_passed_on: bool,
-        round: &mut Round,
+        forwarded: &ForwardedMessage<'_>,
+        batch: &mut DeliveryBatch,
     ) {
+        let message = forwarded.message;
         let table = self.table.read();
-        let selection = table.router.select(message.subject);
+        let selection = table.subject_tree.select(message.subject);
         let delivery = Delivery::new(message, &self.budget);
-        let mut hops = Hops::new();
-        let is_work = table.services.of(message.subject).is_some();
-        if is_plain {
-            self.hand_to_plain(&selection, &delivery, None, round);
+        let mut targets = ForwardTargets::new();
+        let kind = match table.services.of(message.subject) {
+            Some(_) => DeliveryKind::Call,
+            None => DeliveryKind::Message,
+        };
+        if forwarded.includes_ungrouped {
+            self.deliver_to_ungrouped(&selection, &delivery, None, batch);
         }
 
-        let eligibility = Eligibility { excluded: None, is_work };
-        for group in groups {
-            self.hand_to_member(&selection, group, &delivery, eligibility, &mut hops, round);
+        let eligibility = Eligibility { excluded: None, kind };
+        for group in &forwarded.groups {
+            self.deliver_to_group(&selection, group, &delivery, eligibility, &mut targets, batch);
         }
 
         // A group's last member here may have left meanwhile, as in a drain. The message is then passed on, but only once.
-        if !is_passed_on {
-            let is_now_passed_on = true;
-            self.forward(message, hops, is_now_passed_on, round);
+        if !forwarded.is_second_leg {
+            self.forward(message, targets, ForwardLeg::Second, batch);
         }
     }
 
     /// Sends a reply of the broker. A client chooses the subject, so it must not be that of a service.
-    pub(crate) fn reply(&self, message: Message<'_>, round: &mut Round) {
+    pub(crate) fn send_broker_reply(&self, message: Message<'_>, batch: &mut DeliveryBatch) {
         let table = self.table.read();
         if subjects::is_subject(message.subject) && table.services.of(message.subject).is_none() {
-            self.route(&table, message, Audience::All(None), round);
+            self.route(&table, message, Audience::All(None), batch);
         }
     }
 
-    /// Gives a message to the first subscription of one connection that `accepts` it. Returns whether there was one.
-    pub(crate) fn hand_to_client(
+    /// Delivers a message to the first matching subscription of one local connection that `accepts` it. Returns whether there was one.
+    pub(crate) fn deliver_to_connection(
         &self,
-        table: &Table,
-        client: u64,
+        table: &RoutingTable,
+        connection_id: u64,
         message: Message<'_>,
-        accepts: impl Fn(&Member) -> bool,
-        round: &mut Round,
+        accepts: impl Fn(&Subscriber) -> bool,
+        batch: &mut DeliveryBatch,
     ) -> bool {
-        let selection = table.router.select(message.subject);
+        let selection = table.subject_tree.select(message.subject);
         let delivery = Delivery::new(message, &self.budget);
-        let all = selection.members(None, Some(self.here), 0).chain(selection.plain());
-        let own = all.filter(|it| it.client(self.here) == self.peer(client) && accepts(it));
-        own.filter_map(Member::local).any(|it| self.hand(it, &delivery, round).is_some())
+        let subscribers = selection.members(None, Some(self.node_id), 0).chain(selection.plain());
+        let of_connection = subscribers.filter(|member| {
+            member.connection(self.node_id) == self.local_peer(connection_id) && accepts(member)
+        });
+        of_connection
+            .filter_map(Subscriber::as_local)
+            .any(|subscription| self.deliver(subscription, &delivery, batch).is_some())
     }
 
-    /// Gives a message to a local member of a group, and returns true, or else adds the hop to another one.
-    fn hand_to_member<'a>(
+    /// Delivers a message to one eligible local member of a queue group, and returns true. Without one, adds a node with such a member to the forwarding `targets`, and returns false.
+    fn deliver_to_group<'a>(
         &self,
-        selection: &Selection<'_, Member>,
+        selection: &Selection<'_, Subscriber>,
         group: &'a str,
         delivery: &Delivery<'_>,
         eligibility: Eligibility,
-        hops: &mut Hops<'a>,
-        round: &mut Round,
+        targets: &mut ForwardTargets<'a>,
+        batch: &mut DeliveryBatch,
     ) -> bool {
-        let Eligibility { excluded, is_work } = eligibility;
-        let turn = self.turn();
-        let may_serve =
-            |member: &&Member| self.may_serve(member, delivery.message.subject, "", is_work);
+        let Eligibility { excluded, kind } = eligibility;
+        let start_index = self.random_start_index();
+        let is_eligible = |member: &&Subscriber| {
+            self.is_eligible_member(member, delivery.message.subject, "", kind)
+        };
 
-        let local = selection.members(Some(group), Some(self.here), turn).filter(may_serve);
-        for subscription in local.filter_map(Member::local) {
+        let local =
+            selection.members(Some(group), Some(self.node_id), start_index).filter(is_eligible);
+        for subscription in local.filter_map(Subscriber::as_local) {
             if Some(subscription.client.id) != excluded
-                && self.hand(subscription, delivery, round).is_some()
+                && self.deliver(subscription, delivery, batch).is_some()
             {
                 return true;
             }
         }
 
-        let mut anywhere = selection.members(Some(group), None, turn).filter(may_serve);
-        if let Some(node) = anywhere.find_map(Member::remote) {
-            hop(hops, node).groups.push(group);
+        let mut all_members = selection.members(Some(group), None, start_index).filter(is_eligible);
+        if let Some(node) = all_members.find_map(Subscriber::remote_node) {
+            target_for_node(targets, node).groups.push(group);
         }
         false
     }
 
     /// A well-mixed number that chooses a member of a group. A plain counter would give each of two groups only every second member.
-    pub(crate) fn turn(&self) -> usize {
+    pub(crate) fn random_start_index(&self) -> usize {
         let mixed = self.next_id().wrapping_mul(0x9e37_79b9_7f4a_7c15);
         ((mixed ^ (mixed >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9) >> 40) as usize
     }
 
-    /// Sends a message to other nodes. Returns whether any of them took it.
+    /// Forwards a message to the other nodes that have subscribers for it. Returns whether it was sent to any.
     fn forward(
         &self,
         message: Message<'_>,
-        hops: Hops<'_>,
-        is_passed_on: bool,
-        round: &mut Round,
+        targets: ForwardTargets<'_>,
+        leg: ForwardLeg,
+        batch: &mut DeliveryBatch,
     ) -> bool {
+        let is_second_leg = leg == ForwardLeg::Second;
         let mut is_sent = false;
-        for Hop { node, is_plain, groups } in hops {
-            round.bytes += DELIVERY_BYTES + message.payload.len();
-            is_sent |= self.send(
+        for ForwardTarget { node, includes_ungrouped, groups } in targets {
+            batch.bytes += DELIVERY_OVERHEAD_BYTES + message.payload.len();
+            is_sent |= self.send_data(
                 node,
-                &Signal::Message { message, is_plain, groups, is_passed_on },
-                round,
+                &Signal::Message(ForwardedMessage {
+                    message,
+                    includes_ungrouped,
+                    groups,
+                    is_second_leg,
+                }),
+                batch,
             );
         }
         is_sent
     }
 }
 
-/// The hop to a node, which is added if it is missing.
-fn hop<'h, 'a>(hops: &'h mut Hops<'a>, node: i32) -> &'h mut Hop<'a> {
-    let at = hops.iter().position(|it| it.node == node).unwrap_or_else(|| {
-        hops.push(Hop { node, is_plain: false, groups: Vec::new() });
-        hops.len() - 1
+/// The forwarding target for a node, which is added if it is missing.
+fn target_for_node<'h, 'a>(
+    targets: &'h mut ForwardTargets<'a>,
+    node: i32,
+) -> &'h mut ForwardTarget<'a> {
+    let index = targets.iter().position(|hop| hop.node == node).unwrap_or_else(|| {
+        targets.push(ForwardTarget { node, includes_ungrouped: false, groups: Vec::new() });
+        targets.len() - 1
     });
-    &mut hops[at]
+    &mut targets[index]
 }
 
 /// The subjects that a message names for callbacks. `None` stands for one that is no text.
-pub(crate) fn callbacks<'a>(
+pub(crate) fn callback_subjects<'a>(
     message: &Message<'a>,
 ) -> impl Iterator<Item = Option<&'a str>> + use<'a> {
-    headers::values(message.headers, headers::CALLBACK).map(|it| str::from_utf8(it).ok())
+    headers::values(message.headers, headers::CALLBACK).map(|value| str::from_utf8(value).ok())
 }

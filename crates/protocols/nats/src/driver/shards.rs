@@ -1,7 +1,7 @@
 //! Runs a shard of actors over each partition of `__actors` that this node leads.
 //!
 //! The shards need the workers of the whole cluster, and send messages to other nodes. So the router calls them with its
-//! [`World`], and takes their effects: some from the call, and the others from [`Actors::run`] once they are due.
+//! [`World`], and takes their effects: some from the call, and the others from [`ActorShards::run`] once they are due.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,18 +26,18 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// The shards of this node.
 #[derive(Debug)]
-pub struct Actors {
+pub struct ActorShards {
     node: Arc<Node>,
     pub(crate) coordinator: Arc<Coordinator<HostedActors>>,
     queues: Mutex<Queues>,
 }
 
 /// The jobs, and the last effects of shards that have ended.
-type Queues = (mpsc::UnboundedReceiver<DueTask<Job>>, mpsc::UnboundedReceiver<Vec<Effect>>);
+type Queues = (mpsc::UnboundedReceiver<DueTask<ShardJob>>, mpsc::UnboundedReceiver<Vec<Effect>>);
 
 /// What a shard wants done.
 #[derive(Debug)]
-pub enum Job {
+pub enum ShardJob {
     /// A call of [`Shard::tick`].
     Tick,
     /// These messages, in order.
@@ -48,14 +48,15 @@ pub enum Job {
 #[derive(Debug)]
 pub(crate) struct HostedActors {
     pub shard: Shard,
-    due: Option<Duration>,
+    next_tick_at: Option<Duration>,
     last_effects: mpsc::UnboundedSender<Vec<Effect>>,
 }
 
-impl Actors {
-    pub(crate) fn new(node: Arc<Node>) -> Actors {
+impl ActorShards {
+    /// Sets up the coordinator that loads a shard of actors for each partition of `__actors` that this node leads.
+    pub(crate) fn new(node: Arc<Node>) -> ActorShards {
         let (tasks, jobs) = mpsc::unbounded_channel();
-        let (last_effects, last) = mpsc::unbounded_channel();
+        let (last_effects, last_effects_receiver) = mpsc::unbounded_channel();
         let coordinator = Coordinator::new(
             node.env.clone(),
             last_effects,
@@ -63,145 +64,162 @@ impl Actors {
             node.quorum.clone(),
             tasks,
         );
-        Actors { node, coordinator: Arc::new(coordinator), queues: Mutex::new((jobs, last)) }
+        ActorShards {
+            node,
+            coordinator: Arc::new(coordinator),
+            queues: Mutex::new((jobs, last_effects_receiver)),
+        }
     }
 
     /// The partitions that this node leads.
     #[must_use]
-    pub fn led(&self) -> Vec<i32> {
-        self.coordinator.shards().iter().map(|it| it.partition().id().index).collect()
+    pub fn leader_partitions(&self) -> Vec<i32> {
+        self.coordinator.shards().iter().map(|shard| shard.partition().id().index).collect()
     }
 
-    /// Calls `look` with each shard that is loaded.
-    pub fn look(&self, mut look: impl FnMut(&Shard)) {
+    /// Calls `visit` with each shard that is loaded.
+    pub fn for_each_shard(&self, mut visit: impl FnMut(&Shard)) {
         for shard in &self.coordinator.shards() {
-            shard.look(|hosted| look(&hosted.shard));
+            shard.look(|hosted| visit(&hosted.shard));
         }
     }
 
-    /// Changes a shard, and appends its records. Returns what has to be sent at once. `None` if nothing has happened,
-    /// because the shard is another node's, is being loaded, or cannot store records.
-    pub fn change(
+    /// Runs `change` on the actors of one partition, and appends the resulting records. Returns the messages to send at once. The others are queued until the records are committed.
+    ///
+    /// `None` if nothing has happened, because the shard is another node's, is being loaded, or cannot store records.
+    pub fn update(
         &self,
-        number: i32,
-        world: &dyn World,
+        shard_index: i32,
+        registry: &dyn World,
         change: impl FnOnce(&mut Shard, &mut Turn<'_>),
     ) -> Option<Vec<Effect>> {
-        // After a refused append, the whole shard would have to be replayed.
+        // Check first that an append can succeed: after a failed one, the whole shard would have to be replayed.
         let shard = self
             .coordinator
-            .shard(number)
-            .filter(|it| !it.partition().lacks_replicas() && !self.node.is_cut_off())?;
-        let limits = self.limits();
-        let term = shard.epoch().0;
-        let is_current = self.coordinator.is_current(&shard);
-        let mut at_once = None;
+            .shard(shard_index)
+            .filter(|shard| !shard.partition().lacks_replicas() && !self.node.is_cut_off())?;
+        let limits = self.shard_limits();
+        let leader_epoch = shard.epoch().0;
+        let is_leadership_confirmed = self.coordinator.is_current(&shard);
+        let mut immediate_effects = None;
         self.coordinator.change(&shard, |hosted, now, Timestamp(wall_ms)| {
             let now_ms = now.as_millis().try_into().unwrap_or(i64::MAX);
-            let mut turn =
-                Turn { now_ms, wall_ms, term, limits, world, effects: Effects::default() };
+            let mut turn = Turn {
+                now_ms,
+                wall_ms,
+                term: leader_epoch,
+                limits,
+                world: registry,
+                effects: Effects::default(),
+            };
             change(&mut hosted.shard, &mut turn);
 
             let due_ms =
                 hosted.shard.next_tick(now_ms, wall_ms).map(|ms| now_ms.saturating_add(ms.max(0)));
-            hosted.due = due_ms.map(|it| Duration::from_millis(it.unsigned_abs()));
+            hosted.next_tick_at = due_ms.map(|ms| Duration::from_millis(ms.unsigned_abs()));
             let Effects { records, mut now, mut committed, limits_met } = turn.effects;
-            if !is_current {
+            if !is_leadership_confirmed {
                 // Another node may run these actors by now. So a reply waits, like a durable one, until that is ruled out.
                 committed.extend(now.extract_if(.., |effect| matches!(effect, Effect::Reply(_))));
             }
             for limit in &limits_met {
                 broker::refusals::note("nats", limit);
             }
-            at_once = Some(now);
+            immediate_effects = Some(now);
             let records =
                 records.into_iter().map(|(key, value)| CoordinatorRecord { key, value }).collect();
-            Step { records, ..step((!committed.is_empty()).then_some(Job::Send(committed))) }
+            Step {
+                records,
+                ..barrier_step((!committed.is_empty()).then_some(ShardJob::Send(committed)))
+            }
         });
-        at_once
+        immediate_effects
     }
 
     /// Waits until a shard is loaded here and all its records are committed. Returns false if that is not so.
-    pub async fn is_committed(&self, number: i32) -> bool {
-        match self.coordinator.shard(number) {
+    pub async fn wait_for_commit(&self, shard_index: i32) -> bool {
+        match self.coordinator.shard(shard_index) {
             Some(shard) => self.coordinator.ask(&shard, (), None).await,
             None => false,
         }
     }
 
-    /// Calls `perform` with each job of all shards and its partition, once the job is due. Only one task may run this.
-    pub async fn run(&self, perform: impl Fn(i32, Job)) {
+    /// Calls `run_job` with each job of the actor shards and its partition: a timer tick at once, and messages once the shard's records are committed. Only one task may run this.
+    pub async fn run(&self, run_job: impl Fn(i32, ShardJob)) {
         let mut queues = self.queues.lock().await;
-        let mut waiting = FuturesUnordered::new();
-        let mut new = Vec::new();
-        let (jobs, last) = &mut *queues;
+        let mut awaiting_commit = FuturesUnordered::new();
+        let mut due_tasks = Vec::new();
+        let (jobs, last_effects) = &mut *queues;
         loop {
             tokio::select! {
-                Some((number, effects)) = waiting.next() => perform(number, Job::Send(effects)),
+                Some((shard_index, effects)) = awaiting_commit.next() => run_job(shard_index, ShardJob::Send(effects)),
                 // The last effects of a shard contain no call, so their partition does not matter.
-                Some(effects) = last.recv() => perform(0, Job::Send(effects)),
-                count = jobs.recv_many(&mut new, 1_024) => if count == 0 { return },
+                Some(effects) = last_effects.recv() => run_job(0, ShardJob::Send(effects)),
+                count = jobs.recv_many(&mut due_tasks, 1_024) => if count == 0 { return },
             }
 
             // The effects of one shard that arrive together wait for one commit.
-            let mut together = BTreeMap::<_, (Offset, Vec<Effect>)>::new();
-            for DueTask { shard, epoch, after, task } in new.drain(..) {
+            let mut by_shard = BTreeMap::<_, (Offset, Vec<Effect>)>::new();
+            for DueTask { shard, epoch, after: commit_offset, task } in due_tasks.drain(..) {
                 match task {
-                    Job::Tick => perform(shard, Job::Tick),
-                    Job::Send(effects) => {
-                        let (end, all) =
-                            together.entry((shard, epoch)).or_insert((after, Vec::new()));
-                        *end = after.max(*end);
-                        all.extend(effects);
+                    ShardJob::Tick => run_job(shard, ShardJob::Tick),
+                    ShardJob::Send(effects) => {
+                        let (end, merged) =
+                            by_shard.entry((shard, epoch)).or_insert((commit_offset, Vec::new()));
+                        *end = commit_offset.max(*end);
+                        merged.extend(effects);
                     }
                 }
             }
 
-            waiting.extend(together.into_iter().map(|((number, epoch), (after, effects))| {
-                self.after_commit(number, epoch, after, effects)
-            }));
+            awaiting_commit.extend(by_shard.into_iter().map(
+                |((shard_index, epoch), (commit_offset, effects))| {
+                    self.after_commit(shard_index, epoch, commit_offset, effects)
+                },
+            ));
         }
     }
 
-    /// Waits until the shard's records below `after` are committed, and returns the partition with the effects to send.
+    /// Waits until an actor shard's records below `commit_offset` are committed, and returns its partition with the effects (messages) to send.
     ///
     /// If this node has lost the shard, that is only the replies, or nothing if the commit was not confirmed.
     async fn after_commit(
         &self,
-        number: i32,
+        shard_index: i32,
         epoch: LeaderEpoch,
-        after: Offset,
+        commit_offset: Offset,
         mut effects: Vec<Effect>,
     ) -> (i32, Vec<Effect>) {
-        while let Some(shard) = self.shard_of(number, epoch) {
+        while let Some(shard) = self.shard_in_epoch(shard_index, epoch) {
             // A call that changes nothing writes no record, so only `confirm` notices that another node has taken over.
             // The records stay in the log while too few replicas have them.
             if self.coordinator.confirm(&shard).await
-                && acknowledged(shard.partition(), after, epoch).await.is_ok()
+                && acknowledged(shard.partition(), commit_offset, epoch).await.is_ok()
                 && !self.node.is_cut_off()
             {
-                if self.shard_of(number, epoch).is_none() {
-                    effects.retain(|it| matches!(it, Effect::Reply(_)));
+                if self.shard_in_epoch(shard_index, epoch).is_none() {
+                    effects.retain(|effect| matches!(effect, Effect::Reply(_)));
                 }
-                return (number, effects);
+                return (shard_index, effects);
             }
             env::clock::sleep(RETRY_PAUSE).await;
         }
-        (number, Vec::new())
+        (shard_index, Vec::new())
     }
 
     /// The shard of a partition, if this node still leads it in that epoch.
-    fn shard_of(
+    fn shard_in_epoch(
         &self,
-        number: i32,
+        shard_index: i32,
         epoch: LeaderEpoch,
     ) -> Option<Arc<coordinator::Shard<HostedActors>>> {
-        self.coordinator.shard(number).filter(|it| it.epoch() == epoch)
+        self.coordinator.shard(shard_index).filter(|shard| shard.epoch() == epoch)
     }
 
-    fn limits(&self) -> Limits {
+    /// The limits of one shard, which gets an equal part of the configured totals.
+    fn shard_limits(&self) -> Limits {
         let config = self.node.config();
-        let shards = self.coordinator.partition_count().map_or(1, |it| it.max(1) as usize);
+        let shards = self.coordinator.partition_count().map_or(1, |count| count.max(1) as usize);
         Limits {
             actors: config.nats.actors_max.div_ceil(shards),
             stored_bytes: config.nats.state_bytes_max / shards,
@@ -216,7 +234,8 @@ impl Actors {
     }
 }
 
-fn step(job: Option<Job>) -> Step<HostedActors> {
+/// A step of the coordinator that writes nothing, and queues `job`. Its barrier makes it wait for the earlier records.
+fn barrier_step(job: Option<ShardJob>) -> Step<HostedActors> {
     Step {
         records: Vec::new(),
         transaction: None,
@@ -226,16 +245,16 @@ fn step(job: Option<Job>) -> Step<HostedActors> {
     }
 }
 
-/// The only request asks whether all is committed. Changes come through [`Actors::change`].
+/// The only request asks whether all is committed. Changes come through [`ActorShards::update`].
 impl Machine for HostedActors {
     const TOPIC: &'static str = ACTORS_TOPIC;
     type Config = mpsc::UnboundedSender<Vec<Effect>>;
     type Request = ();
     type Reply = bool;
-    type Task = Job;
+    type Task = ShardJob;
 
     fn create(last_effects: Self::Config) -> HostedActors {
-        HostedActors { shard: Shard::default(), due: None, last_effects }
+        HostedActors { shard: Shard::default(), next_tick_at: None, last_effects }
     }
 
     fn replay(&mut self, key: &[u8], value: Option<&[u8]>, _: Option<ProducerId>) {
@@ -243,21 +262,21 @@ impl Machine for HostedActors {
     }
 
     fn begin(&mut self, now: Duration) {
-        self.due = Some(now);
+        self.next_tick_at = Some(now);
     }
 
     fn take(&mut self, _: Duration, _: Timestamp, token: Token, (): ()) -> Step<Self> {
-        Step { replies: vec![(token, true)], ..step(None) }
+        Step { replies: vec![(token, true)], ..barrier_step(None) }
     }
 
     fn deadline(&self) -> Option<Duration> {
-        self.due
+        self.next_tick_at
     }
 
     fn run_timers(&mut self, now: Duration, _: Timestamp) -> Step<Self> {
-        // The tick sets the next time, unless it is refused.
-        self.due = Some(now + RETRY_PAUSE);
-        step(Some(Job::Tick))
+        // The tick sets the next time. If the shard cannot run it, this retries.
+        self.next_tick_at = Some(now + RETRY_PAUSE);
+        barrier_step(Some(ShardJob::Tick))
     }
 
     fn end(&mut self, _: Unavailable) -> Vec<(Token, bool)> {

@@ -31,70 +31,75 @@ pub(crate) struct Interest {
     pub queue: Option<Arc<str>>,
     /// The connection of the member, or of the first subscriber.
     pub client: u64,
-    pub who: Arc<Identity>,
+    pub identity: Arc<Identity>,
+}
+
+/// A message for the subscribers of another node.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ForwardedMessage<'a> {
+    #[serde(borrow)]
+    pub message: Message<'a>,
+    /// Whether the subscribers outside of queue groups get it.
+    pub includes_ungrouped: bool,
+    /// The queue groups in which one member gets it.
+    pub groups: Vec<&'a str>,
+    /// It was passed on once, because a group had no member left.
+    pub is_second_leg: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Signal<'a> {
-    /// Asks for a `Table`.
-    Resend,
+    /// Asks for a `Snapshot`.
+    RequestSnapshot,
     /// All interests of the sender with their version, and its address for clients.
-    Table(u64, Vec<Arc<Interest>>, Option<String>),
+    Snapshot(u64, Vec<Arc<Interest>>, Option<String>),
     /// One change, which leads to this version.
-    Add(u64, Arc<Interest>),
-    Remove(u64, u64),
+    AddInterest(u64, Arc<Interest>),
+    RemoveInterest(u64, u64),
     /// The current version, which shows whether changes were lost.
-    Beat(u64),
-    /// A message for the receiver's subscribers outside of groups if `is_plain`, and for one member of each group.
-    Message {
-        #[serde(borrow)]
-        message: Message<'a>,
-        is_plain: bool,
-        groups: Vec<&'a str>,
-        /// It was passed on once, because a group had no member left.
-        is_passed_on: bool,
-    },
+    Heartbeat(u64),
+    Message(#[serde(borrow)] ForwardedMessage<'a>),
     /// The result of a tick.
-    Push(Message<'a>),
+    TickResult(Message<'a>),
     /// An earlier result, for a node that has none.
-    Last(Message<'a>),
+    LastValue(Message<'a>),
     /// A call for the leader of this partition.
-    Call(i32, Call),
+    ActorCall(i32, Call),
     /// A call or a tick for this connection of the receiver.
-    Work(u64, Message<'a>),
+    WorkerCall(u64, Message<'a>),
     /// A notice for this connection of the receiver.
     Notice(u64, Message<'a>),
-    /// The answer of this connection of the sender.
-    Answer(u64, Message<'a>),
+    /// The response of this connection of the sender.
+    WorkerResponse(u64, Message<'a>),
     /// This connection of the sender has not received the work with this reply subject.
-    Declined(u64, &'a str),
+    Undelivered(u64, &'a str),
     /// This connection of the sender has ended.
-    Gone(u64),
-    Ask(u64, Question),
-    Tell(u64, NodeAnswer),
+    Disconnected(u64),
+    Request(u64, NodeRequest),
+    Response(u64, NodeResponse),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Question {
+pub(crate) enum NodeRequest {
     /// Whether the receiver knows the sender's interests up to this version.
-    Knows(u64),
+    HasInterestVersion(u64),
     /// Waits until the receiver acts on this version of the metadata.
-    Follows(u64),
-    Figures,
+    AwaitMetadataVersion(u64),
+    ServiceStats,
     /// So many live actors of a service.
-    Actors(String, usize),
+    LiveActors(String, usize),
     /// Deletes what a service has stored in this partition.
     Purge(String, i32),
 }
 
-/// A node's answer to a [`Question`].
+/// A node's response to a [`NodeRequest`].
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum NodeAnswer {
-    Whether(bool),
+pub(crate) enum NodeResponse {
+    Confirmed(bool),
     /// A purge is committed. Whether it has found anything.
     Purged(bool),
     /// By pattern, with the calls and errors in a second.
-    Figures(Vec<(Arc<str>, Figures, [f64; 2])>),
+    ServiceStats(Vec<(Arc<str>, Figures, [f64; 2])>),
     /// The key, the worker, and the calls that wait or run.
-    Actors(Vec<(String, subjects::Peer, usize)>),
+    LiveActors(Vec<(String, subjects::Peer, usize)>),
 }

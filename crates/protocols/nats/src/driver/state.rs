@@ -25,46 +25,53 @@ pub struct ActorState {
 
 /// Asks a node what its shards have of an actor.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct AskState(Id);
+struct ActorStateRequest(Id);
 
-link::request!(AskState, "actors.state", Read, Data => Result<ActorState>);
+link::request!(ActorStateRequest, "actors.state", Read, Data => Result<ActorState>);
 
-pub(crate) fn serve(remote: &std::sync::Arc<Remote>) {
-    remote.router.serve(remote, |remote, AskState(id)| async move {
-        let mut found = ActorState::default();
-        remote.drivers.look(|HostedActors { shard, .. }| {
-            found.state = found.state.take().or(shard.state_of(&id).map(<[u8]>::to_vec));
-            found
-                .reminders
-                .extend(shard.reminders_of(&id).map(|(name, due_ms)| (name.to_owned(), due_ms)));
-        });
-        Ok(found)
-    });
+/// Registers the handler that looks up an actor's stored state and reminders in this node's shards, for other nodes.
+pub(crate) fn serve_state_requests(internal_client: &std::sync::Arc<Remote>) {
+    internal_client.router.serve(
+        internal_client,
+        |internal_client, ActorStateRequest(id)| async move {
+            let mut actor = ActorState::default();
+            internal_client.drivers.look(|HostedActors { shard, .. }| {
+                actor.state = actor.state.take().or(shard.state_of(&id).map(<[u8]>::to_vec));
+                actor.reminders.extend(
+                    shard.reminders_of(&id).map(|(name, due_ms)| (name.to_owned(), due_ms)),
+                );
+            });
+            Ok(actor)
+        },
+    );
 }
 
 impl NatsAgent {
-    /// What the actor that a subject reaches has stored. A state is private, so that needs the right to alter the cluster.
+    /// Returns the stored state and reminders of the actor that a subject reaches. It asks the leaders of all shards. A state is private, so this needs the permission to alter the cluster.
     #[env::boxed]
     pub async fn actor_state(&self, subject: &str) -> Result<ActorState> {
         self.require_for_cluster(Action::Alter)?;
         let image = self.gateway().image();
         let router = &self.gateway().remote().router;
         let id = match image.services().of(subject) {
-            Some((pattern, Mode::Keyed(it))) if it.per != Per::Session => {
-                Id::of(pattern, it.per, subject, Peer { node: 0, id: 0 })
+            // Only a per-session actor's id depends on the caller, so any connection will do.
+            Some((pattern, Mode::Keyed(options))) if options.per != Per::Session => {
+                Id::of(pattern, options.per, subject, Peer { node: 0, id: 0 })
             }
             _ => None,
         };
 
-        let ask = AskState(id.ok_or_else(|| no_such("keyed or serial service for", subject))?);
-        let shards = image.topic(ACTORS_TOPIC).into_iter().flat_map(|it| &it.partitions);
-        let leaders: Option<std::collections::BTreeSet<_>> = shards.map(|it| it.leader).collect();
+        let request =
+            ActorStateRequest(id.ok_or_else(|| no_such("keyed or serial service for", subject))?);
+        let shards = image.topic(ACTORS_TOPIC).into_iter().flat_map(|topic| &topic.partitions);
+        let leaders: Option<std::collections::BTreeSet<_>> =
+            shards.map(|partition| partition.leader).collect();
         let leaders =
             leaders.ok_or_else(|| unavailable("A partition of __actors has no leader."))?;
-        let asking = try_join_all(Vec::from_iter(
-            leaders.into_iter().map(|it| router.at_node(it, &ask, NODE_WAIT)),
+        let calls = try_join_all(Vec::from_iter(
+            leaders.into_iter().map(|leader| router.at_node(leader, &request, NODE_WAIT)),
         ));
-        let all = asking.await?;
-        Ok(all.into_iter().find(|it| *it != ActorState::default()).unwrap_or_default())
+        let responses = calls.await?;
+        Ok(responses.into_iter().find(|state| *state != ActorState::default()).unwrap_or_default())
     }
 }

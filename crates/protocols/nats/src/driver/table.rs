@@ -2,9 +2,8 @@
 //!
 //! Invariants:
 //! - the router has every local subscription, and every interest of another node;
-//! - `own` has one interest for each local member of a group, and one for each filter in `plain`, except for a timed subject
-//!   that none of its subscribers may read;
-//! - `inboxes` and `wanted` count interests.
+//! - `local_interests` has one interest for each local member of a group, and one for each filter in `ungrouped_filters`, except for a timed subject that none of its subscribers may read;
+//! - `inbox_owners` and `feed_demand` count interests.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -17,41 +16,49 @@ use tokio::task::AbortHandle;
 use uuid::Uuid;
 
 use super::clients::{ClientState, Subscription};
-use super::inboxes::Inboxes;
+use super::inboxes::InboxOwners;
 use super::signal::{Identity, Interest};
 
 #[derive(Default)]
-pub(crate) struct Table {
-    pub router: Router<Member>,
+pub(crate) struct RoutingTable {
+    pub subject_tree: Router<Subscriber>,
     pub clients: HashMap<u64, Arc<ClientState>>,
     /// The size of all local subscriptions.
-    pub bytes: broker::security::Pool,
+    pub subscription_memory: broker::security::Pool,
     /// For each filter of local subscriptions outside of groups: the id of its interest, and their number.
-    pub plain: HashMap<Arc<str>, (u64, usize)>,
-    pub own: HashMap<u64, Arc<Interest>>,
-    /// It rises with each change of `own`.
+    pub ungrouped_filters: HashMap<Arc<str>, (u64, usize)>,
+    pub local_interests: HashMap<u64, Arc<Interest>>,
+    /// It rises with each change of `local_interests`.
     pub version: u64,
     /// The other live nodes.
-    pub others: BTreeMap<i32, RemoteNode>,
+    pub remote_nodes: BTreeMap<i32, RemoteNode>,
     /// The owners of inboxes. They are tracked only on a broker with authentication.
-    pub inboxes: Inboxes,
+    pub inbox_owners: InboxOwners,
     /// Where clients reach this node.
-    pub address: Option<String>,
-    pub is_leaving: bool,
-    /// The version of the metadata that the fields below, and `others`, follow.
-    pub followed: Option<u64>,
+    pub advertised_address: Option<String>,
+    pub is_shutting_down: bool,
+    /// The version of the metadata that the fields below, and `remote_nodes`, follow.
+    pub metadata_version: Option<u64>,
     pub services: Arc<Services>,
-    pub timers: HashMap<Arc<str>, WithTask<Timer>>,
+    pub timers: HashMap<Arc<str>, WithTask<PushTimer>>,
     /// How many timers each principal has started.
     pub timer_counts: HashMap<Arc<str>, usize>,
-    /// The patterns of stored events, each with the number of own interests in it.
-    pub wanted: HashMap<Arc<str>, usize>,
+    /// The patterns of stored events, each with the number of local interests in it.
+    pub feed_demand: HashMap<Arc<str>, usize>,
     /// The patterns and topics that were followed when the feeds last changed.
-    pub fed: HashSet<(Arc<str>, Arc<str>)>,
-    pub feeds: HashMap<PartitionId, WithTask<Feed>>,
+    pub followed_topics: HashSet<(Arc<str>, Arc<str>)>,
+    pub feeds: HashMap<PartitionId, WithTask<PartitionFeed>>,
 }
 
-pub(crate) enum Member {
+/// Whether an interest is added or removed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum InterestChange {
+    Added,
+    Removed,
+}
+
+/// A subscription of this node, or an interest of another.
+pub(crate) enum Subscriber {
     Local(Arc<Subscription>),
     Remote(i32, Arc<Interest>),
 }
@@ -60,88 +67,93 @@ pub(crate) enum Member {
 #[derive(Default)]
 pub(crate) struct RemoteNode {
     pub incarnation: Uuid,
-    /// `None` until its table has come, and after a change was lost.
+    /// `None` until its snapshot has come, and after a change was lost.
     pub version: Option<u64>,
     pub interests: HashMap<u64, Arc<Interest>>,
     pub address: Option<String>,
-    /// The node has not answered a flush in time. Later flushes do not wait for it until it is heard again.
-    pub is_silent: bool,
+    /// The node has not confirmed a flush in time. Later flushes do not wait for it until it is heard again.
+    pub is_unresponsive: bool,
 }
 
 /// A timer or a feed with its task. Dropping this aborts the task.
-pub(crate) struct WithTask<T>(pub Arc<T>, pub Option<AbortHandle>);
+pub(crate) struct WithTask<T> {
+    pub state: Arc<T>,
+    pub task: Option<AbortHandle>,
+}
 
 /// The timer of a subject with local subscribers.
-pub(crate) struct Timer {
+pub(crate) struct PushTimer {
     pub subject: Arc<str>,
     pub pattern: Arc<str>,
     pub mode: Mode,
     pub principal: Arc<str>,
-    pub last: Mutex<Option<Owned>>,
+    pub last_value: Mutex<Option<Owned>>,
 }
 
 /// Follows one partition of stored events.
-pub(crate) struct Feed {
+pub(crate) struct PartitionFeed {
     pub partition: PartitionId,
     /// The pattern of its service, and the topic of that.
     pub pattern: Arc<str>,
     pub topic: Arc<str>,
     /// Taken after the table's lock.
-    pub progress: Mutex<Progress>,
+    pub progress: Mutex<FeedProgress>,
 }
 
 #[derive(Default)]
-pub(crate) struct Progress {
+pub(crate) struct FeedProgress {
     /// All records below it are passed on. `None` until the feed has found its start.
     pub position: Option<i64>,
     /// The leader epoch of that position.
     pub epoch: i32,
     /// The subscriptions that read the log by themselves, by id. After a truncation, each has the offset that its cursor has to move
     /// back to.
-    pub behind: HashMap<u64, Option<i64>>,
+    pub lagging: HashMap<u64, Option<i64>>,
 }
 
 impl<T> Drop for WithTask<T> {
     fn drop(&mut self) {
-        if let Some(task) = &self.1 {
+        if let Some(task) = &self.task {
             task.abort();
         }
     }
 }
 
-impl Member {
-    pub(crate) fn who(&self) -> &Identity {
+impl Subscriber {
+    pub(crate) fn identity(&self) -> &Identity {
         match self {
-            Member::Local(it) => &it.client.who,
-            Member::Remote(_, it) => &it.who,
+            Subscriber::Local(subscription) => &subscription.client.identity,
+            Subscriber::Remote(_, interest) => &interest.identity,
         }
     }
 
-    /// Its connection. `here` is this node.
-    pub(crate) fn client(&self, here: i32) -> Peer {
+    /// The subscriber's connection.
+    pub(crate) fn connection(&self, local_node: i32) -> Peer {
         match self {
-            Member::Local(it) => Peer { node: here, id: it.client.id },
-            Member::Remote(node, it) => Peer { node: *node, id: it.client },
+            Subscriber::Local(subscription) => {
+                Peer { node: local_node, id: subscription.client.id }
+            }
+            Subscriber::Remote(node, interest) => Peer { node: *node, id: interest.client },
         }
     }
 
-    pub(crate) fn local(&self) -> Option<&Arc<Subscription>> {
-        if let Member::Local(it) = self { Some(it) } else { None }
+    pub(crate) fn as_local(&self) -> Option<&Arc<Subscription>> {
+        if let Subscriber::Local(subscription) = self { Some(subscription) } else { None }
     }
 
     /// The node, if it is another one.
-    pub(crate) fn remote(&self) -> Option<i32> {
-        if let Member::Remote(node, _) = self { Some(*node) } else { None }
+    pub(crate) fn remote_node(&self) -> Option<i32> {
+        if let Subscriber::Remote(node, _) = self { Some(*node) } else { None }
     }
 }
 
-impl Table {
-    /// The patterns of stored events that a filter reaches.
-    pub(crate) fn stored_in<'a>(
+impl RoutingTable {
+    /// The subject patterns that overlap `filter`, of the services that store their messages in a topic.
+    pub(crate) fn stored_patterns_overlapping<'a>(
         services: &'a Services,
         filter: &'a str,
     ) -> impl Iterator<Item = &'a Arc<str>> {
-        let stored = services.iter().filter(|it| matches!(it.1, Mode::Bound(_)));
-        stored.map(|it| it.0).filter(move |pattern| subjects::overlap(pattern, filter))
+        let stored = services.iter().filter(|(_, mode)| matches!(mode, Mode::Bound(_)));
+        stored.map(|(pattern, _)| pattern).filter(move |pattern| subjects::overlap(pattern, filter))
     }
 }

@@ -1,8 +1,6 @@
 //! Timed pushes: one computation for all subscribers of a subject.
 //!
-//! Every node with subscribers has a timer for the subject, and keeps its last value. All nodes know which others have one. So
-//! they agree on the one that calls the worker, and need no election and no stored state. A node whose subscribers have all lost
-//! their right or their login has no timer, and withdraws its interest so that another node takes over.
+//! Every node with subscribers has a timer for the subject, and keeps its last value. All nodes know which others have one. So they agree on the one that calls the worker, and need no election and no stored state. A node whose subscribers have all lost their permission or their credentials has no timer, and withdraws its interest so that another node takes over.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
@@ -18,25 +16,33 @@ use tokio::sync::oneshot;
 use super::calls::TICK;
 use super::clients::{ClientState, Subscription};
 use super::router::SubjectRouter;
+use super::routing::DeliveryKind;
 use super::signal::{Interest, Signal};
-use super::sink::{Delivery, Round};
-use super::table::{Member, Table, Timer, WithTask};
+use super::sink::{Delivery, DeliveryBatch};
+use super::table::{PushTimer, RoutingTable, Subscriber, WithTask};
 use crate::limits::{LAST_VALUE_BYTES_MAX, TIMERS_MAX, TIMERS_PER_USER_MAX};
+
+/// When a new timer ticks for the first time.
+#[derive(Clone, Copy)]
+enum FirstTick {
+    Immediately,
+    AfterPeriod,
+}
 
 /// Forgets a tick whose timer has stopped.
 struct PendingTick<'a>(&'a SubjectRouter, u64);
 
 impl Drop for PendingTick<'_> {
     fn drop(&mut self) {
-        self.0.ticks.lock().remove(&self.1);
+        self.0.pending_ticks.lock().remove(&self.1);
     }
 }
 
 impl SubjectRouter {
-    /// Starts the timer of a filter, if it needs one. Returns false if there are too many.
+    /// Starts the push timer of a subscription's subject, if that belongs to a timed service and has none yet. Such a timer periodically calls a worker and sends the result to all subscribers. Returns false only if the user has too many timers.
     pub(crate) fn start_timer(
         self: &Arc<SubjectRouter>,
-        table: &mut Table,
+        table: &mut RoutingTable,
         filter: &Arc<str>,
         principal: &Arc<str>,
     ) -> bool {
@@ -48,7 +54,8 @@ impl SubjectRouter {
         }
 
         let count = table.timer_counts.entry(principal.clone()).or_default();
-        if *count >= if self.guard().is_open() { TIMERS_MAX } else { TIMERS_PER_USER_MAX } {
+        let timers_max = if self.auth().is_open() { TIMERS_MAX } else { TIMERS_PER_USER_MAX };
+        if *count >= timers_max {
             return false;
         }
 
@@ -56,159 +63,201 @@ impl SubjectRouter {
         let subject = filter.clone();
         let pattern = pattern.clone();
         let principal = principal.clone();
-        let timer =
-            Arc::new(Timer { subject, pattern, mode: mode.clone(), principal, last: None.into() });
+        let timer = Arc::new(PushTimer {
+            subject,
+            pattern,
+            mode: mode.clone(),
+            principal,
+            last_value: None.into(),
+        });
 
         // The first node with subscribers ticks at once. Any other gets the last value from a node that has it.
-        let is_first = table.router.exactly(filter).plain().all(|it| it.remote().is_none());
-        let task = self.remote().spawn(self.clone().keep_time(timer.clone(), is_first));
-        table.timers.insert(filter.clone(), WithTask(timer, task));
+        let is_first = table
+            .subject_tree
+            .exactly(filter)
+            .plain()
+            .all(|subscriber| subscriber.remote_node().is_none());
+        let first_tick = if is_first { FirstTick::Immediately } else { FirstTick::AfterPeriod };
+        let task = self.internal_client().spawn(self.clone().run_timer(timer.clone(), first_tick));
+        table.timers.insert(filter.clone(), WithTask { state: timer, task });
         true
     }
 
-    pub(crate) fn stop_timer(table: &mut Table, filter: &str) {
+    pub(crate) fn stop_timer(table: &mut RoutingTable, filter: &str) {
         let Some(timer) = table.timers.remove(filter) else { return };
-        match table.timer_counts.get_mut(&timer.0.principal) {
+        match table.timer_counts.get_mut(&timer.state.principal) {
             Some(count @ 2..) => *count -= 1,
-            _ => drop(table.timer_counts.remove(&timer.0.principal)),
+            _ => drop(table.timer_counts.remove(&timer.state.principal)),
         }
     }
 
-    /// Reviews the timers after a change of ACLs or users, with [`SubjectRouter::review_timer`].
-    pub(crate) fn review_timers(self: &Arc<SubjectRouter>, table: &mut Table) {
+    /// Rechecks after a change of ACLs or users which push timers still have a permitted subscriber, with [`SubjectRouter::reauthorize_timer`].
+    pub(crate) fn reauthorize_timers(self: &Arc<SubjectRouter>, table: &mut RoutingTable) {
         let is_affected = |(filter, (interest, _)): &(&Arc<str>, &(u64, usize))| {
-            table.timers.contains_key(*filter) || !table.own.contains_key(interest)
+            table.timers.contains_key(*filter) || !table.local_interests.contains_key(interest)
         };
-        for filter in Vec::from_iter(table.plain.iter().filter(is_affected).map(|it| it.0.clone()))
-        {
-            self.review_timer(table, &filter);
+        for filter in Vec::from_iter(
+            table.ungrouped_filters.iter().filter(is_affected).map(|(filter, _)| filter.clone()),
+        ) {
+            self.reauthorize_timer(table, &filter);
         }
     }
 
-    /// Stops the timer of a filter and withdraws its interest if no local subscriber may read it, and starts both again once one may.
-    pub(crate) fn review_timer(self: &Arc<SubjectRouter>, table: &mut Table, filter: &Arc<str>) {
-        let Some(&(id, count)) = table.plain.get(filter) else { return };
+    /// Stops the push timer of a subject if no local subscriber may read it any more, and withdraws this node's interest, so that another node takes over the ticks. Starts both again once a subscriber may.
+    pub(crate) fn reauthorize_timer(
+        self: &Arc<SubjectRouter>,
+        table: &mut RoutingTable,
+        filter: &Arc<str>,
+    ) {
+        let Some(&(id, count)) = table.ungrouped_filters.get(filter) else { return };
         let is_timed = matches!(table.services.of(filter), Some((_, Mode::Timed { .. })));
-        let reads = |client: &&Arc<ClientState>| {
+        let is_permitted = |client: &&Arc<ClientState>| {
             !is_timed
-                || (self.may_read(&client.who, filter, "")
-                    && !self.guard().is_revoked(&client.caller))
+                || (self.may_read(&client.identity, filter, "")
+                    && !self.auth().is_revoked(&client.caller))
         };
-        let reader = {
-            let found = table.router.exactly(filter);
-            found.plain().filter_map(Member::local).map(|it| &it.client).find(reads).cloned()
+        let permitted_client = {
+            let subscribers = table.subject_tree.exactly(filter);
+            subscribers
+                .plain()
+                .filter_map(Subscriber::as_local)
+                .map(|subscription| &subscription.client)
+                .find(is_permitted)
+                .cloned()
         };
 
-        match reader {
+        match permitted_client {
             None => {
                 SubjectRouter::stop_timer(table, filter);
-                self.withdraw(table, id);
+                self.withdraw_interest(table, id);
             }
-            Some(client) if !table.own.contains_key(&id) => {
+            Some(client) if !table.local_interests.contains_key(&id) => {
                 let id = self.next_id();
-                let who = client.who.clone();
-                table.plain.insert(filter.clone(), (id, count));
-                self.start_timer(table, filter, &who.principal);
+                let identity = client.identity.clone();
+                table.ungrouped_filters.insert(filter.clone(), (id, count));
+                self.start_timer(table, filter, &identity.principal);
                 let filter = filter.clone();
-                self.announce(table, Interest { id, filter, queue: None, client: client.id, who });
+                self.announce_interest(
+                    table,
+                    Interest { id, filter, queue: None, client: client.id, identity },
+                );
             }
             Some(_) => {}
         }
     }
 
-    /// Brings the timers in line with the declarations.
-    pub(crate) fn follow_timed(self: &Arc<SubjectRouter>, table: &mut Table) {
-        for interest in Vec::from_iter(table.own.values().filter(|it| it.queue.is_none()).cloned())
-        {
+    /// Restarts the push timers whose service declaration has changed, and starts those of new timed services.
+    pub(crate) fn reconcile_timers(self: &Arc<SubjectRouter>, table: &mut RoutingTable) {
+        for interest in Vec::from_iter(
+            table.local_interests.values().filter(|interest| interest.queue.is_none()).cloned(),
+        ) {
             let filter = &interest.filter;
-            if table
-                .timers
-                .get(filter)
-                .is_some_and(|it| table.services.get(&it.0.pattern) != Some(&it.0.mode))
-            {
+            if table.timers.get(filter).is_some_and(|timer| {
+                table.services.get(&timer.state.pattern) != Some(&timer.state.mode)
+            }) {
                 SubjectRouter::stop_timer(table, filter);
             }
-            self.start_timer(table, filter, &interest.who.principal);
+            self.start_timer(table, filter, &interest.identity.principal);
         }
-        self.review_timers(table);
+        self.reauthorize_timers(table);
     }
 
-    /// Gives the last value to a new subscription.
-    pub(crate) fn give_last(
+    /// Delivers the last result of a timed service to a new subscription, so that it need not wait for the next tick.
+    pub(crate) fn deliver_last_value(
         &self,
-        table: &Table,
+        table: &RoutingTable,
         subscription: &Arc<Subscription>,
-        round: &mut Round,
+        batch: &mut DeliveryBatch,
     ) {
-        if let Some(last) = last_of(table, &subscription.filter) {
-            self.hand(subscription, &Delivery::new(last.view(), &self.budget), round);
+        if let Some(last) = last_value_of(table, &subscription.filter) {
+            self.deliver(subscription, &Delivery::new(last.view(), &self.budget), batch);
         }
     }
 
-    /// Sends the last value to another node that has got its first subscription for it.
-    pub(crate) fn offer_last(
+    /// Sends the last result of a timed service to another node that has got its first subscription for that subject.
+    pub(crate) fn send_last_value(
         &self,
-        table: &Table,
+        table: &RoutingTable,
         node: i32,
         interest: &Interest,
-        round: &mut Round,
+        batch: &mut DeliveryBatch,
     ) {
-        if let Some(last) = last_of(table, &interest.filter)
+        if let Some(last) = last_value_of(table, &interest.filter)
             && interest.queue.is_none()
         {
-            self.send(node, &Signal::Last(last.view()), round);
+            self.send_data(node, &Signal::LastValue(last.view()), batch);
         }
     }
 
-    /// Stores the result of a tick as the timer's last value, and gives it to the local subscribers.
-    ///
-    /// With `is_old`, it is another node's last value, which is used only if the timer has none yet.
-    pub(crate) fn push_here(
+    /// Stores the result of a timed service's tick as its timer's last value, and delivers it to the local subscribers.
+    pub(crate) fn deliver_tick_result(
         &self,
-        table: &Table,
+        table: &RoutingTable,
         message: Message<'_>,
-        is_old: bool,
-        round: &mut Round,
+        batch: &mut DeliveryBatch,
     ) {
-        let mut last = table.timers.get(message.subject).map(|it| it.0.last.lock());
-        if is_old && last.as_ref().is_none_or(|it| it.is_some()) {
+        // The lock is held during the delivery.
+        let mut last_value =
+            table.timers.get(message.subject).map(|timer| timer.state.last_value.lock());
+        if let Some(last_value) = &mut last_value {
+            **last_value = (message.size() <= LAST_VALUE_BYTES_MAX).then(|| message.owned());
+        }
+
+        let selection = table.subject_tree.select(message.subject);
+        self.deliver_to_ungrouped(&selection, &Delivery::new(message, &self.budget), None, batch);
+    }
+
+    /// Adopts another node's last result of a timed service, if the local timer has none yet, and delivers it to the subscribers of exactly that subject.
+    pub(crate) fn adopt_last_value(
+        &self,
+        table: &RoutingTable,
+        message: Message<'_>,
+        batch: &mut DeliveryBatch,
+    ) {
+        let Some(timer) = table.timers.get(message.subject) else { return };
+        let mut last_value = timer.state.last_value.lock();
+        if last_value.is_some() {
             return;
         }
-        if let Some(last) = &mut last {
-            **last = (message.size() <= LAST_VALUE_BYTES_MAX).then(|| message.owned());
-        }
+        *last_value = (message.size() <= LAST_VALUE_BYTES_MAX).then(|| message.owned());
 
-        let selection = if is_old {
-            table.router.exactly(message.subject)
-        } else {
-            table.router.select(message.subject)
-        };
-        self.hand_to_plain(&selection, &Delivery::new(message, &self.budget), None, round);
+        let selection = table.subject_tree.exactly(message.subject);
+        self.deliver_to_ungrouped(&selection, &Delivery::new(message, &self.budget), None, batch);
     }
 
-    /// Takes a worker's answer to a tick.
-    pub(crate) fn end_tick(&self, worker: Peer, id: &str, answer: Option<Message<'_>>) {
-        let mut ticks = self.ticks.lock();
-        let id = id.parse().ok().filter(|id| ticks.get(id).is_some_and(|it| it.0 == worker));
-        if let Some((_, waiting)) = id.and_then(|id| ticks.remove(&id)) {
-            let _ = waiting.send(answer.map(|it| it.owned()));
+    /// Passes a worker's response to the timer tick that waits for it. A response from another connection is ignored.
+    pub(crate) fn complete_tick(&self, worker: Peer, id: &str, response: Option<Message<'_>>) {
+        let mut ticks = self.pending_ticks.lock();
+        let id = id
+            .parse()
+            .ok()
+            .filter(|id| ticks.get(id).is_some_and(|(assigned, _)| *assigned == worker));
+        if let Some((_, sender)) = id.and_then(|id| ticks.remove(&id)) {
+            let _ = sender.send(response.map(|response| response.owned()));
         }
     }
 
-    /// Runs a timer: in each period, the node that owns its subject calls a worker and pushes the result. Missed periods are skipped.
-    async fn keep_time(self: Arc<SubjectRouter>, timer: Arc<Timer>, is_first: bool) {
+    /// Runs the push timer of a timed service's subject: in each period, one node calls a worker and sends the result to all subscribers. Missed periods are skipped.
+    async fn run_timer(self: Arc<SubjectRouter>, timer: Arc<PushTimer>, first_tick: FirstTick) {
         let Mode::Timed { every_ms, mutes_empty } = timer.mode else { return };
         let period = Duration::from_millis(every_ms);
         let now = || self.node().env.clock.monotonic();
-        let mut due = now() + if is_first { Duration::ZERO } else { period };
+        let mut due = match first_tick {
+            FirstTick::Immediately => now(),
+            FirstTick::AfterPeriod => now() + period,
+        };
         loop {
             sleep(due.saturating_sub(now())).await;
-            if !self.node().is_cut_off() && self.owns(&self.table.read(), &timer.subject) {
-                let result = self.compute(&timer).await;
+            if !self.node().is_cut_off() && self.owns_timer(&self.table.read(), &timer.subject) {
+                let result = self.call_worker(&timer).await;
                 let has_failed = headers::get(&result.headers, headers::ERROR_CODE).is_some();
-                self.count(&timer.pattern, 1, has_failed.into());
+                self.record_calls(&timer.pattern, 1, has_failed.into());
                 if has_failed || !mutes_empty || !result.payload.is_empty() {
-                    self.push(Message { subject: &timer.subject, reply: "", ..result.view() });
+                    self.broadcast_tick_result(Message {
+                        subject: &timer.subject,
+                        reply: "",
+                        ..result.view()
+                    });
                 }
             }
 
@@ -217,47 +266,49 @@ impl SubjectRouter {
         }
     }
 
-    /// Whether this node calls the worker for a timed subject: it does if it ranks first among the nodes with subscribers. The hash
-    /// spreads the subjects over them.
-    pub(crate) fn owns(&self, table: &Table, subject: &str) -> bool {
+    /// Whether this node calls the worker for a timed service's subject: it does if its hash ranks first among the nodes with subscribers. The hash spreads the subjects over them.
+    pub(crate) fn owns_timer(&self, table: &RoutingTable, subject: &str) -> bool {
         let rank = |node: i32| BuildHasherDefault::<DefaultHasher>::new().hash_one((subject, node));
         table
-            .router
+            .subject_tree
             .exactly(subject)
             .plain()
-            .filter_map(Member::remote)
-            .all(|it| rank(it) > rank(self.here))
+            .filter_map(Subscriber::remote_node)
+            .all(|node| rank(node) > rank(self.node_id))
     }
 
-    /// Calls a worker for one tick of a timer. Returns its answer, or a message with an error header.
-    async fn compute(&self, timer: &Timer) -> Owned {
+    /// Calls a worker for one tick of a timed service. Returns its response, or a message with an error header.
+    async fn call_worker(&self, timer: &PushTimer) -> Owned {
         let failure =
             |code, text| Owned { headers: headers::error(code, text).into(), ..Owned::default() };
         let subject = &*timer.subject;
-        let ticking = PendingTick(self, self.next_id());
-        let (sender, answer) = oneshot::channel();
+        let tick_id = self.next_id();
+        let _pending = PendingTick(self, tick_id);
+        let (sender, response) = oneshot::channel();
         let worker = {
             let table = self.table.read();
-            let mut members = table.router.select(subject).members(None, None, self.turn());
-            let is_work = true;
+            let mut members =
+                table.subject_tree.select(subject).members(None, None, self.random_start_index());
             members
-                .find(|it| self.may_serve(it, subject, "", is_work))
-                .map(|it| it.client(self.here))
+                .find(|member| self.is_eligible_member(member, subject, "", DeliveryKind::Call))
+                .map(|member| member.connection(self.node_id))
         };
-        let reply = format!("{RESULTS}{}.{TICK}.{}", self.here, ticking.1);
+        let reply = format!("{RESULTS}{}.{TICK}.{}", self.node_id, tick_id);
         let headers = Block::default().with(headers::SERVICE, &*timer.pattern).finish();
         let is_sent = worker.is_some_and(|worker| {
-            self.ticks.lock().insert(ticking.1, (worker, sender));
-            self.give_work(
+            self.pending_ticks.lock().insert(tick_id, (worker, sender));
+            self.send_to_worker(
                 worker,
                 Message { subject, reply: &reply, headers: &headers, payload: &[] },
-                &mut Round::default(),
+                &mut DeliveryBatch::default(),
             )
         });
 
-        match if is_sent { timeout(CALL_TIME_MAX, answer).await } else { Some(Ok(None)) } {
-            Some(Ok(Some(answer))) => {
-                Owned { headers: headers::of_answer(&answer.headers).into(), ..answer }
+        // `Ok(None)` means that no worker has received the call.
+        let outcome = if is_sent { timeout(CALL_TIME_MAX, response).await } else { Some(Ok(None)) };
+        match outcome {
+            Some(Ok(Some(response))) => {
+                Owned { headers: headers::of_answer(&response.headers).into(), ..response }
             }
             Some(Ok(None)) => failure(503, "The service has no worker."),
             Some(Err(_)) => failure(504, "The worker or its node was lost during the call."),
@@ -265,22 +316,22 @@ impl SubjectRouter {
         }
     }
 
-    /// Sends the result of a tick to the subscribers on all nodes.
-    fn push(&self, message: Message<'_>) {
-        let mut round = Round::default();
+    /// Sends the result of a timed service's tick to the subscribers on all nodes.
+    fn broadcast_tick_result(&self, message: Message<'_>) {
+        let mut batch = DeliveryBatch::default();
         let table = self.table.read();
-        let is_old = false;
-        self.push_here(&table, message, is_old, &mut round);
-        let mut nodes =
-            Vec::from_iter(table.router.select(message.subject).plain().filter_map(Member::remote));
+        self.deliver_tick_result(&table, message, &mut batch);
+        let mut nodes = Vec::from_iter(
+            table.subject_tree.select(message.subject).plain().filter_map(Subscriber::remote_node),
+        );
         nodes.sort_unstable();
         nodes.dedup();
         for node in nodes {
-            self.send(node, &Signal::Push(message), &mut round);
+            self.send_data(node, &Signal::TickResult(message), &mut batch);
         }
     }
 }
 
-fn last_of(table: &Table, filter: &str) -> Option<Owned> {
-    table.timers.get(filter)?.0.last.lock().clone()
+fn last_value_of(table: &RoutingTable, filter: &str) -> Option<Owned> {
+    table.timers.get(filter)?.state.last_value.lock().clone()
 }

@@ -21,15 +21,15 @@ use subjects::headers::{self, Block};
 use subjects::service::Mode;
 use subjects::{INBOX, Message, Owned};
 
-use super::Client;
+use super::{Client, Echo};
 use crate::agent::NatsAgent;
-use crate::driver::clients::Refusal;
-use crate::driver::sink::{Delivery, Fill, Notice, Round, Sink};
+use crate::driver::clients::OperationError;
+use crate::driver::sink::{BufferLevel, Delivery, DeliveryBatch, MessageSink, NodeEvent};
 use crate::limits::WATCH_BYTES_MAX;
 use crate::metrics::{DELIVERED, SLOW_CONSUMERS};
 
 /// About what a message takes beside its bytes.
-const MESSAGE_BYTES: usize = 128;
+const MESSAGE_OVERHEAD_BYTES: usize = 128;
 
 /// The reply to a request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -41,19 +41,19 @@ pub struct Reply {
 }
 
 /// One subscription, which ends when this is dropped.
-pub struct Watch {
+pub struct BufferedSubscription {
     pub(crate) client: Client,
-    buffer: Arc<WatchBuffer>,
-    logout: Logout,
+    buffer: Arc<SubscriptionBuffer>,
+    revocation: Logout,
     /// Runs while the caller is above its quota.
     throttle: Option<broker::security::Pause>,
 }
 
-/// Collects the messages of a [`Watch`] until its reader takes them.
-struct WatchBuffer {
+/// Collects the messages of a [`BufferedSubscription`] until its reader takes them.
+struct SubscriptionBuffer {
     buffered: Mutex<Buffered>,
     /// Counts their bytes in the node's memory budget. Locked after `buffered`.
-    room: Mutex<DeliveryReservation>,
+    reservation: Mutex<DeliveryReservation>,
 }
 
 #[derive(Default)]
@@ -61,50 +61,51 @@ struct Buffered {
     /// The messages, each with its part of `bytes`.
     messages: VecDeque<(Owned, usize)>,
     bytes: usize,
-    end: Option<Error>,
-    reader: Option<Waker>,
+    error: Option<Error>,
+    waker: Option<Waker>,
 }
 
-impl Sink for WatchBuffer {
-    fn deliver(&self, _: &[u8], delivery: &Delivery<'_>, round: &mut Round) -> Fill {
+impl MessageSink for SubscriptionBuffer {
+    /// Buffers a message for a subscriber over HTTP or the command line, and returns how full the buffer is. A buffer over its limit is dropped, and the subscription fails as a slow consumer.
+    fn deliver(&self, _: &[u8], delivery: &Delivery<'_>, batch: &mut DeliveryBatch) -> BufferLevel {
         let mut buffered = self.buffered.lock();
-        round.wake_later(buffered.reader.take());
-        if buffered.end.is_none() && buffered.bytes > WATCH_BYTES_MAX {
+        batch.wake_later(buffered.waker.take());
+        if buffered.error.is_none() && buffered.bytes > WATCH_BYTES_MAX {
             SLOW_CONSUMERS.fetch_add(1, Relaxed);
             *buffered = Buffered {
-                end: Some(Kind::Busy.because("The subscriber has read too slowly.")),
+                error: Some(Kind::Busy.because("The subscriber has read too slowly.")),
                 ..Buffered::default()
             };
         }
 
-        if buffered.end.is_none() {
-            let size = MESSAGE_BYTES + delivery.message.size();
+        if buffered.error.is_none() {
+            let size = MESSAGE_OVERHEAD_BYTES + delivery.message.size();
             buffered.bytes += size;
             buffered.messages.push_back((delivery.message.owned(), size));
         }
 
-        self.room.lock().count(buffered.bytes);
-        // An HTTP client that has stopped reading is cut off late, so it must not slow publishers down.
-        Fill::of(buffered.bytes, WATCH_BYTES_MAX).min(Fill::Behind)
+        self.reservation.lock().count(buffered.bytes);
+        // An HTTP client that has stopped reading is disconnected late, so it must not slow publishers down.
+        BufferLevel::from_bytes(buffered.bytes, WATCH_BYTES_MAX).min(BufferLevel::Lagging)
     }
 
-    fn fill(&self) -> Fill {
-        Fill::of(self.buffered.lock().bytes, WATCH_BYTES_MAX)
+    fn buffer_level(&self) -> BufferLevel {
+        BufferLevel::from_bytes(self.buffered.lock().bytes, WATCH_BYTES_MAX)
     }
 
-    fn notify(&self, notice: Notice) {
-        if notice == Notice::End {
+    fn notify(&self, notice: NodeEvent) {
+        if notice == NodeEvent::Close {
             let mut buffered = self.buffered.lock();
-            buffered.end =
+            buffered.error =
                 Some(Kind::Unavailable.because("The node stops, or has lost its cluster."));
-            if let Some(reader) = buffered.reader.take() {
-                reader.wake();
+            if let Some(waker) = buffered.waker.take() {
+                waker.wake();
             }
         }
     }
 }
 
-impl Watch {
+impl BufferedSubscription {
     /// The next messages, at least one. An error ends the subscription. Cancelling the wait loses nothing.
     pub async fn next(&mut self) -> Result<Vec<Owned>> {
         self.take(usize::MAX).await
@@ -118,13 +119,13 @@ impl Watch {
         Ok(messages)
     }
 
-    /// Takes messages out of the buffer, and returns them with their bytes.
+    /// Takes messages out of the buffer until they reach `bytes_max`, and returns them with their size. Waits while the caller is throttled. Fails once its credentials are revoked, or the buffer is empty and the subscription has ended.
     fn poll_take(
         &mut self,
         context: &mut Context<'_>,
         bytes_max: usize,
     ) -> Poll<Result<(Vec<Owned>, usize)>> {
-        if self.logout.poll(context).is_ready() {
+        if self.revocation.poll(context).is_ready() {
             return Poll::Ready(Err(Kind::Denied.because("The authentication has ended.")));
         }
         if let Some(throttle) = &mut self.throttle {
@@ -133,10 +134,10 @@ impl Watch {
 
         let mut buffered = self.buffer.buffered.lock();
         if buffered.messages.is_empty() {
-            if let Some(error) = &buffered.end {
+            if let Some(error) = &buffered.error {
                 return Poll::Ready(Err(error.clone()));
             }
-            buffered.reader = Some(context.waker().clone());
+            buffered.waker = Some(context.waker().clone());
             return Poll::Pending;
         }
 
@@ -154,15 +155,16 @@ impl Watch {
         }
 
         buffered.bytes -= bytes;
-        self.buffer.room.lock().count(buffered.bytes);
+        self.buffer.reservation.lock().count(buffered.bytes);
         Poll::Ready(Ok((messages, bytes)))
     }
 }
 
-impl Subscriber for Watch {
+impl Subscriber for BufferedSubscription {
+    /// Waits for the next messages, and converts them for the command line's subscriptions.
     fn next(&mut self, _: u32) -> BoxFuture<'_, Result<Vec<ReceivedMessage>>> {
-        let lossy = |it: &[u8]| String::from_utf8_lossy(it).into_owned();
-        let received = move |message: Owned| ReceivedMessage {
+        let lossy = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let convert = move |message: Owned| ReceivedMessage {
             name: message.subject.to_string(),
             headers: headers::all(&message.headers)
                 .map(|(name, value)| (lossy(name), lossy(value)))
@@ -170,44 +172,50 @@ impl Subscriber for Watch {
             payload: message.payload.into(),
         };
         Box::pin(async move {
-            Ok(self.take(RECEIVED_BYTES_MAX).await?.into_iter().map(received).collect())
+            Ok(self.take(RECEIVED_BYTES_MAX).await?.into_iter().map(convert).collect())
         })
     }
 }
 
 impl NatsAgent {
     /// Subscribes to a filter. Returns once all nodes know that.
-    pub async fn watch(&self, filter: &str) -> Result<Watch> {
-        let mut watch = self.watch_here(filter).await?;
-        OptionFuture::from(watch.client.flush()).await;
-        Ok(watch)
+    pub async fn subscribe(&self, filter: &str) -> Result<BufferedSubscription> {
+        let mut subscription = self.subscribe_locally(filter).await?;
+        OptionFuture::from(subscription.client.flush()).await;
+        Ok(subscription)
     }
 
-    /// Sends a request, and waits for its reply. [`Kind::Unavailable`] means that it did not run, and [`Kind::TimedOut`] that
-    /// nobody knows. Other failures come as replies with [`headers::ERROR_CODE`].
+    /// Sends a NATS request for a caller without a connection, and waits for its reply. [`Kind::Unavailable`] means that it did not run, and [`Kind::TimedOut`] that nobody knows. Other failures come as replies with [`headers::ERROR_CODE`].
     pub async fn request(
         &self,
         subject: &str,
         headers: Block,
         payload: &[u8],
-        within: Duration,
+        time_limit: Duration,
     ) -> Result<Reply> {
-        let within = self.throttle(broker::access::QuotaKind::Produce, within).await?;
+        let time_limit = self.throttle(broker::access::QuotaKind::Produce, time_limit).await?;
         let image = self.gateway().image();
         let mode = image.services().of(subject).map(|(_, mode)| mode);
+        // Ask for an actor's failures as error headers.
         let headers = headers
             .with_some(headers::ERRORS, matches!(mode, Some(Mode::Keyed(_))).then_some("typed"))
             .finish();
-        self.require_size(headers.len() + payload.len())?;
+        self.check_message_size(headers.len() + payload.len())?;
 
-        let (mut watch, reply) = self.new_inbox().await?;
+        let (mut inbox, reply) = self.new_inbox().await?;
         let published =
-            watch.client.publish(Message { subject, reply: &reply, headers: &headers, payload });
-        OptionFuture::from(published.map_err(|it| self.refusal(it, "write", subject))?).await;
-        drop(watch.client.end_round());
+            inbox.client.publish(Message { subject, reply: &reply, headers: &headers, payload });
+        OptionFuture::from(
+            published.map_err(|error| self.to_gateway_error(error, "write", subject))?,
+        )
+        .await;
+        // This wakes the subscribers. No further publish follows, so its pause is not needed.
+        drop(inbox.client.end_batch());
 
-        let answer = timeout(within, watch.next()).await.and_then(|it| it.ok()?.into_iter().next());
-        let Owned { headers, payload, .. } = answer.ok_or_else(|| {
+        let response = timeout(time_limit, inbox.next())
+            .await
+            .and_then(|messages| messages.ok()?.into_iter().next());
+        let Owned { headers, payload, .. } = response.ok_or_else(|| {
             Kind::TimedOut.because("No reply came in time. The call may have run.")
         })?;
         Kind::Unavailable.unless(
@@ -225,7 +233,7 @@ impl NatsAgent {
         }
     }
 
-    /// Publishes a message that expects no reply. A stored event is on disk when this returns.
+    /// Publishes a message that expects no reply. If a service stores its subject in a topic, it is on disk when this returns.
     pub async fn publish(&self, subject: &str, headers: Block, payload: &[u8]) -> Result<()> {
         if matches!(self.gateway().image().services().of(subject), Some((_, Mode::Bound(_)))) {
             let Reply { headers, .. } =
@@ -237,16 +245,20 @@ impl NatsAgent {
 
         self.throttle(broker::access::QuotaKind::Produce, CALL_TIME_MAX).await?;
         let headers = headers.finish();
-        self.require_size(headers.len() + payload.len())?;
-        let (mut watch, _) = self.new_inbox().await?;
+        self.check_message_size(headers.len() + payload.len())?;
+        let (mut inbox, _) = self.new_inbox().await?;
         let published =
-            watch.client.publish(Message { subject, reply: "", headers: &headers, payload });
-        OptionFuture::from(published.map_err(|it| self.refusal(it, "write", subject))?).await;
-        drop(watch.client.end_round());
+            inbox.client.publish(Message { subject, reply: "", headers: &headers, payload });
+        OptionFuture::from(
+            published.map_err(|error| self.to_gateway_error(error, "write", subject))?,
+        )
+        .await;
+        // This wakes the subscribers. No further publish follows, so its pause is not needed.
+        drop(inbox.client.end_batch());
         Ok(())
     }
 
-    fn require_size(&self, bytes: usize) -> Result<()> {
+    fn check_message_size(&self, bytes: usize) -> Result<()> {
         let bytes_max = self.gateway().config().nats.payload_bytes_max;
         Kind::TooLarge.unless(
             bytes <= bytes_max,
@@ -255,34 +267,35 @@ impl NatsAgent {
     }
 
     /// A subscription to a new inbox, and its subject.
-    pub(crate) async fn new_inbox(&self) -> Result<(Watch, String)> {
+    pub(crate) async fn new_inbox(&self) -> Result<(BufferedSubscription, String)> {
         let subject = [INBOX, &random_text(self.gateway().env())].concat();
-        Ok((self.watch_here(&subject).await?, subject))
+        Ok((self.subscribe_locally(&subject).await?, subject))
     }
 
-    /// Subscribes to a filter without waiting until other nodes know that.
-    async fn watch_here(&self, filter: &str) -> Result<Watch> {
-        let buffer = Arc::new(WatchBuffer {
+    /// Subscribes to a filter through a temporary connection, without waiting until other nodes know that.
+    async fn subscribe_locally(&self, filter: &str) -> Result<BufferedSubscription> {
+        let buffer = Arc::new(SubscriptionBuffer {
             buffered: Mutex::default(),
-            room: Mutex::new(self.room(filter)),
+            reservation: Mutex::new(self.room(filter)),
         });
-        let mut client = self.join(buffer.clone(), true).await?;
-        let pause =
-            client.subscribe(b"", filter, None).map_err(|it| self.refusal(it, "read", filter))?;
-        drop(client.end_round());
+        let mut client = self.connect(buffer.clone(), Echo::On).await?;
+        let pause = client
+            .subscribe(b"", filter, None)
+            .map_err(|error| self.to_gateway_error(error, "read", filter))?;
+        drop(client.end_batch());
         OptionFuture::from(pause).await;
-        Ok(Watch { client, buffer, logout: self.logout(), throttle: None })
+        Ok(BufferedSubscription { client, buffer, revocation: self.logout(), throttle: None })
     }
 
-    fn refusal(&self, refusal: Refusal, action: &str, subject: &str) -> Error {
-        match refusal {
-            Refusal::Invalid => Kind::Invalid.because(
+    fn to_gateway_error(&self, error: OperationError, action: &str, subject: &str) -> Error {
+        match error {
+            OperationError::Invalid => Kind::Invalid.because(
                 "A subject has at most 200 tokens between dots and 4,095 bytes, without spaces. Only a subscription can have the wildcards * and a final >.",
             ),
-            Refusal::Denied | Refusal::DeniedReply => {
+            OperationError::Denied | OperationError::DeniedReply => {
                 Kind::Denied.because(format_args!("{} lacks the permission '{action}' on the subject {subject}.", self.caller().principal()))
             }
-            Refusal::TooMany => Kind::Busy.because("There are too many subscriptions or timers."),
+            OperationError::TooMany => Kind::Busy.because("There are too many subscriptions or timers."),
         }
     }
 }
