@@ -174,7 +174,7 @@ impl Client {
         let is_suppressed = request_head.suppresses_errors
             && outcome.as_ref().is_err_and(|error| error.code != Code::NotFound);
         let frame = outcome.unwrap_or_else(|error| {
-            tracing::debug!(peer = %self.address, code = ?error.code, error.remark, "RocketMQ request refused");
+            tracing::debug!(peer = %self.address, code = ?error.code, refusal.remark = error.remark, "RocketMQ request refused");
             error.into()
         });
         if !request_head.is_one_way() && !is_suppressed {
