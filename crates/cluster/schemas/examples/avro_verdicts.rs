@@ -1,6 +1,6 @@
 //! Our verdicts on pairs of Avro schemas. It answers each line of JSON on stdin with one on stdout.
 //!
-//! A question has the texts `reader` and `writer`, their `imports`, and perhaps a `payload` of the writer in base64.
+//! A request has the texts `reader` and `writer`, their `imports`, and perhaps a `payload` of the writer in base64.
 
 use std::error::Error;
 use std::io::{self, BufRead, Write};
@@ -11,40 +11,44 @@ use registry::{Format, Import};
 use serde_json::{Value, json};
 use walser_schemas::{Budget, Schema};
 
-fn answer(question: &Value) -> Result<Value, Box<dyn Error>> {
-    let texts = question["imports"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    let imports = Vec::from_iter(texts.map(|it| Import { name: "import".into(), text: it.into() }));
+/// Parses the request's two Avro schemas and lists the compatibility rules that they violate. If the request has a payload, also decodes and re-encodes it with the writer's schema.
+fn handle_request(request: &Value) -> Result<Value, Box<dyn Error>> {
+    let texts = request["imports"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let imports =
+        Vec::from_iter(texts.map(|text| Import { name: "import".into(), text: text.into() }));
     let [reader, writer] = ["reader", "writer"]
-        .map(|key| Schema::parse(Format::Avro, question[key].as_str().unwrap_or(""), &imports));
-    let text = |it: &Result<Schema, _>| it.as_ref().ok().map(Schema::text);
-    let refusals =
-        Vec::from_iter([&reader, &writer].map(|it| it.as_ref().err().map(ToString::to_string)));
-    let mut answer =
-        json!({"reader": text(&reader), "writer": text(&writer), "refusals": refusals});
+        .map(|key| Schema::parse(Format::Avro, request[key].as_str().unwrap_or(""), &imports));
+    let text = |parsed: &Result<Schema, _>| parsed.as_ref().ok().map(Schema::text);
+    let parse_errors = Vec::from_iter(
+        [&reader, &writer].map(|parsed| parsed.as_ref().err().map(ToString::to_string)),
+    );
+    let mut response =
+        json!({"reader": text(&reader), "writer": text(&writer), "refusals": parse_errors});
     if let (Ok(reader), Ok(writer)) = (&reader, &writer) {
-        let breaks = reader.breaks(writer, &mut Budget::default())?;
-        answer["rules"] = breaks.iter().map(|it| it.rule).collect();
+        let incompatibilities = reader.breaks(writer, &mut Budget::default())?;
+        response["rules"] =
+            incompatibilities.iter().map(|incompatibility| incompatibility.rule).collect();
     }
 
-    if let (Ok(writer), Some(payload)) = (&writer, question["payload"].as_str()) {
+    if let (Ok(writer), Some(payload)) = (&writer, request["payload"].as_str()) {
         let payload = STANDARD.decode(payload)?;
-        let both = writer.row(&payload).and_then(|_| writer.decode(&payload));
-        match both.and_then(|value| Ok((writer.encode(&value, None)?, value))) {
+        let decoded = writer.row(&payload).and_then(|_| writer.decode(&payload));
+        match decoded.and_then(|value| Ok((writer.encode(&value, None)?, value))) {
             Ok((encoded, value)) => {
-                answer["again"] = writer.decode(&encoded)?;
-                answer["payload"] = STANDARD.encode(encoded).into();
-                answer["value"] = value;
+                response["again"] = writer.decode(&encoded)?;
+                response["payload"] = STANDARD.encode(encoded).into();
+                response["value"] = value;
             }
-            Err(misfit) => answer["misfit"] = misfit.to_string().into(),
+            Err(error) => response["misfit"] = error.to_string().into(),
         }
     }
-    Ok(answer)
+    Ok(response)
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut out = io::BufWriter::new(io::stdout().lock());
     for line in io::stdin().lock().lines() {
-        writeln!(out, "{}", answer(&serde_json::from_str(&line?)?)?)?;
+        writeln!(out, "{}", handle_request(&serde_json::from_str(&line?)?)?)?;
     }
     Ok(out.flush()?)
 }

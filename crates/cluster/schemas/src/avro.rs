@@ -29,12 +29,16 @@ use crate::table::{Cell, Column};
 use crate::values;
 
 impl Schema {
+    /// Parses an Avro schema, and checks that the text which the registry would store parses back to the same schema.
     pub(crate) fn parse(text: &str, imports: &[Import]) -> Result<Schema, Invalid> {
-        let schema = Schema::read(text, imports)?;
+        let schema = Schema::parse_unchecked(text, imports)?;
         let stored = schema.text();
         size::check_stored(&stored)?;
         // Printing moves a definition to its first use. There, a name without a namespace can mean another type.
-        if stored != text && !Schema::read(&stored, imports).is_ok_and(|it| it.text() == stored) {
+        if stored != text
+            && !Schema::parse_unchecked(&stored, imports)
+                .is_ok_and(|reparsed| reparsed.text() == stored)
+        {
             let problem = "its names are ambiguous once each type is defined at its first use";
             return Err(Invalid(format!("{problem}; give every type a namespace")));
         }
@@ -42,19 +46,19 @@ impl Schema {
     }
 
     /// Parses the imports and then `text`, without the checks of [`Schema::parse`].
-    fn read(text: &str, imports: &[Import]) -> Result<Schema, Invalid> {
+    fn parse_unchecked(text: &str, imports: &[Import]) -> Result<Schema, Invalid> {
         let mut parser = parse::Parser::default();
         for import in imports {
-            parser.document(&import.text).map_err(|problem| {
-                Invalid(format!("in the reference {}: {problem}", values::short(&import.name)))
+            parser.parse_document(&import.text).map_err(|problem| {
+                Invalid(format!("in the reference {}: {problem}", values::excerpt(&import.name)))
             })?;
         }
 
-        let first_own = parser.types.len();
-        let root = parser.document(text).map_err(Invalid)?;
+        let first_local_type = parser.types.len();
+        let root = parser.parse_document(text).map_err(Invalid)?;
         let types = parser.types;
-        let printed = print::print(&types, root, first_own).map_err(Invalid)?;
-        let table = schema::Table::of(&types, root);
+        let printed = print::print(&types, root, first_local_type).map_err(Invalid)?;
+        let table = schema::Table::for_schema(&types, root);
         Ok(Schema { types, root, printed, table })
     }
 
@@ -72,26 +76,28 @@ impl Schema {
         self.normalized().into_bytes()
     }
 
-    pub(crate) fn written_out(&self) -> Option<Vec<u8>> {
+    /// The normalized text with all imported types defined inline. `None` if that would nest too deep.
+    pub(crate) fn inlined_identity(&self) -> Option<Vec<u8>> {
         let mut printed = print::print(&self.types, self.root, 0).ok()?;
         print::normalize(&mut printed);
         Some(printed.to_string().into_bytes())
     }
 
-    pub(crate) fn breaks(
+    pub(crate) fn incompatibilities(
         &self,
         writer: &Schema,
         budget: &mut Budget,
     ) -> Result<Vec<Break>, TooMuchWork> {
-        compare::breaks(self, writer, budget)
+        compare::find_incompatibilities(self, writer, budget)
     }
 
     pub(crate) fn decode(&self, payload: &[u8]) -> Result<Value, Misfit> {
         let mut decoder = decode::Decoder::new(self, payload);
-        let value = decoder.value(self.root, 0)?;
+        let value = decoder.decode_value(self.root, 0)?;
         decoder.finish().map(|()| value)
     }
 
+    /// Encodes JSON as Avro binary. `rounded` has the original text of the numbers that lost digits when the JSON was parsed.
     pub(crate) fn encode(
         &self,
         value: &Value,
@@ -104,22 +110,22 @@ impl Schema {
         self.table.columns.clone()
     }
 
-    pub(crate) fn row(&self, payload: &[u8]) -> Result<Vec<Cell>, Misfit> {
+    pub(crate) fn decode_row(&self, payload: &[u8]) -> Result<Vec<Cell>, Misfit> {
         let mut decoder = decode::Decoder::new(self, payload);
-        let cells = self.table.row(self.root, &mut decoder)?;
+        let cells = self.table.decode_row(self.root, &mut decoder)?;
         decoder.finish().map(|()| cells)
     }
 
     /// Whether the row's cells represent the whole payload. They do not for a null in a top-level union with a record.
-    pub(crate) fn row_is_whole(&self, payload: &[u8]) -> bool {
-        let is_null = |it: &types::Type| matches!(it.kind, types::Kind::Null);
-        !matches!(self.types.kind(self.root), types::Kind::Union(_))
+    pub(crate) fn is_row_lossless(&self, payload: &[u8]) -> bool {
+        let is_null = |branch: &types::Type| matches!(branch.kind, types::TypeKind::Null);
+        !matches!(self.types.kind(self.root), types::TypeKind::Union(_))
             || !self.table.has_fields()
-            || !decode::Decoder::new(self, payload).branch(self.root).is_ok_and(is_null)
+            || !decode::Decoder::new(self, payload).read_branch(self.root).is_ok_and(is_null)
     }
 
-    /// Whether the payload is bytes without a length.
-    fn is_raw(&self) -> bool {
-        matches!(self.types.kind(self.root), types::Kind::Bytes)
+    /// Whether the schema is plain `bytes`, which Confluent's framing writes without a length.
+    fn is_top_level_bytes(&self) -> bool {
+        matches!(self.types.kind(self.root), types::TypeKind::Bytes)
     }
 }

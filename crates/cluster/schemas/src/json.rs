@@ -29,14 +29,14 @@ use crate::outcomes::{Break, Budget, Invalid, Misfit, TooMuchWork};
 use crate::size;
 use crate::table::{Cell, Column};
 use crate::values;
-use nodes::{Id, NodeRef, Nodes};
+use nodes::{NodeId, NodeRef, Nodes};
 
 #[derive(Debug)]
 pub(crate) struct Schema {
     nodes: Nodes,
-    root: Id,
+    root: NodeId,
     /// The dynamic anchors that share a name. With them, the target of a reference depends on the path that leads to it.
-    overrides: Vec<Id>,
+    overriding_anchors: Vec<NodeId>,
     document: Value,
     table: rows::Table,
 }
@@ -46,8 +46,8 @@ impl Schema {
         let document = values::parse(text.as_bytes()).map_err(Invalid)?;
         size::check_stored(&document.to_string())?;
         let (nodes, root, overrides) = parse::parse(&document, imports).map_err(Invalid)?;
-        let table = rows::Table::of(nodes.at(root));
-        Ok(Schema { nodes, root, overrides, document, table })
+        let table = rows::Table::for_schema(nodes.node(root));
+        Ok(Schema { nodes, root, overriding_anchors: overrides, document, table })
     }
 
     pub(crate) fn text(&self) -> String {
@@ -64,22 +64,28 @@ impl Schema {
         self.normalized().into_bytes()
     }
 
-    /// Lists why this schema cannot read what `writer` accepts. Empty if they are compatible. If a dynamic anchor overrides another, the
-    /// schemas cannot be compared, and have to be the same.
-    pub(crate) fn breaks(
+    /// Lists why this schema cannot read what `writer` accepts. Empty if they are compatible. If several dynamic anchors share a name, the target of a reference depends on the path to it. Such schemas cannot be compared, and have to be equal.
+    pub(crate) fn incompatibilities(
         &self,
         writer: &Schema,
         budget: &mut Budget,
     ) -> Result<Vec<Break>, TooMuchWork> {
-        if self.overrides.is_empty() && writer.overrides.is_empty() {
-            return compare::breaks(self.top(), writer.top(), budget);
+        if self.overriding_anchors.is_empty() && writer.overriding_anchors.is_empty() {
+            return compare::find_incompatibilities(self.root_node(), writer.root_node(), budget);
         }
 
-        let mut is_same = self.overrides.len() == writer.overrides.len();
-        for (&of_reader, &of_writer) in
-            self.overrides.iter().zip(&writer.overrides).chain([(&self.root, &writer.root)])
+        let mut is_same = self.overriding_anchors.len() == writer.overriding_anchors.len();
+        for (&reader_node, &writer_node) in self
+            .overriding_anchors
+            .iter()
+            .zip(&writer.overriding_anchors)
+            .chain([(&self.root, &writer.root)])
         {
-            is_same &= same::is_same(self.nodes.at(of_reader), writer.nodes.at(of_writer), budget)?;
+            is_same &= same::is_same(
+                self.nodes.node(reader_node),
+                writer.nodes.node(writer_node),
+                budget,
+            )?;
         }
 
         Ok(Vec::from_iter((!is_same).then(|| {
@@ -95,23 +101,24 @@ impl Schema {
     }
 
     pub(crate) fn decode(&self, payload: &[u8]) -> Result<Value, Misfit> {
-        values::parse(payload).map_err(|problem| Misfit::at("", problem))
+        values::parse(payload).map_err(|problem| Misfit::at_path("", problem))
     }
 
     /// Validates a value against the schema, and returns it as JSON text.
     pub(crate) fn encode(&self, value: &Value) -> Result<Vec<u8>, Misfit> {
-        if !values::is_within(value, DEPTH_MAX) {
-            return Err(Misfit::at("", values::too_deep()));
+        if !values::is_within_depth(value, DEPTH_MAX) {
+            return Err(Misfit::at_path("", values::too_deep_message()));
         }
 
-        if !self.overrides.is_empty() {
-            return Err(Misfit::at(
+        // With such anchors, the target of a reference depends on the path to it, which the validator does not track.
+        if !self.overriding_anchors.is_empty() {
+            return Err(Misfit::at_path(
                 "",
                 "cannot check a schema in which a dynamic anchor overrides another",
             ));
         }
 
-        validate::validate(self.top(), value)?;
+        validate::validate(self.root_node(), value)?;
         Ok(value.to_string().into_bytes())
     }
 
@@ -119,12 +126,12 @@ impl Schema {
         self.table.columns.clone()
     }
 
-    pub(crate) fn row(&self, payload: &[u8]) -> Result<Vec<Cell>, Misfit> {
+    pub(crate) fn decode_row(&self, payload: &[u8]) -> Result<Vec<Cell>, Misfit> {
         let text = str::from_utf8(payload).unwrap_or_default().trim_start_matches('\u{feff}');
-        self.table.row(self.decode(payload)?, text)
+        self.table.to_row(self.decode(payload)?, text)
     }
 
-    fn top(&self) -> NodeRef<'_> {
-        self.nodes.at(self.root)
+    fn root_node(&self) -> NodeRef<'_> {
+        self.nodes.node(self.root)
     }
 }

@@ -18,7 +18,7 @@ use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 
 use self::avro::schema;
-use self::digits::{RoundedNumbers, is_respelled, repeats_a_name};
+use self::digits::{RoundedNumbers, has_duplicate_key, reformats_a_number};
 
 pub use outcomes::{Break, Budget, Invalid, Misfit, TooMuchWork};
 pub use table::{Cell, Column, ColumnType};
@@ -34,12 +34,12 @@ enum AnySchema {
     Json(json::Schema),
 }
 
-macro_rules! each {
-    ($schema:expr, $it:ident => $body:expr) => {
-        match &$schema.0 {
-            AnySchema::Avro($it) => $body,
-            AnySchema::Protobuf($it) => $body,
-            AnySchema::Json($it) => $body,
+macro_rules! dispatch {
+    ($any:expr, $schema:ident => $body:expr) => {
+        match &$any.0 {
+            AnySchema::Avro($schema) => $body,
+            AnySchema::Protobuf($schema) => $body,
+            AnySchema::Json($schema) => $body,
         }
     };
 }
@@ -58,7 +58,7 @@ impl Schema {
         }))
     }
 
-    /// Its language.
+    /// The schema's format: Avro, Protobuf or JSON Schema.
     #[must_use]
     pub fn format(&self) -> Format {
         match self.0 {
@@ -71,47 +71,54 @@ impl Schema {
     /// The text that the registry stores and returns. It parses to a schema with the same text and identity.
     #[must_use]
     pub fn text(&self) -> String {
-        each!(self, it => it.text())
+        dispatch!(self, schema => schema.text())
     }
 
     /// The text for `normalize=true`. It reads and writes the same payloads.
     #[must_use]
     pub fn normalized(&self) -> String {
-        each!(self, it => it.normalized())
+        dispatch!(self, schema => schema.normalized())
     }
 
     /// Equal for two texts exactly if they are the same schema. The registry stores its digest, so it must never change.
     #[must_use]
     pub fn identity(&self) -> Vec<u8> {
-        each!(self, it => it.identity())
+        dispatch!(self, schema => schema.identity())
     }
 
     /// For Avro, the identity of the text that defines all imported types itself. Generated classes have that text.
     #[must_use]
+    #[deprecated = "RN:pub:8418186:written_out:inlined_identity"]
     pub fn written_out(&self) -> Option<Vec<u8>> {
         match &self.0 {
-            AnySchema::Avro(it) => it.written_out(),
+            AnySchema::Avro(schema) => schema.inlined_identity(),
             _ => None,
         }
     }
 
     /// For Protobuf, its `FileDescriptorProto` in base64.
     #[must_use]
+    #[deprecated = "RN:pub:9302835:serialized:descriptor_base64"]
     pub fn serialized(&self) -> Option<String> {
         match &self.0 {
-            AnySchema::Protobuf(it) => Some(it.serialized()),
+            AnySchema::Protobuf(schema) => Some(schema.descriptor_base64()),
             _ => None,
         }
     }
 
-    /// Why this schema cannot read all that `writer` writes. Empty if it can.
+    /// Lists why this schema, as the reader, cannot read all that `writer` writes. Empty if they are compatible. `budget` limits the work.
+    #[deprecated = "RN:pub:1767216:breaks:incompatibilities"]
     pub fn breaks(&self, writer: &Schema, budget: &mut Budget) -> Result<Vec<Break>, TooMuchWork> {
         match (&self.0, &writer.0) {
-            (AnySchema::Avro(reader), AnySchema::Avro(writer)) => reader.breaks(writer, budget),
-            (AnySchema::Protobuf(reader), AnySchema::Protobuf(writer)) => {
-                reader.breaks(writer, budget)
+            (AnySchema::Avro(reader), AnySchema::Avro(writer)) => {
+                reader.incompatibilities(writer, budget)
             }
-            (AnySchema::Json(reader), AnySchema::Json(writer)) => reader.breaks(writer, budget),
+            (AnySchema::Protobuf(reader), AnySchema::Protobuf(writer)) => {
+                reader.incompatibilities(writer, budget)
+            }
+            (AnySchema::Json(reader), AnySchema::Json(writer)) => {
+                reader.incompatibilities(writer, budget)
+            }
             _ => Ok(vec![Break {
                 rule: "SCHEMA_TYPE_CHANGED",
                 path: String::new(),
@@ -125,23 +132,23 @@ impl Schema {
         }
     }
 
-    /// A payload as JSON for people. The payload follows the record's [`registry::Mark`].
+    /// Decodes a payload to readable JSON. The payload is a record's bytes after the schema id.
     pub fn decode(&self, payload: &[u8]) -> Result<Value, Misfit> {
-        each!(self, it => it.decode(payload))
+        dispatch!(self, schema => schema.decode(payload))
     }
 
-    /// A payload as JSON text. It keeps the numbers of a JSON document as they are written, and a name that occurs twice.
+    /// Decodes a payload to JSON text. For JSON Schema it returns the compacted original if printing the parsed value would change a number or drop a duplicate key.
     pub fn decode_to_text(&self, payload: &[u8]) -> Result<Box<RawValue>, Misfit> {
         let value = self.decode(payload)?;
         let json =
             if matches!(self.0, AnySchema::Json(_)) { str::from_utf8(payload).ok() } else { None };
-        match json.filter(|it| is_respelled(it) || repeats_a_name(&value, it)) {
-            Some(it) => {
-                RawValue::from_string(forms::json::compact(it.trim_start_matches('\u{feff}')))
+        match json.filter(|text| reformats_a_number(text) || has_duplicate_key(&value, text)) {
+            Some(original) => {
+                RawValue::from_string(forms::json::compact(original.trim_start_matches('\u{feff}')))
             }
             None => to_raw_value(&value),
         }
-        .map_err(|error| Misfit::at("", error))
+        .map_err(|error| Misfit::at_path("", error))
     }
 
     /// The payload for JSON such as [`Schema::decode`] gives. `message` names a Protobuf message other than the first.
@@ -149,60 +156,67 @@ impl Schema {
         self.encode_parsed(value, "", message)
     }
 
-    /// Like [`Schema::encode`], for a value with the `text` that it was parsed from. Only the text has all digits of a
-    /// long number.
+    /// Encodes `value` as a payload. `text` is the JSON that it was parsed from, which alone has all digits of a long number, and duplicate keys. `message` names a Protobuf message other than the first.
     pub fn encode_parsed(
         &self,
         value: &Value,
         text: &str,
         message: Option<&str>,
     ) -> Result<Vec<u8>, Misfit> {
-        if repeats_a_name(value, text) {
-            return Err(Misfit::at("", "an object has the same name twice"));
+        if has_duplicate_key(value, text) {
+            return Err(Misfit::at_path("", "an object has the same name twice"));
         }
         match (&self.0, message) {
-            (AnySchema::Protobuf(it), _) => it.encode(value, message, &RoundedNumbers::of(text)),
-            (AnySchema::Avro(it), None) => it.encode(value, &RoundedNumbers::of(text)),
-            (AnySchema::Json(it), None) if !is_respelled(text) => it.encode(value),
-            (AnySchema::Json(it), None) => {
-                it.encode(value).map(|_| forms::json::compact(text).into())
+            (AnySchema::Protobuf(schema), _) => {
+                schema.encode(value, message, &RoundedNumbers::from_json(text))
             }
-            _ => Err(Misfit::at("", "only a Protobuf schema has messages to choose from")),
+            (AnySchema::Avro(schema), None) => {
+                schema.encode(value, &RoundedNumbers::from_json(text))
+            }
+            (AnySchema::Json(schema), None) if !reformats_a_number(text) => schema.encode(value),
+            // Validate the value, but keep the text, so that its numbers stay as they were written.
+            (AnySchema::Json(schema), None) => {
+                schema.encode(value).map(|_| forms::json::compact(text).into())
+            }
+            _ => Err(Misfit::at_path("", "only a Protobuf schema has messages to choose from")),
         }
     }
 
     /// The number of the payload's table. A Protobuf schema has one for each message, and other schemas only number 0.
+    #[deprecated = "RN:pub:1013569:table_of:table_index"]
     pub fn table_of(&self, payload: &[u8]) -> Result<usize, Misfit> {
         match &self.0 {
-            AnySchema::Protobuf(it) => it.table_of(payload),
+            AnySchema::Protobuf(schema) => schema.table_index(payload),
             _ => Ok(0),
         }
     }
 
-    /// One column for each top-level field. A schema without fields has the one column `value`.
+    /// The columns for payloads as table rows: one for each top-level field, or else the one column `value`. `table` selects the message of a Protobuf schema.
     #[must_use]
     pub fn columns(&self, table: usize) -> Vec<Column> {
         match &self.0 {
-            AnySchema::Avro(it) => it.columns(),
-            AnySchema::Protobuf(it) => it.columns(table),
-            AnySchema::Json(it) => it.columns(),
+            AnySchema::Avro(schema) => schema.columns(),
+            AnySchema::Protobuf(schema) => schema.columns(table),
+            AnySchema::Json(schema) => schema.columns(),
         }
     }
 
-    /// Whether the cells of a payload stand for all of it. A JSON document may have properties that its schema does not
-    /// name, and a Protobuf message without indexes may be another than the first. The cell of a Protobuf timestamp lacks its nanoseconds,
-    /// and an extension has no cell. An Avro null in place of a record looks like a record of nulls.
+    /// Whether a payload's table row holds all its data.
+    ///
+    /// It may not: a JSON document may have properties that its schema does not name, and a Protobuf message without indexes may be another than the first. The cell of a Protobuf timestamp lacks its nanoseconds, and an extension has no cell. An Avro null in place of a record looks like a record of nulls.
     #[must_use]
+    #[deprecated = "RN:pub:3267513:row_is_whole:is_row_lossless"]
     pub fn row_is_whole(&self, payload: &[u8]) -> bool {
         match &self.0 {
-            AnySchema::Avro(it) => it.row_is_whole(payload),
-            AnySchema::Protobuf(it) => it.row_is_whole(payload),
+            AnySchema::Avro(schema) => schema.is_row_lossless(payload),
+            AnySchema::Protobuf(schema) => schema.is_row_lossless(payload),
             AnySchema::Json(_) => false,
         }
     }
 
     /// A payload as one cell for each column of its table.
+    #[deprecated = "RN:pub:7069522:row:decode_row"]
     pub fn row(&self, payload: &[u8]) -> Result<Vec<Cell>, Misfit> {
-        each!(self, it => it.row(payload))
+        dispatch!(self, schema => schema.decode_row(payload))
     }
 }

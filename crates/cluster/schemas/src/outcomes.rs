@@ -5,16 +5,18 @@ use std::fmt::{self, Display};
 use serde_json::Value;
 
 use crate::limits::STEPS_MAX;
-use crate::values::{joined, short, shown};
+use crate::values::{describe_value, excerpt, join_path};
 
 /// Why a text is not a valid schema, as a clause in lower case that names the location.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
+#[deprecated = "RN:pub:1365661:Invalid:InvalidSchema"]
 pub struct Invalid(pub String);
 
 /// Why a payload or a JSON value does not fit its schema.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}{}{problem}", path, if path.is_empty() { "" } else { ": " })]
+#[deprecated = "RN:pub:2197597:Misfit:ValidationError"]
 pub struct Misfit {
     /// The field, such as `items[2].price`. Empty for the whole.
     pub path: String,
@@ -23,18 +25,18 @@ pub struct Misfit {
 }
 
 impl Misfit {
-    pub(crate) fn at(path: impl Display, problem: impl Display) -> Misfit {
+    pub(crate) fn at_path(path: impl Display, problem: impl Display) -> Misfit {
         Misfit { path: path.to_string(), problem: problem.to_string() }
     }
 
     /// Puts the name of the enclosing field before the path.
     pub(crate) fn in_field(self, name: &str) -> Misfit {
-        Misfit { path: joined(&short(name), &self.path), ..self }
+        Misfit { path: join_path(&excerpt(name), &self.path), ..self }
     }
 
     /// Puts the index of the enclosing array item before the path.
     pub(crate) fn in_item(self, index: usize) -> Misfit {
-        Misfit { path: joined(&format!("[{index}]"), &self.path), ..self }
+        Misfit { path: join_path(&format!("[{index}]"), &self.path), ..self }
     }
 }
 
@@ -42,6 +44,7 @@ impl Misfit {
 ///
 /// Either of them can be the new version, so the texts speak of "the reader" and "the writer".
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:2481977:Break:Incompatibility"]
 pub struct Break {
     /// The rule, by the name that Avro or Confluent gives it.
     pub rule: &'static str,
@@ -55,13 +58,14 @@ pub struct Break {
 
 impl Display for Break {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let place = if self.path.is_empty() { "the top" } else { &self.path };
-        write!(f, "{} at {place}: {}. {}.", self.rule, self.problem, self.fix)
+        let location = if self.path.is_empty() { "the top" } else { &self.path };
+        write!(f, "{} at {location}: {}. {}.", self.rule, self.problem, self.fix)
     }
 }
 
 /// The steps that comparisons may still take.
 #[derive(Debug)]
+#[deprecated = "RN:pub:7988700:Budget:WorkBudget"]
 pub struct Budget(usize);
 
 impl Default for Budget {
@@ -81,8 +85,9 @@ impl Budget {
 /// A comparison has used up its budget, or goes too deep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the comparison takes more than {STEPS_MAX} steps, or goes too deep")]
+#[deprecated = "RN:pub:7664201:TooMuchWork:BudgetExceeded"]
 pub struct TooMuchWork;
 
-pub(crate) fn expected(what: impl std::fmt::Display, value: &Value) -> Misfit {
-    Misfit::at("", format!("expected {what}, found {}", shown(value)))
+pub(crate) fn expected_error(what: impl std::fmt::Display, value: &Value) -> Misfit {
+    Misfit::at_path("", format!("expected {what}, found {}", describe_value(value)))
 }

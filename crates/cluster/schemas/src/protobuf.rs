@@ -1,12 +1,14 @@
 //! Protobuf schemas, from `.proto` text or from a `FileDescriptorProto` in base64.
 //!
-//! `protox` parses the text, and `prost-reflect` resolves its names. Both trust their input, so `scan` and `vet` check
+//! `protox` parses the text, and `prost-reflect` resolves its names. Both trust their input, so The modules `scan` and `check` inspect
 //! it first. Printing, comparing and payloads are our own code, because they need limits and the path of a mistake.
 
 mod builtin;
+mod check;
 mod compare;
 mod decode;
 mod encode;
+mod field_info;
 mod link;
 mod literal;
 mod messages;
@@ -15,10 +17,8 @@ mod print;
 mod rows;
 mod scan;
 pub(crate) mod schema;
-mod slot;
 #[cfg(test)]
 mod tests;
-mod vet;
 mod wire;
 
 use base64::Engine;
@@ -27,8 +27,8 @@ use registry::Import;
 use serde_json::Value;
 
 use self::link::Source;
-use self::messages::Messages;
-use self::print::Order;
+use self::messages::MessageIndex;
+use self::print::FieldOrder;
 use self::schema::Schema;
 use crate::digits::RoundedNumbers;
 use crate::limits::TEXT_BYTES_MAX;
@@ -38,25 +38,27 @@ use crate::table::{Cell, Column};
 impl Schema {
     /// Parses .proto text or a descriptor in Base64, and links it with its imports.
     pub(crate) fn parse(text: &str, imports: &[Import]) -> Result<Schema, Invalid> {
-        let source = Source::of(text)?;
+        let source = Source::detect(text)?;
         let linked = link::link(&source, imports)?;
-        let printed = print::file(&linked, Order::Declared)?;
-        let messages = Messages::of(&linked.file);
+        let printed = print::print_file(&linked, FieldOrder::Declared)?;
+        let messages = MessageIndex::for_file(&linked.file);
         if let Source::Text(text) = source {
             return Ok(Schema { linked, messages, text: text.to_owned(), printed });
         }
 
-        // The registry keeps only the text. Going through it refuses a descriptor that could not be read again.
-        let unprintable = |why: &str| Invalid(format!("the descriptor has no .proto text: {why}"));
+        // The registry stores only text, so a descriptor is printed and parsed again. That rejects one which could not be read back.
+        let unprintable =
+            |reason: &str| Invalid(format!("the descriptor has no .proto text: {reason}"));
         if printed.len() > TEXT_BYTES_MAX {
             return Err(unprintable(&format!("it would have more than {TEXT_BYTES_MAX} bytes")));
         }
 
-        let again = Schema::parse(&printed, imports).map_err(|why| unprintable(&why.0))?;
-        if !again.messages.has_positions_of(&messages) {
+        let reparsed = Schema::parse(&printed, imports).map_err(|reason| unprintable(&reason.0))?;
+        // Records name their message by position, so the positions must survive printing.
+        if !reparsed.messages.has_same_indexes(&messages) {
             return Err(unprintable("its groups are not in the order of their fields"));
         }
-        Ok(again)
+        Ok(reparsed)
     }
 
     pub(crate) fn text(&self) -> String {
@@ -65,46 +67,51 @@ impl Schema {
 
     pub(crate) fn normalized(&self) -> String {
         // Full names and nested options can take the printed text past a limit that the submitted one keeps.
-        let fits = |it: &String| it.len() <= TEXT_BYTES_MAX && scan::prepare(it).is_ok();
-        print::file(&self.linked, Order::ByNumber).ok().filter(fits).unwrap_or_else(|| self.text())
+        let fits = |text: &String| text.len() <= TEXT_BYTES_MAX && scan::sanitize(text).is_ok();
+        print::print_file(&self.linked, FieldOrder::ByNumber)
+            .ok()
+            .filter(fits)
+            .unwrap_or_else(|| self.text())
     }
 
     pub(crate) fn identity(&self) -> Vec<u8> {
         self.printed.clone().into_bytes()
     }
 
-    pub(crate) fn serialized(&self) -> String {
-        STANDARD.encode(self.linked.descriptor())
+    pub(crate) fn descriptor_base64(&self) -> String {
+        STANDARD.encode(self.linked.encode_descriptor())
     }
 
-    pub(crate) fn breaks(
+    pub(crate) fn incompatibilities(
         &self,
         writer: &Schema,
         budget: &mut Budget,
     ) -> Result<Vec<Break>, TooMuchWork> {
-        compare::breaks(self, writer, budget)
+        compare::find_incompatibilities(self, writer, budget)
     }
 
     pub(crate) fn decode(&self, payload: &[u8]) -> Result<Value, Misfit> {
-        let (_, message, body) = self.messages.split(payload)?;
-        decode::Decoder::new(&self.messages, body).message(message, &[body], 0)
+        let (_, message, body) = self.messages.split_payload(payload)?;
+        decode::Decoder::new(&self.messages, body).decode_message(message, &[body], 0)
     }
 
+    /// Encodes JSON as the named message, or else the first, with Confluent's message indexes in front. `rounded` has the original text of the numbers that lost digits when the JSON was parsed.
     pub(crate) fn encode(
         &self,
         value: &Value,
         message: Option<&str>,
         rounded: &RoundedNumbers<'_>,
     ) -> Result<Vec<u8>, Misfit> {
-        let (message, mut payload) = self.messages.choose(message)?;
-        payload.extend(encode::Encoder::new(rounded).message(message, value, 0)?);
+        let (message, mut payload) = self.messages.find_by_name(message)?;
+        payload.extend(encode::Encoder::new(rounded).encode_message(message, value, 0)?);
         Ok(payload)
     }
 
-    pub(crate) fn row_is_whole(&self, payload: &[u8]) -> bool {
+    /// Whether a payload's table row holds all its data. Rows have no extensions, unknown fields or nanoseconds, and without message indexes the payload's message type is only a guess.
+    pub(crate) fn is_row_lossless(&self, payload: &[u8]) -> bool {
         self.messages.split_at_indexes(payload).is_ok_and(|(_, message, body)| {
             let is_extension = |number| self.messages.extension(message, number).is_some();
-            let has_extension = || wire::fields(body).any(|it| is_extension(it.0));
+            let has_extension = || wire::fields(body).any(|(number, _)| is_extension(number));
             let is_extended = message.extension_ranges().len() > 0 && has_extension();
             !is_extended
                 && !rows::has_nanoseconds(message, body)
@@ -112,16 +119,16 @@ impl Schema {
         })
     }
 
-    pub(crate) fn table_of(&self, payload: &[u8]) -> Result<usize, Misfit> {
-        self.messages.split(payload).map(|(table, ..)| table)
+    pub(crate) fn table_index(&self, payload: &[u8]) -> Result<usize, Misfit> {
+        self.messages.split_payload(payload).map(|(table, ..)| table)
     }
 
     pub(crate) fn columns(&self, table: usize) -> Vec<Column> {
         self.messages.get(table).map(rows::columns).unwrap_or_default()
     }
 
-    pub(crate) fn row(&self, payload: &[u8]) -> Result<Vec<Cell>, Misfit> {
-        let (_, message, body) = self.messages.split(payload)?;
-        rows::row(&mut decode::Decoder::new(&self.messages, body), message, body)
+    pub(crate) fn decode_row(&self, payload: &[u8]) -> Result<Vec<Cell>, Misfit> {
+        let (_, message, body) = self.messages.split_payload(payload)?;
+        rows::decode_row(&mut decode::Decoder::new(&self.messages, body), message, body)
     }
 }

@@ -1,4 +1,4 @@
-//! Refuses a schema whose text is too large, as it is submitted, stored or printed.
+//! Rejects a schema whose text is too large, as it is submitted, stored or printed.
 
 use registry::Import;
 
@@ -12,7 +12,7 @@ pub(crate) fn check_stored(text: &str) -> Result<(), Invalid> {
 
 /// Fails if a schema's text is too large, alone or together with its imports.
 pub(crate) fn check_size(text: &str, imports: &[Import]) -> Result<(), Invalid> {
-    let all = text.len() + imports.iter().map(|it| it.text.len()).sum::<usize>();
+    let total_bytes = text.len() + imports.iter().map(|import| import.text.len()).sum::<usize>();
     if text.len() > TEXT_BYTES_MAX {
         return Err(Invalid(format!(
             "it has {} bytes, and the limit is {TEXT_BYTES_MAX}",
@@ -20,16 +20,16 @@ pub(crate) fn check_size(text: &str, imports: &[Import]) -> Result<(), Invalid> 
         )));
     }
 
-    if all > BUNDLE_BYTES_MAX {
+    if total_bytes > BUNDLE_BYTES_MAX {
         return Err(Invalid(format!(
-            "it has {all} bytes with its references, and the limit is {BUNDLE_BYTES_MAX}"
+            "it has {total_bytes} bytes with its references, and the limit is {BUNDLE_BYTES_MAX}"
         )));
     }
     Ok(())
 }
 
 /// Checks the length of a printed schema. Full names can make it far longer than the input.
-pub(crate) fn check_length(bytes: usize) -> Result<(), Invalid> {
+pub(crate) fn check_printed_length(bytes: usize) -> Result<(), Invalid> {
     if bytes > BUNDLE_BYTES_MAX {
         return Err(Invalid(format!(
             "it has more than {BUNDLE_BYTES_MAX} bytes with all names in full"

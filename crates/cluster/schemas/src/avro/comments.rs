@@ -1,23 +1,24 @@
 //! The comments that Java's parser allows in a schema: `//` and `/* */`, but none after the schema's end.
 
-/// Replaces comments with spaces, so that an error still names the right line and column.
-pub(super) fn blanked(text: &str) -> Vec<u8> {
+/// Replaces the comments in an Avro schema with spaces, so that it parses as JSON and an error still names the right line and column.
+pub(super) fn blank_comments(text: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len());
     let mut rest = text.trim_start_matches('\u{feff}').as_bytes();
     let mut depth = 0_usize;
     let mut is_quoted = false;
     loop {
-        if !is_quoted && let Some((comment, after)) = comment(rest) {
-            out.extend(comment.iter().map(|&it| if it == b'\n' { it } else { b' ' }));
+        if !is_quoted && let Some((comment, after)) = split_comment(rest) {
+            out.extend(comment.iter().map(|&byte| if byte == b'\n' { byte } else { b' ' }));
             rest = after;
             continue;
         }
 
+        // An escape is copied together with the next byte, so that `\"` does not end the string.
         let len = if is_quoted && rest.starts_with(b"\\") { 2 } else { 1 };
-        let Some((taken, after)) = rest.split_at_checked(len) else { break };
-        out.extend(taken);
+        let Some((token, after)) = rest.split_at_checked(len) else { break };
+        out.extend(token);
         rest = after;
-        match taken {
+        match token {
             b"\"" => is_quoted = !is_quoted,
             _ if is_quoted => {}
             b"[" | b"{" => depth += 1,
@@ -27,6 +28,7 @@ pub(super) fn blanked(text: &str) -> Vec<u8> {
             _ => continue,
         }
 
+        // The top-level value has ended, and Java allows no comments after it.
         if depth == 0 && !is_quoted {
             break;
         }
@@ -36,11 +38,13 @@ pub(super) fn blanked(text: &str) -> Vec<u8> {
     out
 }
 
-/// Splits a comment off the start.
-fn comment(text: &[u8]) -> Option<(&[u8], &[u8])> {
+/// Splits `text` into its leading comment and the rest. `None` if it does not start with a complete comment.
+fn split_comment(text: &[u8]) -> Option<(&[u8], &[u8])> {
     let len = match text {
-        [b'/', b'/', rest @ ..] => 2 + rest.iter().position(|it| matches!(it, b'\n' | b'\r'))?,
-        [b'/', b'*', rest @ ..] => 4 + rest.windows(2).position(|it| it == b"*/")?,
+        [b'/', b'/', rest @ ..] => {
+            2 + rest.iter().position(|byte| matches!(byte, b'\n' | b'\r'))?
+        }
+        [b'/', b'*', rest @ ..] => 4 + rest.windows(2).position(|pair| pair == b"*/")?,
         _ => return None,
     };
     text.split_at_checked(len)

@@ -1,47 +1,47 @@
 //! Whether a reader can read what a writer writes, by the rules of Java's `SchemaCompatibility`.
 //!
 //! The first pass visits pairs of types in Java's order, because a pair in progress counts as compatible and so the
-//! order can decide. The second pass puts the faults into words.
+//! order can decide. The second pass turns the mismatches into messages.
 
 use std::collections::{HashMap, HashSet};
 
 use super::schema::Schema;
-use super::types::{Enum, Field, Id, Kind, Record, Type, Types};
+use super::types::{Enum, Field, Record, Type, TypeId, TypeKind, Types};
 use crate::limits::{BREAKS_MAX, WALK_DEPTH_MAX};
 use crate::outcomes::{Break, Budget, TooMuchWork};
-use crate::values::{joined, listed, short};
+use crate::values::{excerpt, join_path, list_names};
 
 /// Remembering a pair costs more than a step, so that the budget also bounds memory.
 const STEPS_PER_PAIR: usize = 10;
 
 /// The reader's type and the writer's.
-type Pair = (Id, Id);
+type TypePair = (TypeId, TypeId);
 
 #[derive(Clone, Copy)]
-enum Fault<'a> {
+enum Mismatch<'a> {
     Type,
     Name,
     Size(usize, usize),
     Symbols(&'a Enum, &'a Enum),
-    NoDefault(&'a Field),
+    MissingDefault(&'a Field),
     /// The writer's type that no branch reads.
-    NoBranch(Id),
-    /// A pair of parts has faults. The text is its step in the path.
-    Inside(&'a str, Pair),
+    MissingBranch(TypeId),
+    /// A pair of nested types has mismatches. The text is its segment of the field path.
+    Nested(&'a str, TypePair),
 }
 
 struct Comparison<'a> {
     reader: &'a Types,
     writer: &'a Types,
     budget: &'a mut Budget,
-    /// A pair in progress has no faults yet.
-    seen: HashMap<Pair, Vec<Fault<'a>>>,
+    /// The cached result for each pair of composite types. A pair in progress has no mismatches yet.
+    mismatches_by_pair: HashMap<TypePair, Vec<Mismatch<'a>>>,
     /// The first field whose name and aliases match several of the writer's. Java fails on it, even within a branch that it only tries.
-    ambiguous: Option<Break>,
+    ambiguous_alias: Option<Break>,
 }
 
 /// Lists why `reader` cannot read what `writer` writes. Empty if they are compatible.
-pub(super) fn breaks(
+pub(super) fn find_incompatibilities(
     reader: &Schema,
     writer: &Schema,
     budget: &mut Budget,
@@ -49,234 +49,276 @@ pub(super) fn breaks(
     let pair = (reader.root, writer.root);
     let reader = &reader.types;
     let writer = &writer.types;
-    let mut comparison =
-        Comparison { reader, writer, budget, seen: HashMap::new(), ambiguous: None };
-    comparison.fits(pair, 0)?;
-    if let Some(ambiguous) = comparison.ambiguous {
+    let mut comparison = Comparison {
+        reader,
+        writer,
+        budget,
+        mismatches_by_pair: HashMap::new(),
+        ambiguous_alias: None,
+    };
+    comparison.can_read(pair, 0)?;
+    // Java fails on an ambiguous alias whatever else matches, so it is the only result.
+    if let Some(ambiguous) = comparison.ambiguous_alias {
         return Ok(vec![ambiguous]);
     }
 
-    let top = reader.get(pair.0).named.as_ref().map_or(String::new(), |it| short(it.name.short()));
-    comparison.explain(pair, top)
+    let root_path = reader
+        .get(pair.0)
+        .named
+        .as_ref()
+        .map_or(String::new(), |named| excerpt(named.name.simple_name()));
+    comparison.describe_mismatches(pair, root_path)
 }
 
 impl<'a> Comparison<'a> {
     /// Whether the reader's type of `pair` can read the writer's. Results for composite types are cached, which also ends recursion.
-    fn fits(&mut self, pair: Pair, depth: usize) -> Result<bool, TooMuchWork> {
+    fn can_read(&mut self, pair: TypePair, depth: usize) -> Result<bool, TooMuchWork> {
         self.budget.spend(1)?;
         if depth > WALK_DEPTH_MAX {
             return Err(TooMuchWork);
         }
-        if !(self.reader.kind(pair.0).has_parts() && self.writer.kind(pair.1).has_parts()) {
-            return Ok(self.faults(pair, depth + 1)?.is_empty());
+        if !(self.reader.kind(pair.0).is_composite() && self.writer.kind(pair.1).is_composite()) {
+            return Ok(self.find_mismatches(pair, depth + 1)?.is_empty());
         }
-        if let Some(faults) = self.seen.get(&pair) {
-            return Ok(faults.is_empty());
+        if let Some(mismatches) = self.mismatches_by_pair.get(&pair) {
+            return Ok(mismatches.is_empty());
         }
 
-        self.seen.insert(pair, Vec::new());
-        let mut faults = self.faults(pair, depth + 1)?;
-        faults.truncate(BREAKS_MAX);
-        faults.shrink_to_fit();
-        self.budget.spend(STEPS_PER_PAIR + faults.len())?;
-        let fits = faults.is_empty();
-        self.seen.insert(pair, faults);
-        Ok(fits)
+        // A recursive type finds this empty entry, and so counts as compatible with itself.
+        self.mismatches_by_pair.insert(pair, Vec::new());
+        let mut mismatches = self.find_mismatches(pair, depth + 1)?;
+        mismatches.truncate(BREAKS_MAX);
+        mismatches.shrink_to_fit();
+        self.budget.spend(STEPS_PER_PAIR + mismatches.len())?;
+        let is_readable = mismatches.is_empty();
+        self.mismatches_by_pair.insert(pair, mismatches);
+        Ok(is_readable)
     }
 
     /// Finds the incompatibilities of one pair of types, by Avro's rules of schema resolution.
-    fn faults(&mut self, pair: Pair, depth: usize) -> Result<Vec<Fault<'a>>, TooMuchWork> {
+    fn find_mismatches(
+        &mut self,
+        pair: TypePair,
+        depth: usize,
+    ) -> Result<Vec<Mismatch<'a>>, TooMuchWork> {
         let reader = self.reader.get(pair.0);
         let writer = self.writer.get(pair.1);
-        let mut faults = Vec::new();
-        if reader.kind.word() == writer.kind.word() && !self.names_match(reader, writer)? {
-            faults.push(Fault::Name);
+        let mut mismatches = Vec::new();
+        if reader.kind.type_name() == writer.kind.type_name()
+            && !self.names_match(reader, writer)?
+        {
+            mismatches.push(Mismatch::Name);
         }
 
         match (&reader.kind, &writer.kind) {
-            (Kind::Union(of_reader), Kind::Union(branches)) => {
+            (TypeKind::Union(reader_branches), TypeKind::Union(branches)) => {
                 for &branch in branches {
-                    if !self.fits((pair.0, branch), depth)? {
-                        self.no_branch(of_reader, branch, &mut faults)?;
+                    if !self.can_read((pair.0, branch), depth)? {
+                        self.add_missing_branch(reader_branches, branch, &mut mismatches)?;
                     }
                 }
             }
-            (_, Kind::Union(branches)) => {
+            (_, TypeKind::Union(branches)) => {
                 for &branch in branches {
-                    faults.extend(self.inside("", (pair.0, branch), depth)?);
+                    mismatches.extend(self.compare_nested("", (pair.0, branch), depth)?);
                 }
             }
-            (Kind::Union(of_reader), _) => {
-                for &branch in of_reader {
-                    if self.fits((branch, pair.1), depth)? {
-                        return Ok(faults);
+            (TypeKind::Union(reader_branches), _) => {
+                for &branch in reader_branches {
+                    if self.can_read((branch, pair.1), depth)? {
+                        return Ok(mismatches);
                     }
                 }
-                self.no_branch(of_reader, pair.1, &mut faults)?;
+                self.add_missing_branch(reader_branches, pair.1, &mut mismatches)?;
             }
-            (Kind::Array(of_reader), Kind::Array(of_writer))
-            | (Kind::Map(of_reader), Kind::Map(of_writer)) => {
-                faults.extend(self.inside("[]", (*of_reader, *of_writer), depth)?);
+            (TypeKind::Array(reader_def), TypeKind::Array(writer_def))
+            | (TypeKind::Map(reader_def), TypeKind::Map(writer_def)) => {
+                mismatches.extend(self.compare_nested("[]", (*reader_def, *writer_def), depth)?);
             }
-            (Kind::Record(of_reader), Kind::Record(of_writer)) => {
-                for field in &of_reader.fields {
-                    faults.extend(self.field(field, of_writer, pair, depth)?);
+            (TypeKind::Record(reader_def), TypeKind::Record(writer_def)) => {
+                for field in &reader_def.fields {
+                    mismatches.extend(self.compare_field(field, writer_def, pair, depth)?);
                 }
             }
-            (Kind::Enum(of_reader), Kind::Enum(of_writer)) => {
-                self.budget.spend(of_writer.symbols.iter().map(|it| cost(it)).sum())?;
-                if of_reader.default.is_none() && missing(of_reader, of_writer).next().is_some() {
-                    faults.push(Fault::Symbols(of_reader, of_writer));
+            (TypeKind::Enum(reader_def), TypeKind::Enum(writer_def)) => {
+                self.budget
+                    .spend(writer_def.symbols.iter().map(|symbol| name_cost(symbol)).sum())?;
+                if reader_def.default.is_none()
+                    && missing_symbols(reader_def, writer_def).next().is_some()
+                {
+                    mismatches.push(Mismatch::Symbols(reader_def, writer_def));
                 }
             }
-            (Kind::Fixed(of_reader), Kind::Fixed(of_writer)) if of_reader != of_writer => {
-                faults.push(Fault::Size(*of_reader, *of_writer));
+            (TypeKind::Fixed(reader_def), TypeKind::Fixed(writer_def))
+                if reader_def != writer_def =>
+            {
+                mismatches.push(Mismatch::Size(*reader_def, *writer_def));
             }
-            (Kind::Long, Kind::Int)
-            | (Kind::Float, Kind::Int | Kind::Long)
-            | (Kind::Double, Kind::Int | Kind::Long | Kind::Float)
-            | (Kind::Bytes, Kind::String)
-            | (Kind::String, Kind::Bytes) => {}
-            (of_reader, of_writer) if of_reader.word() == of_writer.word() => {}
-            _ => faults.push(Fault::Type),
+            // Avro's type promotions.
+            (TypeKind::Long, TypeKind::Int)
+            | (TypeKind::Float, TypeKind::Int | TypeKind::Long)
+            | (TypeKind::Double, TypeKind::Int | TypeKind::Long | TypeKind::Float)
+            | (TypeKind::Bytes, TypeKind::String)
+            | (TypeKind::String, TypeKind::Bytes) => {}
+            (reader_def, writer_def) if reader_def.type_name() == writer_def.type_name() => {}
+            _ => mismatches.push(Mismatch::Type),
         }
-        Ok(faults)
+        Ok(mismatches)
     }
 
-    /// Compares a nested pair of types. If they are incompatible, returns a fault that leads to them by the path element `step`.
-    fn inside(
+    /// Compares a nested pair of reader and writer types. `None` if they are compatible. Otherwise the mismatch adds `path_segment` to the field path.
+    fn compare_nested(
         &mut self,
-        step: &'a str,
-        pair: Pair,
+        path_segment: &'a str,
+        pair: TypePair,
         depth: usize,
-    ) -> Result<Option<Fault<'a>>, TooMuchWork> {
-        Ok((!self.fits(pair, depth)?).then_some(Fault::Inside(step, pair)))
+    ) -> Result<Option<Mismatch<'a>>, TooMuchWork> {
+        Ok((!self.can_read(pair, depth)?).then_some(Mismatch::Nested(path_segment, pair)))
     }
 
-    /// Records that none of the reader's `branches` reads the type `written`. Java only says that a branch is missing. The cause is
-    /// usually in the branch of the same name, so that branch's faults are added.
-    fn no_branch(
+    /// Records that no branch of the reader's union can read `writer_type`. Java only says that a branch is missing. The cause is usually in the branch of the same name, so that branch's mismatches are added.
+    fn add_missing_branch(
         &mut self,
-        branches: &[Id],
-        written: Id,
-        faults: &mut Vec<Fault<'a>>,
+        branches: &[TypeId],
+        writer_type: TypeId,
+        mismatches: &mut Vec<Mismatch<'a>>,
     ) -> Result<(), TooMuchWork> {
-        let name = self.writer.get(written).short_name();
-        self.budget.spend(branches.len() * cost(name))?;
-        let twin = branches.iter().find(|&&it| self.reader.get(it).short_name() == name);
-        faults.push(Fault::NoBranch(written));
-        faults.extend(twin.map(|&it| Fault::Inside("", (it, written))));
+        let name = self.writer.get(writer_type).short_name();
+        self.budget.spend(branches.len() * name_cost(name))?;
+        let same_named_branch =
+            branches.iter().find(|&&branch| self.reader.get(branch).short_name() == name);
+        mismatches.push(Mismatch::MissingBranch(writer_type));
+        mismatches
+            .extend(same_named_branch.map(|&branch| Mismatch::Nested("", (branch, writer_type))));
         Ok(())
     }
 
     /// Whether the reader's type has the writer's name, or an alias for it. Types without names always match.
     fn names_match(&mut self, reader: &Type, writer: &Type) -> Result<bool, TooMuchWork> {
-        let (Some(of_reader), Some(of_writer)) = (&reader.named, &writer.named) else {
+        let (Some(reader_name), Some(writer_name)) = (&reader.named, &writer.named) else {
             return Ok(true);
         };
         self.budget.spend(
-            cost(&of_reader.name.0) + (1 + of_reader.aliases.len()) * cost(&of_writer.name.0),
+            name_cost(&reader_name.name.0)
+                + (1 + reader_name.aliases.len()) * name_cost(&writer_name.name.0),
         )?;
         // In Java, no alias leads from a namespace to a type without one.
-        let is_reachable = of_reader.name.space().is_empty() || !of_writer.name.space().is_empty();
-        Ok(of_reader.name.short() == of_writer.name.short()
-            || (is_reachable && of_reader.aliases.contains(&of_writer.name)))
+        let can_use_alias =
+            reader_name.name.namespace().is_empty() || !writer_name.name.namespace().is_empty();
+        Ok(reader_name.name.simple_name() == writer_name.name.simple_name()
+            || (can_use_alias && reader_name.aliases.contains(&writer_name.name)))
     }
 
-    /// Compares one of the reader's fields with the writer's field of the same name or alias. Without one, it needs a default.
-    fn field(
+    /// Compares one of the reader's fields with the writer's field of the same name or alias. Without one, it needs a default. Returns the mismatch, if any.
+    ///
+    /// A field that matches several of the writer's is recorded separately, because that fails the whole comparison.
+    fn compare_field(
         &mut self,
         field: &'a Field,
         writer: &'a Record,
-        records: Pair,
+        record_types: TypePair,
         depth: usize,
-    ) -> Result<Option<Fault<'a>>, TooMuchWork> {
+    ) -> Result<Option<Mismatch<'a>>, TooMuchWork> {
         let names = || [&field.name].into_iter().chain(&field.aliases);
-        self.budget.spend(names().map(|it| cost(it)).sum())?;
-        let mut written = names().filter_map(|it| writer.field(it));
-        match (written.next(), written.next()) {
-            (Some(one), None) => self.inside(&field.name, (field.id, one.id), depth),
-            (None, _) => Ok(field.default.is_none().then_some(Fault::NoDefault(field))),
-            (Some(one), Some(other)) => {
-                let record = self.reader.get(records.0);
-                self.ambiguous.get_or_insert_with(|| Break {
+        self.budget.spend(names().map(|name| name_cost(name)).sum())?;
+        let mut writer_fields = names().filter_map(|name| writer.field(name));
+        match (writer_fields.next(), writer_fields.next()) {
+            (Some(first), None) => {
+                self.compare_nested(&field.name, (field.type_id, first.type_id), depth)
+            }
+            (None, _) => Ok(field.default.is_none().then_some(Mismatch::MissingDefault(field))),
+            (Some(first), Some(second)) => {
+                let record = self.reader.get(record_types.0);
+                self.ambiguous_alias.get_or_insert_with(|| Break {
                     rule: "AMBIGUOUS_FIELD_ALIAS",
-                    path: joined(&short(record.short_name()), &short(&field.name)),
+                    path: join_path(&excerpt(record.short_name()), &excerpt(&field.name)),
                     problem: format!(
                         "the reader's field and its aliases match both {} and {} of the writer",
-                        short(&one.name),
-                        short(&other.name)
+                        excerpt(&first.name),
+                        excerpt(&second.name)
                     ),
-                    fix: format!("Remove the alias {}", short(&other.name)),
+                    fix: format!("Remove the alias {}", excerpt(&second.name)),
                 });
                 Ok(None)
             }
         }
     }
 
-    /// Follows the recorded faults from the pair `top`, and turns them into at most [`BREAKS_MAX`] messages with their paths.
-    fn explain(&mut self, top: Pair, path: String) -> Result<Vec<Break>, TooMuchWork> {
-        let mut breaks = Vec::new();
+    /// Follows the recorded mismatches down from the `root` types, and turns them into at most [`BREAKS_MAX`] messages with their field paths.
+    fn describe_mismatches(
+        &mut self,
+        root: TypePair,
+        path: String,
+    ) -> Result<Vec<Break>, TooMuchWork> {
+        let mut incompatibilities = Vec::new();
         let mut explained = HashSet::new();
-        let mut waiting = vec![(Fault::Inside("", top), top, path)];
-        while breaks.len() < BREAKS_MAX
-            && let Some((fault, pair, path)) = waiting.pop()
+        let mut pending = vec![(Mismatch::Nested("", root), root, path)];
+        while incompatibilities.len() < BREAKS_MAX
+            && let Some((mismatch, pair, path)) = pending.pop()
         {
-            let Fault::Inside(step, inner) = fault else {
-                breaks.extend(self.worded(fault, pair, path));
+            let Mismatch::Nested(path_segment, inner) = mismatch else {
+                incompatibilities.extend(self.describe_mismatch(mismatch, pair, path));
                 continue;
             };
             if explained.insert(inner) {
-                let known = self.seen.get(&inner).cloned();
-                let faults = known.map_or_else(|| self.faults(inner, 0), Ok)?;
-                let path = joined(&path, &short(step));
-                self.budget.spend(faults.len() * cost(&path))?;
-                waiting.extend(faults.into_iter().rev().map(|it| (it, inner, path.clone())));
+                // Only pairs of composite types are cached. The others are compared again.
+                let cached = self.mismatches_by_pair.get(&inner).cloned();
+                let mismatches = cached.map_or_else(|| self.find_mismatches(inner, 0), Ok)?;
+                let path = join_path(&path, &excerpt(path_segment));
+                self.budget.spend(mismatches.len() * name_cost(&path))?;
+                pending.extend(
+                    mismatches.into_iter().rev().map(|mismatch| (mismatch, inner, path.clone())),
+                );
             }
         }
-        Ok(breaks)
+        Ok(incompatibilities)
     }
 
-    /// Puts a fault into words: Java's name of the rule, the problem and a fix. `None` for a fault that only leads to others.
-    fn worded(&self, fault: Fault<'_>, pair: Pair, mut path: String) -> Option<Break> {
+    /// Describes a mismatch with Java's name of the rule, the problem and a fix. `None` for a mismatch that only points to nested ones.
+    fn describe_mismatch(
+        &self,
+        mismatch: Mismatch<'_>,
+        pair: TypePair,
+        mut path: String,
+    ) -> Option<Break> {
         let reader = self.reader.get(pair.0);
         let writer = self.writer.get(pair.1);
-        let of_reader = reader.described();
-        let of_writer = writer.described();
-        let (rule, problem, fix) = match fault {
-            Fault::Inside(..) => return None,
-            Fault::Type => (
+        let of_reader = reader.describe();
+        let of_writer = writer.describe();
+        let (rule, problem, fix) = match mismatch {
+            Mismatch::Nested(..) => return None,
+            Mismatch::Type => (
                 "TYPE_MISMATCH",
                 format!("the writer has {of_writer}, which the reader's {of_reader} cannot read"),
                 "Keep the type, let the reader have a union of both, or add a new field with a default".to_owned(),
             ),
-            Fault::Name => (
+            Mismatch::Name => (
                 "NAME_MISMATCH",
                 format!("the reader has {of_reader}, and the writer {of_writer}"),
-                format!("Keep the name, or give the reader's type the alias {}", short(writer.full_name())),
+                format!("Keep the name, or give the reader's type the alias {}", excerpt(writer.full_name())),
             ),
-            Fault::Size(of_reader, of_writer) => (
+            Mismatch::Size(of_reader, of_writer) => (
                 "FIXED_SIZE_MISMATCH",
                 format!("the reader has {of_reader} bytes, and the writer {of_writer}"),
                 "Keep the size, or add a new field with a default".to_owned(),
             ),
-            Fault::Symbols(of_reader, of_writer) => (
+            Mismatch::Symbols(of_reader, of_writer) => (
                 "MISSING_ENUM_SYMBOLS",
-                format!("the reader's enum lacks {}", listed(missing(of_reader, of_writer))),
+                format!("the reader's enum lacks {}", list_names(missing_symbols(of_reader, of_writer))),
                 "Keep these symbols in the reader's enum, or give that enum a \"default\"".to_owned(),
             ),
-            Fault::NoDefault(field) => {
-                path = joined(&path, &short(&field.name));
+            Mismatch::MissingDefault(field) => {
+                path = join_path(&path, &excerpt(&field.name));
                 // An enum's own default does not help, but Java then names another rule.
-                let is_enum = matches!(self.reader.kind(field.id), Kind::Enum(it) if it.default.is_some());
+                let has_enum_default = matches!(self.reader.kind(field.type_id), TypeKind::Enum(definition) if definition.default.is_some());
                 (
-                    if is_enum { "TYPE_MISMATCH" } else { "READER_FIELD_MISSING_DEFAULT_VALUE" },
+                    if has_enum_default { "TYPE_MISMATCH" } else { "READER_FIELD_MISSING_DEFAULT_VALUE" },
                     "the reader's field has no default, and the writer lacks the field".to_owned(),
                     "Give the field a \"default\", or an alias if it was renamed".to_owned(),
                 )
             }
-            Fault::NoBranch(written) => {
-                let written = self.writer.get(written).described();
+            Mismatch::MissingBranch(written) => {
+                let written = self.writer.get(written).describe();
                 (
                     "MISSING_UNION_BRANCH",
                     format!("no branch of the reader's union reads the writer's {written}"),
@@ -289,11 +331,11 @@ impl<'a> Comparison<'a> {
 }
 
 /// The writer's symbols that the reader's enum lacks.
-fn missing<'a>(reader: &'a Enum, writer: &'a Enum) -> impl Iterator<Item = &'a String> {
-    writer.symbols.iter().filter(|it| !reader.positions.contains_key(*it))
+fn missing_symbols<'a>(reader: &'a Enum, writer: &'a Enum) -> impl Iterator<Item = &'a String> {
+    writer.symbols.iter().filter(|symbol| !reader.positions.contains_key(*symbol))
 }
 
 /// The steps for hashing or comparing a name.
-fn cost(name: &str) -> usize {
+fn name_cost(name: &str) -> usize {
     1 + name.len() / 64
 }

@@ -7,36 +7,36 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value};
 
 use super::encode::Encoder;
-use super::logical::uuid_text;
+use super::logical::format_uuid;
 use super::schema::Schema;
-use super::types::{Enum, Id, Kind, Logical, Record, Type, Types};
+use super::types::{Enum, LogicalType, Record, Type, TypeId, TypeKind, Types};
 use crate::limits::{BYTES_PER_VALUE, DEPTH_MAX, values_max};
 use crate::outcomes::Misfit;
-use crate::values::too_deep;
+use crate::values::too_deep_message;
 
 pub(super) struct Decoder<'a> {
     pub(super) types: &'a Types,
     /// Tells which branch a value would take.
     encoder: Encoder<'a>,
     rest: &'a [u8],
-    is_raw: bool,
-    values: usize,
+    is_top_level_bytes: bool,
+    value_count: usize,
     values_max: usize,
     /// The text that came from the schema and not from the payload.
-    text_bytes: usize,
+    schema_text_bytes: usize,
 }
 
 impl<'a> Decoder<'a> {
     pub(super) fn new(schema: &'a Schema, payload: &'a [u8]) -> Decoder<'a> {
-        let is_raw = schema.is_raw();
+        let is_top_level_bytes = schema.is_top_level_bytes();
         Decoder {
             types: &schema.types,
             encoder: Encoder::new(schema),
             rest: payload,
-            is_raw,
-            values: 0,
+            is_top_level_bytes,
+            value_count: 0,
             values_max: values_max(payload.len()),
-            text_bytes: 0,
+            schema_text_bytes: 0,
         }
     }
 
@@ -44,30 +44,30 @@ impl<'a> Decoder<'a> {
     pub(super) fn finish(self) -> Result<(), Misfit> {
         match self.rest.len() {
             0 => Ok(()),
-            len => Err(Misfit::at("", format!("the payload has {len} bytes after its value"))),
+            len => Err(Misfit::at_path("", format!("the payload has {len} bytes after its value"))),
         }
     }
 
-    pub(super) fn value(&mut self, id: Id, depth: usize) -> Result<Value, Misfit> {
-        let it = self.branch(id)?;
-        self.of_branch(id, it, depth)
+    pub(super) fn decode_value(&mut self, id: TypeId, depth: usize) -> Result<Value, Misfit> {
+        let branch = self.read_branch(id)?;
+        self.decode_branch(id, branch, depth)
     }
 
-    /// Decodes a value of the type `id`, for which [`Decoder::branch`] has returned `branch`. Wraps a union's value in an object with
-    /// the branch's name if it would otherwise be encoded as another branch.
-    pub(super) fn of_branch(
+    /// Decodes a value of the type `id`, whose union index [`Decoder::read_branch`] has already resolved to `branch`. Wraps a union's value in an object with the branch's name if it would otherwise be re-encoded as another branch.
+    pub(super) fn decode_branch(
         &mut self,
-        id: Id,
+        id: TypeId,
         branch: &'a Type,
         depth: usize,
     ) -> Result<Value, Misfit> {
         let types = self.types;
-        let value = self.of_type(branch, depth)?;
-        let Kind::Union(branches) = types.kind(id) else { return Ok(value) };
-        let is_optional =
-            branches.len() == 2 && branches.iter().any(|it| matches!(types.kind(*it), Kind::Null));
+        let value = self.decode_non_union(branch, depth)?;
+        let TypeKind::Union(branches) = types.kind(id) else { return Ok(value) };
+        let is_optional = branches.len() == 2
+            && branches.iter().any(|id| matches!(types.kind(*id), TypeKind::Null));
         let branch_id = || branches.iter().find(|id| std::ptr::eq(types.get(**id), branch));
 
+        // A union of null and one other type is never ambiguous.
         if is_optional
             || !branch_id()
                 .is_some_and(|id| self.encoder.needs_wrapper(branches, *id, &value, depth))
@@ -75,147 +75,165 @@ impl<'a> Decoder<'a> {
             return Ok(value);
         }
 
-        self.count(branch.full_name())?;
+        self.charge_schema_text(branch.full_name())?;
         Ok(Value::Object(Map::from_iter([(branch.full_name().to_owned(), value)])))
     }
 
     /// The type of the next value. For a union, this reads the number of the branch.
-    pub(super) fn branch(&mut self, id: Id) -> Result<&'a Type, Misfit> {
-        let it = self.types.get(id);
-        let Kind::Union(branches) = &it.kind else { return Ok(it) };
-        Ok(self.types.get(*self.one_of(branches, "the union has no branch")?))
+    pub(super) fn read_branch(&mut self, id: TypeId) -> Result<&'a Type, Misfit> {
+        let ty = self.types.get(id);
+        let TypeKind::Union(branches) = &ty.kind else { return Ok(ty) };
+        Ok(self.types.get(*self.read_indexed(branches, "the union has no branch")?))
     }
 
     /// Decodes a value of a type that is not a union, within the limits on depth and on the number of values.
-    pub(super) fn of_type(&mut self, ty: &'a Type, depth: usize) -> Result<Value, Misfit> {
-        self.values += 1;
-        if self.values > self.values_max {
-            return Err(Misfit::at(
+    pub(super) fn decode_non_union(&mut self, ty: &'a Type, depth: usize) -> Result<Value, Misfit> {
+        self.value_count += 1;
+        if self.value_count > self.values_max {
+            return Err(Misfit::at_path(
                 "",
                 format!("it decodes to more than {} values", self.values_max),
             ));
         }
 
-        if depth >= DEPTH_MAX && ty.kind.has_parts() {
-            return Err(Misfit::at("", too_deep()));
+        if depth >= DEPTH_MAX && ty.kind.is_composite() {
+            return Err(Misfit::at_path("", too_deep_message()));
         }
 
         match &ty.kind {
-            Kind::Array(items) => self.array(*items, depth + 1),
-            Kind::Map(values) => self.map(*values, depth + 1),
-            Kind::Record(record) => self.record(record, depth + 1),
-            _ => self.scalar(ty),
+            TypeKind::Array(items) => self.decode_array(*items, depth + 1),
+            TypeKind::Map(values) => self.decode_map(*values, depth + 1),
+            TypeKind::Record(record) => self.decode_record(record, depth + 1),
+            _ => self.decode_scalar(ty),
         }
     }
 
     /// Decodes a value without nested values to JSON. Times, decimals and UUIDs become text, and other bytes become Base64.
-    fn scalar(&mut self, ty: &'a Type) -> Result<Value, Misfit> {
+    fn decode_scalar(&mut self, ty: &'a Type) -> Result<Value, Misfit> {
         Ok(match &ty.kind {
-            Kind::Boolean => self.boolean()?.into(),
-            Kind::Int | Kind::Long => {
-                let number =
-                    if let Kind::Int = ty.kind { self.int()?.into() } else { self.long()? };
-                let text = ty.logical.and_then(|logical| logical.time_text(number));
+            TypeKind::Boolean => self.read_boolean()?.into(),
+            TypeKind::Int | TypeKind::Long => {
+                let number = if let TypeKind::Int = ty.kind {
+                    self.read_int()?.into()
+                } else {
+                    self.read_long()?
+                };
+                let text = ty.logical.and_then(|logical| logical.format_time(number));
                 text.map_or(number.into(), Value::String)
             }
             // Converting through text keeps 0.1 from becoming 0.10000000149011612.
-            Kind::Float => float(self.float()?.to_string().parse().unwrap_or(f64::NAN)),
-            Kind::Double => float(self.double()?),
-            Kind::String => self.string()?.into(),
-            Kind::Enum(it) => self.symbol(it)?.into(),
-            Kind::Bytes | Kind::Fixed(_) => match (self.bytes(&ty.kind)?, ty.logical) {
-                (bytes, Some(Logical::Decimal(decimal))) => {
-                    let text = decimal.text(bytes);
-                    let text =
-                        text.ok_or_else(|| Misfit::at("", "the decimal has too many digits"))?;
-                    self.count(&text)?;
-                    text.into()
+            TypeKind::Float => {
+                float_to_json(self.read_float()?.to_string().parse().unwrap_or(f64::NAN))
+            }
+            TypeKind::Double => float_to_json(self.read_double()?),
+            TypeKind::String => self.read_string()?.into(),
+            TypeKind::Enum(definition) => self.read_symbol(definition)?.into(),
+            TypeKind::Bytes | TypeKind::Fixed(_) => {
+                match (self.read_bytes(&ty.kind)?, ty.logical) {
+                    (bytes, Some(LogicalType::Decimal(decimal))) => {
+                        let text = decimal.format(bytes);
+                        let text = text.ok_or_else(|| {
+                            Misfit::at_path("", "the decimal has too many digits")
+                        })?;
+                        self.charge_schema_text(&text)?;
+                        text.into()
+                    }
+                    (bytes, Some(LogicalType::Uuid)) => format_uuid(bytes).into(),
+                    (bytes, _) => STANDARD.encode(bytes).into(),
                 }
-                (bytes, Some(Logical::Uuid)) => uuid_text(bytes).into(),
-                (bytes, _) => STANDARD.encode(bytes).into(),
-            },
+            }
             _ => Value::Null,
         })
     }
 
-    fn record(&mut self, record: &'a Record, depth: usize) -> Result<Value, Misfit> {
+    fn decode_record(&mut self, record: &'a Record, depth: usize) -> Result<Value, Misfit> {
         // Records are many and often small, and a map would otherwise start with spare room.
         let mut object = Map::with_capacity(record.fields.len().min(16));
         for field in &record.fields {
-            self.count(&field.name)?;
-            let value = self.value(field.id, depth).map_err(|it| it.in_field(&field.name))?;
+            self.charge_schema_text(&field.name)?;
+            let value = self
+                .decode_value(field.type_id, depth)
+                .map_err(|error| error.in_field(&field.name))?;
             object.insert(field.name.clone(), value);
         }
         Ok(Value::Object(object))
     }
 
-    fn array(&mut self, id: Id, depth: usize) -> Result<Value, Misfit> {
+    /// Decodes an Avro array with items of the type `item_type`. It is a series of blocks that ends with an empty one.
+    fn decode_array(&mut self, item_type: TypeId, depth: usize) -> Result<Value, Misfit> {
         let mut items = Vec::new();
-        while let count @ 1.. = self.block()? {
+        while let count @ 1.. = self.read_block_count()? {
             for _ in 0..count {
-                items.push(self.value(id, depth).map_err(|it| it.in_item(items.len()))?);
+                items.push(
+                    self.decode_value(item_type, depth)
+                        .map_err(|error| error.in_item(items.len()))?,
+                );
             }
         }
         Ok(Value::Array(items))
     }
 
-    fn map(&mut self, id: Id, depth: usize) -> Result<Value, Misfit> {
+    /// Decodes an Avro map with values of the type `value_type`. It is a series of blocks that ends with an empty one.
+    fn decode_map(&mut self, value_type: TypeId, depth: usize) -> Result<Value, Misfit> {
         let mut object = Map::new();
-        while let count @ 1.. = self.block()? {
+        while let count @ 1.. = self.read_block_count()? {
             for _ in 0..count {
-                let key = self.string()?;
-                object
-                    .insert(key.to_owned(), self.value(id, depth).map_err(|it| it.in_field(key))?);
+                let key = self.read_string()?;
+                object.insert(
+                    key.to_owned(),
+                    self.decode_value(value_type, depth).map_err(|error| error.in_field(key))?,
+                );
             }
         }
         Ok(Value::Object(object))
     }
 
     /// The count of the next block's items. After a negative count comes the block's size in bytes.
-    fn block(&mut self) -> Result<u64, Misfit> {
-        let count = self.long()?;
+    fn read_block_count(&mut self) -> Result<u64, Misfit> {
+        let count = self.read_long()?;
         if count < 0 {
-            self.long()?;
+            self.read_long()?;
         }
         Ok(count.unsigned_abs())
     }
 
     /// Counts text that comes from the schema towards the limit of the decoded size, so that a small payload cannot expand without
     /// bound.
-    fn count(&mut self, text: &str) -> Result<(), Misfit> {
-        self.text_bytes += text.len();
+    fn charge_schema_text(&mut self, text: &str) -> Result<(), Misfit> {
+        self.schema_text_bytes += text.len();
         let bytes_max = self.values_max * BYTES_PER_VALUE;
-        if self.text_bytes > bytes_max {
-            return Err(Misfit::at("", format!("it decodes to more than {bytes_max} bytes")));
+        if self.schema_text_bytes > bytes_max {
+            return Err(Misfit::at_path("", format!("it decodes to more than {bytes_max} bytes")));
         }
         Ok(())
     }
 
-    /// Reads an index, and returns that item of `list`. `lack` begins the error for an index out of range.
-    fn one_of<T>(&mut self, list: &'a [T], lack: &str) -> Result<&'a T, Misfit> {
-        let number = self.long()?;
-        let found = usize::try_from(number).ok().and_then(|it| list.get(it));
-        found.ok_or_else(|| Misfit::at("", format!("{lack} number {number}")))
+    /// Reads an index, and returns that item of `list`. `error_prefix` begins the error for an index out of range.
+    fn read_indexed<T>(&mut self, list: &'a [T], error_prefix: &str) -> Result<&'a T, Misfit> {
+        let number = self.read_long()?;
+        let item = usize::try_from(number).ok().and_then(|index| list.get(index));
+        item.ok_or_else(|| Misfit::at_path("", format!("{error_prefix} number {number}")))
     }
 
     fn take<const N: usize>(&mut self) -> Result<[u8; N], Misfit> {
-        let (taken, rest) = self.rest.split_first_chunk().ok_or_else(ended)?;
+        let (taken, rest) = self.rest.split_first_chunk().ok_or_else(truncated_error)?;
         self.rest = rest;
         Ok(*taken)
     }
 
-    pub(super) fn boolean(&mut self) -> Result<bool, Misfit> {
+    pub(super) fn read_boolean(&mut self) -> Result<bool, Misfit> {
         match self.take()? {
-            [byte @ 2..=255] => Err(Misfit::at("", format!("the byte {byte} is no boolean"))),
+            [byte @ 2..=255] => Err(Misfit::at_path("", format!("the byte {byte} is no boolean"))),
             [byte] => Ok(byte == 1),
         }
     }
 
     /// Reads an Avro `long`, which is a zigzag varint.
-    pub(super) fn long(&mut self) -> Result<i64, Misfit> {
+    pub(super) fn read_long(&mut self) -> Result<i64, Misfit> {
         let mut zigzag = 0_u64;
         for shift in (0..64).step_by(7) {
             let [byte] = self.take()?;
+            // The tenth byte may only carry the 64th bit.
             if shift == 63 && byte > 1 {
                 break;
             }
@@ -224,49 +242,51 @@ impl<'a> Decoder<'a> {
                 return Ok((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed());
             }
         }
-        Err(Misfit::at("", "a number has more than 64 bits"))
+        Err(Misfit::at_path("", "a number has more than 64 bits"))
     }
 
-    pub(super) fn int(&mut self) -> Result<i32, Misfit> {
-        let number = self.long()?;
-        i32::try_from(number).map_err(|_| Misfit::at("", format!("{number} does not fit an int")))
+    pub(super) fn read_int(&mut self) -> Result<i32, Misfit> {
+        let number = self.read_long()?;
+        i32::try_from(number)
+            .map_err(|_| Misfit::at_path("", format!("{number} does not fit an int")))
     }
 
-    pub(super) fn float(&mut self) -> Result<f32, Misfit> {
+    pub(super) fn read_float(&mut self) -> Result<f32, Misfit> {
         self.take().map(f32::from_le_bytes)
     }
 
-    pub(super) fn double(&mut self) -> Result<f64, Misfit> {
+    pub(super) fn read_double(&mut self) -> Result<f64, Misfit> {
         self.take().map(f64::from_le_bytes)
     }
 
-    pub(super) fn bytes(&mut self, kind: &Kind) -> Result<&'a [u8], Misfit> {
+    /// Reads the bytes of a `fixed`, `bytes` or `string` value.
+    pub(super) fn read_bytes(&mut self, kind: &TypeKind) -> Result<&'a [u8], Misfit> {
         let len = match kind {
-            Kind::Fixed(size) => *size,
-            _ if self.is_raw => self.rest.len(),
-            _ => {
-                usize::try_from(self.long()?).map_err(|_| Misfit::at("", "a length is negative"))?
-            }
+            TypeKind::Fixed(size) => *size,
+            // In Confluent's framing, a top-level `bytes` has no length in front.
+            _ if self.is_top_level_bytes => self.rest.len(),
+            _ => usize::try_from(self.read_long()?)
+                .map_err(|_| Misfit::at_path("", "a length is negative"))?,
         };
-        self.rest.split_off(..len).ok_or_else(ended)
+        self.rest.split_off(..len).ok_or_else(truncated_error)
     }
 
-    pub(super) fn string(&mut self) -> Result<&'a str, Misfit> {
-        let bytes = self.bytes(&Kind::String)?;
-        str::from_utf8(bytes).map_err(|_| Misfit::at("", "the string is not UTF-8"))
+    pub(super) fn read_string(&mut self) -> Result<&'a str, Misfit> {
+        let bytes = self.read_bytes(&TypeKind::String)?;
+        str::from_utf8(bytes).map_err(|_| Misfit::at_path("", "the string is not UTF-8"))
     }
 
-    pub(super) fn symbol(&mut self, it: &'a Enum) -> Result<&'a str, Misfit> {
-        let symbol = self.one_of(&it.symbols, "the enum has no symbol")?;
-        self.count(symbol).map(|()| symbol.as_str())
+    pub(super) fn read_symbol(&mut self, definition: &'a Enum) -> Result<&'a str, Misfit> {
+        let symbol = self.read_indexed(&definition.symbols, "the enum has no symbol")?;
+        self.charge_schema_text(symbol).map(|()| symbol.as_str())
     }
 }
 
-fn ended() -> Misfit {
-    Misfit::at("", "the payload ends too early")
+fn truncated_error() -> Misfit {
+    Misfit::at_path("", "the payload ends too early")
 }
 
-fn float(number: f64) -> Value {
+fn float_to_json(number: f64) -> Value {
     match number {
         f64::INFINITY => "Infinity".into(),
         f64::NEG_INFINITY => "-Infinity".into(),

@@ -4,92 +4,122 @@
 
 use serde_json::Value;
 
-use super::types::{Field, Id, Kind, Types};
+use super::types::{Field, TypeId, TypeKind, Types};
 use crate::limits::WALK_DEPTH_MAX;
 use crate::outcomes::Budget;
-use crate::values::shown;
+use crate::values::describe_value;
 
 /// JSON has no number for these.
 pub(super) const NOT_FINITE: [&str; 3] = ["NaN", "Infinity", "-Infinity"];
 
 /// Returns a field's default. For a float or a double, a finite number in a string becomes that number.
-pub(super) fn read(kind: &Kind, json: &Value) -> Value {
-    let text = if matches!(kind, Kind::Float | Kind::Double) { json.as_str() } else { None };
-    let number = text.and_then(|it| it.trim().parse::<f64>().ok()).filter(|it| it.is_finite());
+pub(super) fn parse_default(kind: &TypeKind, json: &Value) -> Value {
+    let text =
+        if matches!(kind, TypeKind::Float | TypeKind::Double) { json.as_str() } else { None };
+    let number =
+        text.and_then(|text| text.trim().parse::<f64>().ok()).filter(|number| number.is_finite());
     number.map_or_else(|| json.clone(), Value::from)
 }
 
-/// Fails if a field's default does not fit its type. `owner` is the field's record, once its definition has ended.
-pub(super) fn check(
+/// Fails if an Avro field's default is invalid for its type. `enclosing_record` is the field's record, or `None` while that is still being parsed.
+pub(super) fn check_default(
     types: &Types,
-    owner: Option<Id>,
+    enclosing_record: Option<TypeId>,
     field: &Field,
     budget: &mut Budget,
 ) -> Result<(), String> {
     let Some(default) = &field.default else { return Ok(()) };
-    if (Check { types, owner, budget }).field(field, default, 0)? {
+    if (DefaultChecker { types, enclosing_record, budget }).is_valid_for_field(field, default, 0)? {
         return Ok(());
     }
 
-    let default = shown(default);
-    let it = types.get(field.id);
-    Err(match it.kind {
-        Kind::Forward(_) => {
+    let default = describe_value(default);
+    let field_type = types.get(field.type_id);
+    Err(match field_type.kind {
+        TypeKind::ForwardRef(_) => {
             format!("the default is {default}, but its type is not defined before it")
         }
-        _ => format!("the default is {default}, which does not fit the type {}", it.described()),
+        _ => format!(
+            "the default is {default}, which does not fit the type {}",
+            field_type.describe()
+        ),
     })
 }
 
-struct Check<'a> {
+struct DefaultChecker<'a> {
     types: &'a Types,
-    owner: Option<Id>,
+    enclosing_record: Option<TypeId>,
     budget: &'a mut Budget,
 }
 
-impl Check<'_> {
+impl DefaultChecker<'_> {
     /// Whether `value` is a valid default for a field. `NaN` and the infinities are valid only as the field's own default.
-    fn field(&mut self, field: &Field, value: &Value, depth: usize) -> Result<bool, String> {
-        let is_float = matches!(self.types.kind(field.id), Kind::Float | Kind::Double);
-        let is_own = field.default.as_ref().is_some_and(|it| std::ptr::eq(it, value));
-        if is_float && is_own && NOT_FINITE.iter().any(|it| value == it) {
+    fn is_valid_for_field(
+        &mut self,
+        field: &Field,
+        value: &Value,
+        depth: usize,
+    ) -> Result<bool, String> {
+        let is_float = matches!(self.types.kind(field.type_id), TypeKind::Float | TypeKind::Double);
+        let is_declared_default =
+            field.default.as_ref().is_some_and(|default| std::ptr::eq(default, value));
+        if is_float && is_declared_default && NOT_FINITE.iter().any(|text| value == text) {
             return Ok(true);
         }
-        self.fits(field.id, value, depth)
+        self.is_valid_default(field.type_id, value, depth)
     }
 
-    /// Whether `value` is a valid default for the type `id`.
-    fn fits(&mut self, id: Id, value: &Value, depth: usize) -> Result<bool, String> {
+    /// Whether `value` is a valid Avro default for the type `id`. Like Java's parser, it accepts any string for an enum or a fixed type, and a match with any branch of a union.
+    fn is_valid_default(
+        &mut self,
+        id: TypeId,
+        value: &Value,
+        depth: usize,
+    ) -> Result<bool, String> {
         if depth > WALK_DEPTH_MAX || self.budget.spend(1).is_err() {
             return Err("the default is too deep or too large to check".to_owned());
         }
         Ok(match (self.types.kind(id), value) {
-            (Kind::Null, Value::Null)
-            | (Kind::Boolean, Value::Bool(_))
-            | (Kind::Float | Kind::Double, Value::Number(_))
-            | (Kind::String | Kind::Bytes | Kind::Enum(_) | Kind::Fixed(_), Value::String(_))
-            | (Kind::Forward(_), Value::Object(_)) => true,
-            (Kind::Int, _) => value.as_i64().is_some_and(|it| i32::try_from(it).is_ok()),
-            (Kind::Long, _) => value.is_i64(),
-            (Kind::Array(id), Value::Array(items)) => self.all(*id, items.iter(), depth)?,
-            (Kind::Map(id), Value::Object(map)) => self.all(*id, map.values(), depth)?,
-            (Kind::Union(branches), _) => {
+            (TypeKind::Null, Value::Null)
+            | (TypeKind::Boolean, Value::Bool(_))
+            | (TypeKind::Float | TypeKind::Double, Value::Number(_))
+            | (
+                TypeKind::String | TypeKind::Bytes | TypeKind::Enum(_) | TypeKind::Fixed(_),
+                Value::String(_),
+            )
+            | (TypeKind::ForwardRef(_), Value::Object(_)) => true,
+            (TypeKind::Int, _) => {
+                value.as_i64().is_some_and(|integer| i32::try_from(integer).is_ok())
+            }
+            (TypeKind::Long, _) => value.is_i64(),
+            (TypeKind::Array(id), Value::Array(items)) => {
+                self.are_valid_defaults(*id, items.iter(), depth)?
+            }
+            (TypeKind::Map(id), Value::Object(map)) => {
+                self.are_valid_defaults(*id, map.values(), depth)?
+            }
+            (TypeKind::Union(branches), _) => {
                 for &branch in branches {
-                    if self.fits(branch, value, depth + 1)? {
+                    if self.is_valid_default(branch, value, depth + 1)? {
                         return Ok(true);
                     }
                 }
                 false
             }
-            (Kind::Record(record), Value::Object(_))
-                if self.owner.is_some_and(|it| (record.first_inner..=id).contains(&it)) =>
+            // The record is the field's own, or one that it is defined in.
+            (TypeKind::Record(record), Value::Object(_))
+                if self.enclosing_record.is_some_and(|record_id| {
+                    (record.first_nested_type..=id).contains(&record_id)
+                }) =>
             {
                 return Err("the default holds a value of a record around the field".to_owned());
             }
-            (Kind::Record(record), Value::Object(map)) => {
+            (TypeKind::Record(record), Value::Object(map)) => {
                 for field in &record.fields {
                     let value = map.get(&field.name).or(field.default.as_ref());
-                    if !value.map_or(Ok(false), |it| self.field(field, it, depth + 1))? {
+                    if !value.map_or(Ok(false), |value| {
+                        self.is_valid_for_field(field, value, depth + 1)
+                    })? {
                         return Ok(false);
                     }
                 }
@@ -100,14 +130,14 @@ impl Check<'_> {
     }
 
     /// Whether each of `values` is a valid default for the type `id`.
-    fn all<'v>(
+    fn are_valid_defaults<'v>(
         &mut self,
-        id: Id,
+        id: TypeId,
         values: impl Iterator<Item = &'v Value>,
         depth: usize,
     ) -> Result<bool, String> {
         for value in values {
-            if !self.fits(id, value, depth + 1)? {
+            if !self.is_valid_default(id, value, depth + 1)? {
                 return Ok(false);
             }
         }

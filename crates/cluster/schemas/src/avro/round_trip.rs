@@ -5,9 +5,9 @@ use serde_json::{Value, json};
 use super::schema::Schema;
 use crate::digits::RoundedNumbers;
 
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
+impl Rng {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         self.0.rotate_left(29) ^ self.0 >> 17
@@ -17,11 +17,11 @@ impl Dice {
         all[usize::try_from(self.next() % all.len() as u64).unwrap()]
     }
 
-    /// Few names, so that branches look alike.
-    fn schema(&mut self, depth: u32, named: &mut u32) -> Value {
+    /// A random Avro schema of at most `depth` levels. It uses few field names, so that union branches look alike.
+    fn random_schema(&mut self, depth: u32, type_count: &mut u32) -> Value {
         let logical = |kind: &str, name: &str| json!({"type": kind, "logicalType": name});
-        *named += 1;
-        let name = format!("N{named}");
+        *type_count += 1;
+        let name = format!("N{type_count}");
         match self.next() % if depth == 0 { 7 } else { 13 } {
             0 | 1 => json!(self.pick(&["null", "boolean", "int", "long", "float", "double"])),
             2 => json!(self.pick(&["string", "bytes"])),
@@ -31,73 +31,79 @@ impl Dice {
             6 => {
                 json!({"type": "fixed", "name": name, "size": 16, "logicalType": "decimal", "precision": 38, "scale": 2})
             }
-            7 => json!({"type": "array", "items": self.schema(depth - 1, named)}),
-            8 => json!({"type": "map", "values": self.schema(depth - 1, named)}),
+            7 => json!({"type": "array", "items": self.random_schema(depth - 1, type_count)}),
+            8 => json!({"type": "map", "values": self.random_schema(depth - 1, type_count)}),
             9 | 10 => {
                 let field = self.pick(&["a", "string", "N3"]);
-                let fields = json!([{"name": field, "type": self.schema(depth - 1, named)}]);
+                let fields =
+                    json!([{"name": field, "type": self.random_schema(depth - 1, type_count)}]);
                 json!({"type": "record", "name": name, "fields": fields})
             }
-            _ => Value::from_iter((0..4).map(|_| self.schema(depth - 1, named))),
+            _ => Value::from_iter((0..4).map(|_| self.random_schema(depth - 1, type_count))),
         }
     }
 
     /// Appends a random Avro value of `schema` to `out`, chosen among edge cases.
-    fn payload(&mut self, schema: &Value, out: &mut Vec<u8>) {
+    fn write_random_value(&mut self, schema: &Value, out: &mut Vec<u8>) {
         if let Some(branches) = schema.as_array() {
-            let number = self.pick(&[0_u8, 1, 2, 3]);
-            long(number.into(), out);
-            return self.payload(&branches[usize::from(number)], out);
+            let branch_index = self.pick(&[0_u8, 1, 2, 3]);
+            write_long(branch_index.into(), out);
+            return self.write_random_value(&branches[usize::from(branch_index)], out);
         }
         let last_day = 2_932_896;
         match schema.as_str().or(schema["type"].as_str()).unwrap() {
             "null" => {}
             "boolean" => out.push(self.pick(&[0, 1])),
-            "enum" => long(self.pick(&[0, 1]), out),
-            "int" => long(self.pick(&[0, -1, last_day, i32::MAX.into()]), out),
-            "long" => long(self.pick(&[0, -1, (last_day + 1) * 86_400_000 - 1, i64::MIN]), out),
+            "enum" => write_long(self.pick(&[0, 1]), out),
+            "int" => write_long(self.pick(&[0, -1, last_day, i32::MAX.into()]), out),
+            "long" => {
+                write_long(self.pick(&[0, -1, (last_day + 1) * 86_400_000 - 1, i64::MIN]), out);
+            }
             "float" => out.extend(self.pick(&[0.1, 5.0, f32::MAX, f32::NAN]).to_le_bytes()),
             "double" => out.extend(self.pick(&[0.1, 5.0, 5e-324, f64::INFINITY]).to_le_bytes()),
-            "string" | "bytes" => text(self.pick(&["", "OPEN", "1.50", "1970-01-01"]), out),
+            "string" | "bytes" => write_string(self.pick(&["", "OPEN", "1.50", "1970-01-01"]), out),
             "fixed" => out.extend(self.pick(&[150, -1, 10_i128.pow(38) - 1]).to_be_bytes()),
-            "record" => self.payload(&schema["fields"][0]["type"], out),
+            "record" => self.write_random_value(&schema["fields"][0]["type"], out),
             kind => {
-                long(1, out);
+                write_long(1, out);
                 if kind == "map" {
-                    text(self.pick(&["a", "string", "bytes", "map", "N3", "N4"]), out);
+                    write_string(self.pick(&["a", "string", "bytes", "map", "N3", "N4"]), out);
                 }
-                self.payload(&schema[if kind == "map" { "values" } else { "items" }], out);
-                long(0, out);
+                self.write_random_value(
+                    &schema[if kind == "map" { "values" } else { "items" }],
+                    out,
+                );
+                write_long(0, out);
             }
         }
     }
 }
 
-fn long(number: i64, out: &mut Vec<u8>) {
+fn write_long(number: i64, out: &mut Vec<u8>) {
     prost::encoding::encode_varint(((number << 1) ^ (number >> 63)).cast_unsigned(), out);
 }
 
-fn text(text: &str, out: &mut Vec<u8>) {
-    long(text.len().try_into().unwrap(), out);
+fn write_string(text: &str, out: &mut Vec<u8>) {
+    write_long(text.len().try_into().unwrap(), out);
     out.extend(text.bytes());
 }
 
 #[test]
 fn every_value_survives_decoding_and_encoding() {
-    let mut dice = Dice(1);
+    let mut rng = Rng(1);
     let mut unions = 0;
     for _ in 0..4_000 {
-        let json = json!({"type": "array", "items": dice.schema(3, &mut 0)});
+        let json = json!({"type": "array", "items": rng.random_schema(3, &mut 0)});
         // A union with two branches of one type is invalid.
         let Ok(schema) = Schema::parse(&json.to_string(), &[]) else { continue };
         unions += usize::from(json["items"].is_array());
         for _ in 0..12 {
             let mut payload = Vec::new();
-            dice.payload(&json, &mut payload);
+            rng.write_random_value(&json, &mut payload);
             let text = schema.decode(&payload).unwrap().to_string();
-            let again =
-                schema.encode(&serde_json::from_str(&text).unwrap(), &RoundedNumbers::of(&text));
-            assert_eq!(again.as_ref(), Ok(&payload), "{text} with {json}");
+            let reencoded = schema
+                .encode(&serde_json::from_str(&text).unwrap(), &RoundedNumbers::from_json(&text));
+            assert_eq!(reencoded.as_ref(), Ok(&payload), "{text} with {json}");
         }
     }
     assert!(unions > 50, "only {unions} unions were tried");

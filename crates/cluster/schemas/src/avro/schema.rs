@@ -2,13 +2,13 @@
 
 use serde_json::Value;
 
-use super::types::{Id, Types};
+use super::types::{TypeId, Types};
 use crate::table::Column;
 
 #[derive(Debug)]
 pub(crate) struct Schema {
     pub(super) types: Types,
-    pub(super) root: Id,
+    pub(super) root: TypeId,
     /// The schema in the form that Java prints.
     pub(super) printed: Value,
     pub(super) table: Table,
@@ -18,5 +18,5 @@ pub(crate) struct Schema {
 pub(super) struct Table {
     pub(super) columns: Vec<Column>,
     /// The types of the fields. Empty if the whole value is the one column.
-    pub(super) fields: Vec<Id>,
+    pub(super) fields: Vec<TypeId>,
 }

@@ -50,7 +50,7 @@ fn what_java_cannot_parse_is_refused() {
 fn breaks_name_the_rule_and_the_field() {
     let check = |reader, expected: &[(&str, &str)]| {
         let writer = record(r#"{"name":"n","type":"int"}"#);
-        let breaks = record(reader).breaks(&writer, &mut Budget::default()).unwrap();
+        let breaks = record(reader).incompatibilities(&writer, &mut Budget::default()).unwrap();
         assert_eq!(Vec::from_iter(breaks.iter().map(|it| (it.rule, it.path.as_str()))), expected);
     };
     check(r#"{"name":"m","type":["null","long"],"aliases":["n"]}"#, &[]);
@@ -76,7 +76,7 @@ fn payloads_go_both_ways() {
     assert_eq!(encoded(&schema, &json!({"prize": 0})).unwrap_err().path, "prize");
 
     let cells = [Cell::Bytes(vec![0xff, 0x6a]), Cell::Long(-1), Cell::Text("x".into())];
-    assert_eq!(schema.row(&payload).unwrap(), cells);
+    assert_eq!(schema.decode_row(&payload).unwrap(), cells);
     assert_eq!(encoded(&parsed(r#""bytes""#), &json!("AQI=")).unwrap(), [1, 2]);
 }
 
@@ -100,7 +100,7 @@ fn values_without_bytes_have_bounds() {
         "it decodes to more than 65792 values"
     );
     let endless = record(r#"{"name":"r","type":"R"}"#);
-    assert_eq!(endless.decode(&[]).unwrap_err().problem, values::too_deep());
+    assert_eq!(endless.decode(&[]).unwrap_err().problem, values::too_deep_message());
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn branches_that_look_alike_keep_their_names() {
         (&[6, 2], json!({"Cancelled": {"n": 1}})),
     ] {
         assert_eq!(union.decode(payload).unwrap(), value);
-        assert_eq!(union.row(payload).unwrap(), [Cell::Text(value.to_string())]);
+        assert_eq!(union.decode_row(payload).unwrap(), [Cell::Text(value.to_string())]);
     }
 }
 
@@ -151,7 +151,7 @@ fn a_number_keeps_all_its_digits_or_is_refused() {
     ] {
         let schema = parsed(&format!(r#"{{"type":"array","items":{items}}}"#));
         let payload =
-            schema.encode(&serde_json::from_str(text).unwrap(), &RoundedNumbers::of(text));
+            schema.encode(&serde_json::from_str(text).unwrap(), &RoundedNumbers::from_json(text));
         assert_eq!(payload.ok().map(|it| schema.decode(&it).unwrap()), expected, "{text}");
     }
 }

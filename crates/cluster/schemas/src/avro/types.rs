@@ -4,26 +4,26 @@ use std::collections::HashMap;
 
 use serde_json::{Map, Value};
 
-use crate::values::short;
+use crate::values::excerpt;
 
-/// A position in [`Types`]. Only the parser makes one, so it is always valid.
+/// A position in [`TypeSet`]. Only the parser makes one, so it is always valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Id(pub(super) usize);
+pub(super) struct TypeId(pub(super) usize);
 
 #[derive(Debug, Default)]
 pub(super) struct Types(Vec<Type>);
 
 #[derive(Debug)]
 pub(super) struct Type {
-    pub(super) kind: Kind,
+    pub(super) kind: TypeKind,
     /// Records, enums and fixed types have one.
     pub(super) named: Option<Box<TypeName>>,
     pub(super) properties: Map<String, Value>,
-    pub(super) logical: Option<Logical>,
+    pub(super) logical: Option<LogicalType>,
 }
 
 #[derive(Debug)]
-pub(super) enum Kind {
+pub(super) enum TypeKind {
     Null,
     Boolean,
     Int,
@@ -32,14 +32,14 @@ pub(super) enum Kind {
     Double,
     Bytes,
     String,
-    Array(Id),
-    Map(Id),
-    Union(Vec<Id>),
+    Array(TypeId),
+    Map(TypeId),
+    Union(Vec<TypeId>),
     Record(Box<Record>),
     Enum(Box<Enum>),
     Fixed(usize),
     /// A full name that was used before its definition ended. No type refers to one after parsing.
-    Forward(String),
+    ForwardRef(String),
 }
 
 #[derive(Debug)]
@@ -57,7 +57,7 @@ pub(super) struct Name(pub(super) String);
 pub(super) struct Record {
     pub(super) is_error: bool,
     /// The types from this position up to the record's own are defined inside it.
-    pub(super) first_inner: Id,
+    pub(super) first_nested_type: TypeId,
     pub(super) fields: Vec<Field>,
     pub(super) positions: HashMap<String, usize>,
 }
@@ -65,7 +65,7 @@ pub(super) struct Record {
 #[derive(Debug)]
 pub(super) struct Field {
     pub(super) name: String,
-    pub(super) id: Id,
+    pub(super) type_id: TypeId,
     pub(super) doc: Option<String>,
     pub(super) default: Option<Value>,
     /// `None` is ascending.
@@ -86,27 +86,29 @@ impl Types {
         self.0.len()
     }
 
-    pub(super) fn push(&mut self, new: Type) -> Id {
+    pub(super) fn push(&mut self, new: Type) -> TypeId {
         self.0.push(new);
-        Id(self.0.len() - 1)
+        TypeId(self.0.len() - 1)
     }
 
-    pub(super) fn get(&self, id: Id) -> &Type {
+    pub(super) fn get(&self, id: TypeId) -> &Type {
         &self.0[id.0]
     }
 
-    pub(super) fn kind(&self, id: Id) -> &Kind {
+    pub(super) fn kind(&self, id: TypeId) -> &TypeKind {
         &self.get(id).kind
     }
 
     /// In the types from position `first` on, replaces each reference to a key of `targets` with its value.
-    pub(super) fn redirect(&mut self, first: usize, targets: &HashMap<Id, Id>) {
-        let redirect = |id: &mut Id| *id = targets.get(id).copied().unwrap_or(*id);
-        for it in self.0.iter_mut().skip(first) {
-            match &mut it.kind {
-                Kind::Array(id) | Kind::Map(id) => redirect(id),
-                Kind::Union(branches) => branches.iter_mut().for_each(redirect),
-                Kind::Record(it) => it.fields.iter_mut().for_each(|it| redirect(&mut it.id)),
+    pub(super) fn replace_references(&mut self, first: usize, targets: &HashMap<TypeId, TypeId>) {
+        let redirect = |id: &mut TypeId| *id = targets.get(id).copied().unwrap_or(*id);
+        for ty in self.0.iter_mut().skip(first) {
+            match &mut ty.kind {
+                TypeKind::Array(id) | TypeKind::Map(id) => redirect(id),
+                TypeKind::Union(branches) => branches.iter_mut().for_each(redirect),
+                TypeKind::Record(record) => {
+                    record.fields.iter_mut().for_each(|field| redirect(&mut field.type_id));
+                }
                 _ => {}
             }
         }
@@ -114,68 +116,71 @@ impl Types {
 }
 
 impl Type {
-    pub(super) fn plain(kind: Kind) -> Type {
+    pub(super) fn plain(kind: TypeKind) -> Type {
         Type { kind, named: None, properties: Map::new(), logical: None }
     }
 
     /// What tells the branches of a union apart.
     pub(super) fn full_name(&self) -> &str {
-        self.named.as_ref().map_or(self.kind.word(), |it| &it.name.0)
+        self.named.as_ref().map_or(self.kind.type_name(), |named| &named.name.0)
     }
 
     pub(super) fn short_name(&self) -> &str {
-        self.named.as_ref().map_or(self.kind.word(), |it| it.name.short())
+        self.named.as_ref().map_or(self.kind.type_name(), |named| named.name.simple_name())
     }
 
     /// For a message, such as `int` or `record shop.Order`.
-    pub(super) fn described(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         match &self.named {
-            Some(it) => format!("{} {}", self.kind.word(), short(&it.name.0)),
-            None => self.kind.word().to_owned(),
+            Some(named) => format!("{} {}", self.kind.type_name(), excerpt(&named.name.0)),
+            None => self.kind.type_name().to_owned(),
         }
     }
 }
 
-impl Kind {
-    pub(super) fn primitive(word: &str) -> Option<Kind> {
-        use Kind::{Boolean, Bytes, Double, Float, Int, Long, Null, String};
+impl TypeKind {
+    pub(super) fn primitive_from_name(name: &str) -> Option<TypeKind> {
+        use TypeKind::{Boolean, Bytes, Double, Float, Int, Long, Null, String};
         let all = [Null, Boolean, Int, Long, Float, Double, Bytes, String];
-        all.into_iter().find(|it| it.word() == word)
+        all.into_iter().find(|kind| kind.type_name() == name)
     }
 
     /// The name of this kind of type in an Avro schema.
-    pub(super) fn word(&self) -> &'static str {
+    pub(super) fn type_name(&self) -> &'static str {
         match self {
-            Kind::Null => "null",
-            Kind::Boolean => "boolean",
-            Kind::Int => "int",
-            Kind::Long => "long",
-            Kind::Float => "float",
-            Kind::Double => "double",
-            Kind::Bytes => "bytes",
-            Kind::String => "string",
-            Kind::Array(_) => "array",
-            Kind::Map(_) => "map",
-            Kind::Union(_) => "union",
-            Kind::Record(_) | Kind::Forward(_) => "record",
-            Kind::Enum(_) => "enum",
-            Kind::Fixed(_) => "fixed",
+            TypeKind::Null => "null",
+            TypeKind::Boolean => "boolean",
+            TypeKind::Int => "int",
+            TypeKind::Long => "long",
+            TypeKind::Float => "float",
+            TypeKind::Double => "double",
+            TypeKind::Bytes => "bytes",
+            TypeKind::String => "string",
+            TypeKind::Array(_) => "array",
+            TypeKind::Map(_) => "map",
+            TypeKind::Union(_) => "union",
+            TypeKind::Record(_) | TypeKind::ForwardRef(_) => "record",
+            TypeKind::Enum(_) => "enum",
+            TypeKind::Fixed(_) => "fixed",
         }
     }
 
-    pub(super) fn has_parts(&self) -> bool {
-        matches!(self, Kind::Array(_) | Kind::Map(_) | Kind::Union(_) | Kind::Record(_))
+    pub(super) fn is_composite(&self) -> bool {
+        matches!(
+            self,
+            TypeKind::Array(_) | TypeKind::Map(_) | TypeKind::Union(_) | TypeKind::Record(_)
+        )
     }
 }
 
 impl Name {
-    pub(super) fn short(&self) -> &str {
-        self.0.rsplit_once('.').map_or(&self.0, |it| it.1)
+    pub(super) fn simple_name(&self) -> &str {
+        self.0.rsplit_once('.').map_or(&self.0, |(_, name)| name)
     }
 
     /// Empty if the name has no namespace.
-    pub(super) fn space(&self) -> &str {
-        self.0.rsplit_once('.').map_or("", |it| it.0)
+    pub(super) fn namespace(&self) -> &str {
+        self.0.rsplit_once('.').map_or("", |(namespace, _)| namespace)
     }
 }
 
@@ -187,7 +192,7 @@ impl Record {
 
 /// The numbers are the unit in nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Logical {
+pub(super) enum LogicalType {
     Decimal(Decimal),
     /// On 16 fixed bytes. On a string it needs no conversion.
     Uuid,

@@ -1,21 +1,24 @@
-//! The addresses in `$id` and `$ref`. They are only names: nothing fetches them.
+//! The URIs in `$id` and `$ref`. They are only names: nothing fetches them.
 
 /// The address and its fragment.
-pub(super) fn split(reference: &str) -> (&str, &str) {
+pub(super) fn split_fragment(reference: &str) -> (&str, &str) {
     reference.split_once('#').unwrap_or((reference, ""))
 }
 
 /// The scheme with the host, and the path.
 fn origin_and_path(address: &str) -> (&str, &str) {
-    let Some((scheme, rest)) = address.split_once(':').filter(|it| !it.0.contains('/')) else {
+    let Some((scheme, rest)) = address.split_once(':').filter(|(scheme, _)| !scheme.contains('/'))
+    else {
         return ("", address);
     };
-    let host = rest.strip_prefix("//").map_or(0, |it| 2 + it.find('/').unwrap_or(it.len()));
-    address.split_at_checked(scheme.len() + 1 + host).unwrap_or((address, ""))
+    let host_len = rest
+        .strip_prefix("//")
+        .map_or(0, |authority| 2 + authority.find('/').unwrap_or(authority.len()));
+    address.split_at_checked(scheme.len() + 1 + host_len).unwrap_or((address, ""))
 }
 
-/// Resolves `address` against `base`, as in RFC 3986. Neither has a fragment, and the base can be relative.
-pub(super) fn resolve(base: &str, address: &str) -> String {
+/// Resolves the URI reference `address` against `base`, as in RFC 3986. Neither has a fragment, and the base can be relative.
+pub(super) fn resolve_uri(base: &str, address: &str) -> String {
     if !origin_and_path(address).0.is_empty() {
         return address.to_owned();
     }
@@ -25,23 +28,25 @@ pub(super) fn resolve(base: &str, address: &str) -> String {
         return format!("{scheme}:{address}");
     }
 
-    let mut steps = Vec::new();
+    let mut segments = Vec::new();
+    // A relative path replaces the last segment of the base's path.
     if !address.starts_with('/') {
-        steps.extend(if path.is_empty() && origin.contains("//") { "/" } else { path }.split('/'));
-        steps.pop();
+        segments
+            .extend(if path.is_empty() && origin.contains("//") { "/" } else { path }.split('/'));
+        segments.pop();
     }
 
-    for step in address.split('/') {
-        match (step, steps.last()) {
+    for segment in address.split('/') {
+        match (segment, segments.last()) {
             (".", _) | ("..", Some(&"")) => {}
-            ("..", Some(&last)) if last != ".." => _ = steps.pop(),
-            _ => steps.push(step),
+            ("..", Some(&last)) if last != ".." => _ = segments.pop(),
+            _ => segments.push(segment),
         }
     }
-    format!("{origin}{}", steps.join("/"))
+    format!("{origin}{}", segments.join("/"))
 }
 
 /// Undoes percent-encoding. A stray `%` stays.
-pub(super) fn unescaped(fragment: &str) -> String {
+pub(super) fn percent_decode(fragment: &str) -> String {
     percent_encoding::percent_decode_str(fragment).decode_utf8_lossy().into_owned()
 }

@@ -13,73 +13,74 @@ use std::sync::LazyLock;
 
 use serde_json::Value;
 
-use super::nodes::{ANY, Id, Kind, NodeRef, TypeKeywords, type_of};
-use super::patterns::Patterns;
+use super::nodes::{NodeId, NodeKind, NodeRef, TRUE_SCHEMA, TypeKeywords, type_of};
+use super::patterns::RegexCache;
 use super::same::is_same;
-use super::types::{ALL_TYPES, Types, type_words};
+use super::types::{ALL_TYPES, TypeSet, describe_types};
 use super::validate::{Failure, Validator};
 use crate::limits::{BREAKS_MAX, WALK_DEPTH_MAX};
 use crate::outcomes::{Break, Budget, TooMuchWork};
-use crate::values::{joined, listed, short, shown};
+use crate::values::{describe_value, excerpt, join_path, list_names};
 
 /// Remembering a pair costs more than a step, so that the budget also bounds memory.
 const STEPS_PER_PAIR: usize = 10;
-const KEEP_BRANCHES: &str = "Give the reader a branch for each branch of the writer";
+const FIX_KEEP_BRANCHES: &str = "Give the reader a branch for each branch of the writer";
 static NO_KEYWORDS: LazyLock<TypeKeywords> = LazyLock::new(TypeKeywords::default);
 
 /// The result of work that can exhaust its [`Budget`].
 pub(super) type Budgeted<T = ()> = Result<T, TooMuchWork>;
-type Key = (*const Kind, *const Kind, Types);
+type CacheKey = (*const NodeKind, *const NodeKind, TypeSet);
 
 /// A subschema of the reader, and the writer's subschema that it has to accept.
 #[derive(Clone, Copy)]
-pub(super) struct Pair<'a> {
+pub(super) struct SchemaPair<'a> {
     pub(super) reader: NodeRef<'a>,
     pub(super) writer: NodeRef<'a>,
     /// Only the writer's values of these types count.
-    pub(super) types: Types,
+    pub(super) types: TypeSet,
     depth: usize,
 }
 
-impl<'a> Pair<'a> {
+impl<'a> SchemaPair<'a> {
     /// The pair for a property or an item.
-    pub(super) fn part(self, reader: Id, writer: Id) -> Pair<'a> {
-        Pair { types: ALL_TYPES, ..self.reading(reader).writing(writer) }
+    pub(super) fn child(self, reader: NodeId, writer: NodeId) -> SchemaPair<'a> {
+        SchemaPair { types: ALL_TYPES, ..self.with_reader(reader).with_writer(writer) }
     }
 
-    pub(super) fn reading(self, id: Id) -> Pair<'a> {
-        Pair { reader: self.reader.to(id), ..self }
+    pub(super) fn with_reader(self, id: NodeId) -> SchemaPair<'a> {
+        SchemaPair { reader: self.reader.node_at(id), ..self }
     }
 
-    pub(super) fn writing(self, id: Id) -> Pair<'a> {
-        Pair { writer: self.writer.to(id), ..self }
+    pub(super) fn with_writer(self, id: NodeId) -> SchemaPair<'a> {
+        SchemaPair { writer: self.writer.node_at(id), ..self }
     }
 
-    pub(super) fn only(self, types: Types) -> Pair<'a> {
-        Pair { types: self.types & types, ..self }
+    pub(super) fn restrict_to(self, types: TypeSet) -> SchemaPair<'a> {
+        SchemaPair { types: self.types & types, ..self }
     }
 }
 
-/// The first breaks of a pair, with paths from that pair.
+/// The first incompatibilities of a pair of subschemas, with paths from that pair.
 #[derive(Clone, Default)]
-pub(super) struct Breaks(Vec<Break>);
+pub(super) struct Incompatibilities(Vec<Break>);
 
-impl Breaks {
-    pub(super) fn add(&mut self, rule: &'static str, step: &str, problem: impl Display, fix: &str) {
+impl Incompatibilities {
+    /// Records an incompatibility, unless the list is full.
+    pub(super) fn add(&mut self, rule: &'static str, path: &str, problem: impl Display, fix: &str) {
         if self.0.len() < BREAKS_MAX {
             self.0.push(Break {
                 rule,
-                path: short(step),
+                path: excerpt(path),
                 problem: problem.to_string(),
                 fix: fix.to_owned(),
             });
         }
     }
 
-    /// Adds the breaks of a nested pair, with `step` before their paths.
-    pub(super) fn nest(&mut self, step: &str, inner: Breaks) {
-        for it in inner.0.into_iter().take(BREAKS_MAX.saturating_sub(self.0.len())) {
-            self.0.push(Break { path: joined(&short(step), &it.path), ..it });
+    /// Adds the incompatibilities of a nested pair, with `path_prefix` before their paths.
+    pub(super) fn add_nested(&mut self, path_prefix: &str, inner: Incompatibilities) {
+        for nested in inner.0.into_iter().take(BREAKS_MAX.saturating_sub(self.0.len())) {
+            self.0.push(Break { path: join_path(&excerpt(path_prefix), &nested.path), ..nested });
         }
     }
 
@@ -87,19 +88,23 @@ impl Breaks {
         self.0.is_empty()
     }
 
-    fn weight(&self) -> usize {
-        self.0.iter().map(|it| 1 + (it.path.len() + it.problem.len() + it.fix.len()) / 32).sum()
+    fn cost(&self) -> usize {
+        self.0
+            .iter()
+            .map(|item| 1 + (item.path.len() + item.problem.len() + item.fix.len()) / 32)
+            .sum()
     }
 }
 
 pub(super) struct Comparison<'a> {
     pub(super) validator: Validator<'a>,
-    seen: HashMap<Key, Breaks>,
-    /// The pairs in `seen` that count as compatible, oldest first.
-    trusted: Vec<Key>,
+    cache: HashMap<CacheKey, Incompatibilities>,
+    /// The pairs in `cache` that count as compatible, oldest first.
+    assumed_compatible: Vec<CacheKey>,
 }
 
-pub(super) fn breaks<'a>(
+/// Lists why the JSON Schema `reader` rejects values that `writer` allows. Empty if they are compatible.
+pub(super) fn find_incompatibilities<'a>(
     reader: NodeRef<'a>,
     writer: NodeRef<'a>,
     budget: &'a mut Budget,
@@ -107,216 +112,275 @@ pub(super) fn breaks<'a>(
     if is_same(reader, writer, budget)? {
         return Ok(Vec::new());
     }
-    let validator = Validator { patterns: Patterns::default(), budget };
-    let mut comparison = Comparison { validator, seen: HashMap::new(), trusted: Vec::new() };
-    Ok(comparison.compare(Pair { reader, writer, types: ALL_TYPES, depth: 0 })?.0)
+    let validator = Validator { patterns: RegexCache::default(), budget };
+    let mut comparison =
+        Comparison { validator, cache: HashMap::new(), assumed_compatible: Vec::new() };
+    Ok(comparison.compare(SchemaPair { reader, writer, types: ALL_TYPES, depth: 0 })?.0)
 }
 
 impl<'a> Comparison<'a> {
-    pub(super) fn fits(&mut self, pair: Pair<'a>) -> Budgeted<bool> {
+    pub(super) fn is_compatible(&mut self, pair: SchemaPair<'a>) -> Budgeted<bool> {
         Ok(self.compare(pair)?.is_empty())
     }
 
-    /// Finds why the pair's reader does not accept all values of its writer. Results are cached for each pair.
-    pub(super) fn compare(&mut self, pair: Pair<'a>) -> Budgeted<Breaks> {
+    /// Finds why the pair's reader does not accept all values of its writer. Results are cached for each pair. A pair counts as compatible while it is being compared, which ends the recursion of recursive schemas.
+    pub(super) fn compare(&mut self, pair: SchemaPair<'a>) -> Budgeted<Incompatibilities> {
         self.validator.budget.spend(1)?;
-        let pair = Pair { depth: pair.depth + 1, ..pair.only(pair.writer.types()) };
-        let mut found = Breaks::default();
-        if pair.types == 0 || matches!(pair.reader.kind(), Kind::Any) {
-            return Ok(found);
+        let pair = SchemaPair { depth: pair.depth + 1, ..pair.restrict_to(pair.writer.types()) };
+        let mut incompatibilities = Incompatibilities::default();
+        if pair.types == 0 || matches!(pair.reader.kind(), NodeKind::Any) {
+            return Ok(incompatibilities);
         }
 
-        let key = (pair.reader.key(), pair.writer.key(), pair.types);
-        if let Some(known) = self.seen.get(&key) {
-            self.validator.budget.spend(known.weight())?;
-            return Ok(known.clone());
+        let key = (pair.reader.identity(), pair.writer.identity(), pair.types);
+        if let Some(cached) = self.cache.get(&key) {
+            self.validator.budget.spend(cached.cost())?;
+            return Ok(cached.clone());
         }
         if pair.depth > WALK_DEPTH_MAX {
             return Err(TooMuchWork);
         }
 
-        self.validator
-            .budget
-            .spend(STEPS_PER_PAIR + pair.reader.weight() + pair.writer.weight())?;
-        let older = self.trusted.len();
-        self.trusted.push(key);
-        self.seen.insert(key, Breaks::default());
-        self.by_kind(pair, &mut found)?;
+        self.validator.budget.spend(STEPS_PER_PAIR + pair.reader.cost() + pair.writer.cost())?;
+        let earlier_assumptions = self.assumed_compatible.len();
+        self.assumed_compatible.push(key);
+        self.cache.insert(key, Incompatibilities::default());
+        self.compare_by_kind(pair, &mut incompatibilities)?;
 
-        if !found.is_empty() {
-            self.trusted.drain(older..).for_each(|it| _ = self.seen.remove(&it));
-            self.validator.budget.spend(found.weight())?;
-            self.seen.insert(key, found.clone());
+        if !incompatibilities.is_empty() {
+            // The results since then may rest on the assumption that this pair is compatible, so they are discarded.
+            self.assumed_compatible
+                .drain(earlier_assumptions..)
+                .for_each(|key| _ = self.cache.remove(&key));
+            self.validator.budget.spend(incompatibilities.cost())?;
+            self.cache.insert(key, incompatibilities.clone());
         }
-        Ok(found)
+        Ok(incompatibilities)
     }
 
-    /// Chooses the comparison for the kinds of the two nodes. The order of the cases matters.
-    fn by_kind(&mut self, pair: Pair<'a>, found: &mut Breaks) -> Budgeted {
+    /// Chooses the comparison for the keywords of the reader's and the writer's subschema. The order of the cases matters: a reader's `allOf` and a writer's `enum` or union, of which every member must pass, are split before those of which one is enough.
+    fn compare_by_kind(
+        &mut self,
+        pair: SchemaPair<'a>,
+        incompatibilities: &mut Incompatibilities,
+    ) -> Budgeted {
         match (pair.reader.kind(), pair.writer.kind()) {
-            (Kind::All(parts), _) => self.all_parts(pair, parts, found),
-            (_, Kind::Enum(values)) => self.values(pair, values, found),
-            (_, Kind::Union { branches, is_exclusive }) => {
-                self.all_branches(pair, branches, *is_exclusive, found)
+            (NodeKind::AllOf(parts), _) => {
+                self.compare_reader_all_of(pair, parts, incompatibilities)
             }
-            (Kind::Union { branches, .. }, _) => self.some_branch(pair, branches, found),
-            (_, Kind::All(parts)) => self.some_part(pair, parts, found),
-            (Kind::Unevaluated { .. }, _) => self.rare(pair, found),
-            (_, Kind::Unevaluated { inner, .. }) => self.some_part(pair, &[*inner], found),
-            (Kind::TypeKeywords(reader), Kind::TypeKeywords(writer)) => {
-                self.plain(pair, reader, writer, found)
+            (_, NodeKind::Enum(values)) => {
+                self.compare_writer_enum(pair, values, incompatibilities)
             }
-            (Kind::TypeKeywords(reader), _) => self.plain(pair, reader, &NO_KEYWORDS, found),
-            _ => self.rare(pair, found),
+            (_, NodeKind::Union { branches, is_exclusive }) => {
+                self.compare_writer_union(pair, branches, *is_exclusive, incompatibilities)
+            }
+            (NodeKind::Union { branches, .. }, _) => {
+                self.compare_reader_union(pair, branches, incompatibilities)
+            }
+            (_, NodeKind::AllOf(parts)) => {
+                self.compare_writer_all_of(pair, parts, incompatibilities)
+            }
+            (NodeKind::Unevaluated { .. }, _) => {
+                self.compare_other_keyword(pair, incompatibilities)
+            }
+            (_, NodeKind::Unevaluated { inner, .. }) => {
+                self.compare_writer_all_of(pair, &[*inner], incompatibilities)
+            }
+            (NodeKind::TypeKeywords(reader), NodeKind::TypeKeywords(writer)) => {
+                self.compare_type_keywords(pair, reader, writer, incompatibilities)
+            }
+            (NodeKind::TypeKeywords(reader), _) => {
+                self.compare_type_keywords(pair, reader, &NO_KEYWORDS, incompatibilities)
+            }
+            _ => self.compare_other_keyword(pair, incompatibilities),
         }
     }
 
     /// Compares a reader with `allOf`: each of its `parts` must accept the writer.
-    fn all_parts(&mut self, pair: Pair<'a>, parts: &[Id], found: &mut Breaks) -> Budgeted {
+    fn compare_reader_all_of(
+        &mut self,
+        pair: SchemaPair<'a>,
+        parts: &[NodeId],
+        incompatibilities: &mut Incompatibilities,
+    ) -> Budgeted {
         for &part in parts {
-            found.nest("", self.compare(pair.reading(part))?);
+            incompatibilities.add_nested("", self.compare(pair.with_reader(part))?);
         }
-        if matches!(pair.writer.kind(), Kind::All(it) if it.len() < parts.len())
-            && !found.is_empty()
+        if matches!(pair.writer.kind(), NodeKind::AllOf(writer_parts) if writer_parts.len() < parts.len())
+            && !incompatibilities.is_empty()
         {
             let problem = "the reader has more conditions than the writer";
-            found.add("PRODUCT_TYPE_EXTENDED", "", problem, "Add no part to allOf");
+            incompatibilities.add("PRODUCT_TYPE_EXTENDED", "", problem, "Add no part to allOf");
         }
         Ok(())
     }
 
-    /// Compares a writer with `allOf`. Its values meet all `parts`, so one part that the reader accepts is enough. Otherwise this
-    /// reports the breaks of the closest part.
-    fn some_part(&mut self, pair: Pair<'a>, parts: &[Id], found: &mut Breaks) -> Budgeted {
-        let mut closest = Breaks::default();
-        let mut is_closest_alike = false;
-        for &part in if parts.is_empty() { &[ANY] } else { parts } {
-            let breaks = self.compare(pair.writing(part))?;
-            if breaks.is_empty() {
+    /// Compares a writer with `allOf`. Its values meet all `parts`, so one part that the reader accepts is enough. Otherwise this reports the incompatibilities of the closest part: preferably one of the reader's kind, and then the one with the fewest.
+    fn compare_writer_all_of(
+        &mut self,
+        pair: SchemaPair<'a>,
+        parts: &[NodeId],
+        incompatibilities: &mut Incompatibilities,
+    ) -> Budgeted {
+        let mut closest = Incompatibilities::default();
+        let mut closest_is_same_kind = false;
+        for &part in if parts.is_empty() { &[TRUE_SCHEMA] } else { parts } {
+            let part_result = self.compare(pair.with_writer(part))?;
+            if part_result.is_empty() {
                 return Ok(());
             }
-            let is_alike =
-                discriminant(pair.reader.kind()) == discriminant(pair.writer.to(part).kind());
-            if closest.is_empty()
-                || (is_alike, closest.0.len()) > (is_closest_alike, breaks.0.len())
-            {
-                is_closest_alike = is_alike;
-                closest = breaks;
+            let is_same_kind =
+                discriminant(pair.reader.kind()) == discriminant(pair.writer.node_at(part).kind());
+            let has_fewer = part_result.0.len() < closest.0.len();
+            let is_closer =
+                if is_same_kind == closest_is_same_kind { has_fewer } else { is_same_kind };
+            if closest.is_empty() || is_closer {
+                closest_is_same_kind = is_same_kind;
+                closest = part_result;
             }
         }
 
-        found.nest("", closest);
+        incompatibilities.add_nested("", closest);
         Ok(())
     }
 
-    /// Compares a writer with `anyOf` or `oneOf`: the reader must accept each of its `branches`.
-    fn all_branches(
+    /// Compares a writer with `anyOf`, or `oneOf` if `is_exclusive`: the reader must accept each of its `branches`.
+    fn compare_writer_union(
         &mut self,
-        pair: Pair<'a>,
-        branches: &[Id],
+        pair: SchemaPair<'a>,
+        branches: &[NodeId],
         is_exclusive: bool,
-        found: &mut Breaks,
+        incompatibilities: &mut Incompatibilities,
     ) -> Budgeted {
-        let (reader_branches, wants_one) = match pair.reader.kind() {
-            Kind::Union { branches, is_exclusive } => (branches.as_slice(), *is_exclusive),
+        let (reader_branches, reader_is_one_of) = match pair.reader.kind() {
+            NodeKind::Union { branches, is_exclusive } => (branches.as_slice(), *is_exclusive),
             _ => (&[][..], false),
         };
-        if wants_one && !is_exclusive && reader_branches.len() > 1 && branches.len() > 1 {
+        if reader_is_one_of && !is_exclusive && reader_branches.len() > 1 && branches.len() > 1 {
             let problem = "the reader has oneOf where the writer has anyOf";
-            found.add("COMBINED_TYPE_CHANGED", "", problem, "Use anyOf in the reader");
+            incompatibilities.add("COMBINED_TYPE_CHANGED", "", problem, "Use anyOf in the reader");
             return Ok(());
         }
 
-        let mut inner = Breaks::default();
+        let mut branch_results = Incompatibilities::default();
         for (index, &branch) in branches.iter().enumerate() {
             // Most branches keep their index, and trying that one first keeps long lists cheap.
             match reader_branches.get(index) {
-                Some(&peer) if self.fits(pair.reading(peer).writing(branch))? => {}
-                _ => inner.nest("", self.compare(pair.writing(branch))?),
+                Some(&reader_branch)
+                    if self
+                        .is_compatible(pair.with_reader(reader_branch).with_writer(branch))? => {}
+                _ => branch_results.add_nested("", self.compare(pair.with_writer(branch))?),
             }
         }
 
-        if !inner.is_empty() && !reader_branches.is_empty() {
+        if !branch_results.is_empty() && !reader_branches.is_empty() {
             let rule = if reader_branches.len() < branches.len() {
                 "SUM_TYPE_NARROWED"
             } else {
                 "COMBINED_TYPE_SUBSCHEMAS_CHANGED"
             };
-            found.add(
+            incompatibilities.add(
                 rule,
                 "",
                 "no branch of the reader accepts one of the writer's",
-                KEEP_BRANCHES,
+                FIX_KEEP_BRANCHES,
             );
         }
 
-        found.nest("", inner);
+        incompatibilities.add_nested("", branch_results);
         Ok(())
     }
 
     /// Compares a reader with `anyOf` or `oneOf`: each JSON type of the writer must be accepted by one of the `branches`. Different
     /// types may use different branches.
-    fn some_branch(&mut self, pair: Pair<'a>, branches: &[Id], found: &mut Breaks) -> Budgeted {
-        if let Kind::All(parts) = pair.writer.kind() {
+    fn compare_reader_union(
+        &mut self,
+        pair: SchemaPair<'a>,
+        branches: &[NodeId],
+        incompatibilities: &mut Incompatibilities,
+    ) -> Budgeted {
+        // A writer's values meet all parts of its `allOf`, so one accepted part is enough.
+        if let NodeKind::AllOf(parts) = pair.writer.kind() {
             for &part in parts {
-                if self.fits(pair.writing(part))? {
+                if self.is_compatible(pair.with_writer(part))? {
                     return Ok(());
                 }
             }
         }
 
-        let mut missing = 0;
-        'types: for bit in (0..Types::BITS).map(|it| 1 << it).filter(|it| pair.types & it != 0) {
-            let mut first = None;
-            for &branch in branches.iter().filter(|&&it| pair.reader.to(it).types() & bit != 0) {
-                let breaks = self.compare(pair.reading(branch).only(bit))?;
-                if breaks.is_empty() {
+        let mut missing_types = 0;
+        'types: for json_type in
+            (0..TypeSet::BITS).map(|index| 1 << index).filter(|bit| pair.types & bit != 0)
+        {
+            let mut first_failure = None;
+            for &branch in
+                branches.iter().filter(|&&id| pair.reader.node_at(id).types() & json_type != 0)
+            {
+                let branch_result =
+                    self.compare(pair.with_reader(branch).restrict_to(json_type))?;
+                if branch_result.is_empty() {
                     continue 'types;
                 }
-                first.get_or_insert(breaks);
+                first_failure.get_or_insert(branch_result);
             }
-            match first {
-                Some(breaks) if found.is_empty() => found.nest("", breaks),
+            match first_failure {
+                Some(branch_result) if incompatibilities.is_empty() => {
+                    incompatibilities.add_nested("", branch_result);
+                }
                 Some(_) => {}
-                None => missing |= bit,
+                None => missing_types |= json_type,
             }
         }
 
-        if missing != 0 {
-            let problem = format!("no branch of the reader accepts {}", type_words(missing));
-            found.add("TYPE_CHANGED", "", problem, KEEP_BRANCHES);
+        if missing_types != 0 {
+            let problem =
+                format!("no branch of the reader accepts {}", describe_types(missing_types));
+            incompatibilities.add("TYPE_CHANGED", "", problem, FIX_KEEP_BRANCHES);
         }
         Ok(())
     }
 
     /// Compares a writer with `enum` or `const`: the reader must accept each of its `values`.
-    fn values(
+    fn compare_writer_enum(
         &mut self,
-        pair: Pair<'a>,
+        pair: SchemaPair<'a>,
         values: &BTreeMap<String, Value>,
-        found: &mut Breaks,
+        incompatibilities: &mut Incompatibilities,
     ) -> Budgeted {
-        let mut written = values.iter().filter(|it| type_of(it.1) & pair.types != 0);
-        if let Kind::Enum(reader_values) = pair.reader.kind() {
-            let lost = Vec::from_iter(
-                written.map(|it| it.0).filter(|it| !reader_values.contains_key(*it)),
+        let mut writer_values = values.iter().filter(|(_, value)| type_of(value) & pair.types != 0);
+        if let NodeKind::Enum(reader_values) = pair.reader.kind() {
+            let missing_values = Vec::from_iter(
+                writer_values.map(|(key, _)| key).filter(|key| !reader_values.contains_key(*key)),
             );
-            let is_subset = reader_values.keys().all(|it| values.contains_key(it));
+            let is_subset = reader_values.keys().all(|key| values.contains_key(key));
             let rule = if is_subset { "ENUM_ARRAY_NARROWED" } else { "ENUM_ARRAY_CHANGED" };
-            if !lost.is_empty() {
-                let problem = format!("the reader lacks the writer's {}", listed(lost));
-                found.add(rule, "", problem, "Keep every value of the writer in the reader's enum");
+            if !missing_values.is_empty() {
+                let problem =
+                    format!("the reader lacks the writer's {}", list_names(missing_values));
+                incompatibilities.add(
+                    rule,
+                    "",
+                    problem,
+                    "Keep every value of the writer in the reader's enum",
+                );
             }
             return Ok(());
         }
-        written.try_for_each(|(_, value)| {
-            match self.validator.value(pair.reader, value, pair.depth) {
+        writer_values.try_for_each(|(_, value)| {
+            match self.validator.validate_value(pair.reader, value, pair.depth) {
                 Ok(()) => {}
                 Err(Failure::TooMuchWork) => return Err(TooMuchWork),
-                Err(Failure::Misfit(why) | Failure::Unchecked(why)) => {
-                    let problem =
-                        format!("the reader refuses the writer's {}: {why}", shown(value));
-                    found.add("TYPE_CHANGED", "", problem, "Let the reader accept this value");
+                Err(Failure::Invalid(error) | Failure::Undecidable(error)) => {
+                    let problem = format!(
+                        "the reader refuses the writer's {}: {error}",
+                        describe_value(value)
+                    );
+                    incompatibilities.add(
+                        "TYPE_CHANGED",
+                        "",
+                        problem,
+                        "Let the reader accept this value",
+                    );
                 }
             }
             Ok(())
@@ -325,31 +389,57 @@ impl<'a> Comparison<'a> {
 
     /// Compares a reader with a rarer keyword, such as `not`, `if` or `contains`. The writer needs the same keyword, and mostly with
     /// the same subschema.
-    fn rare(&mut self, pair: Pair<'a>, found: &mut Breaks) -> Budgeted {
+    fn compare_other_keyword(
+        &mut self,
+        pair: SchemaPair<'a>,
+        incompatibilities: &mut Incompatibilities,
+    ) -> Budgeted {
         let (rule, keyword) = match (pair.reader.kind(), pair.writer.kind()) {
-            (Kind::Not(reader), Kind::Not(writer)) => {
-                let inner = pair.part(*reader, *writer);
-                if !self.fits(Pair { reader: inner.writer, writer: inner.reader, ..inner })? {
+            (NodeKind::Not(reader), NodeKind::Not(writer)) => {
+                let inner = pair.child(*reader, *writer);
+                // Under `not`, the roles swap: the writer must exclude all that the reader excludes.
+                if !self.is_compatible(SchemaPair {
+                    reader: inner.writer,
+                    writer: inner.reader,
+                    ..inner
+                })? {
                     let problem = "the reader's \"not\" refuses more than the writer's";
-                    found.add("NOT_TYPE_EXTENDED", "", problem, "Let it refuse the same or less");
+                    incompatibilities.add(
+                        "NOT_TYPE_EXTENDED",
+                        "",
+                        problem,
+                        "Let it refuse the same or less",
+                    );
                 }
                 return Ok(());
             }
             (
-                Kind::Contains { id, min, max },
-                Kind::Contains { id: other, min: low, max: high },
-            ) if is_same(pair.reader.to(*id), pair.writer.to(*other), self.validator.budget)? => {
-                let rules =
-                    [(min > low, "MIN_CONTAINS_INCREASED"), (max < high, "MAX_CONTAINS_DECREASED")];
-                for (_, rule) in rules.into_iter().filter(|it| it.0) {
+                NodeKind::Contains { id, min, max },
+                NodeKind::Contains { id: writer_id, min: writer_min, max: writer_max },
+            ) if is_same(
+                pair.reader.node_at(*id),
+                pair.writer.node_at(*writer_id),
+                self.validator.budget,
+            )? =>
+            {
+                let rules = [
+                    (min > writer_min, "MIN_CONTAINS_INCREASED"),
+                    (max < writer_max, "MAX_CONTAINS_DECREASED"),
+                ];
+                for (_, rule) in rules.into_iter().filter(|&(is_tighter, _)| is_tighter) {
                     let problem =
                         "the reader has a tighter bound on the items that fit \"contains\"";
-                    found.add(rule, "", problem, "Keep the writer's bound, or loosen it");
+                    incompatibilities.add(
+                        rule,
+                        "",
+                        problem,
+                        "Keep the writer's bound, or loosen it",
+                    );
                 }
                 return Ok(());
             }
-            (Kind::Never, _) => {
-                found.add(
+            (NodeKind::Never, _) => {
+                incompatibilities.add(
                     "TYPE_CHANGED",
                     "",
                     "the reader allows no value",
@@ -357,18 +447,18 @@ impl<'a> Comparison<'a> {
                 );
                 return Ok(());
             }
-            (Kind::Not(_), _) => ("TYPE_CHANGED", "\"not\""),
-            (Kind::Enum(_), _) => ("TYPE_CHANGED", "enum or const"),
-            (Kind::If(_), _) => ("KEYWORD_CHANGED", "if, then and else"),
-            (Kind::Contains { .. }, _) => ("KEYWORD_CHANGED", "\"contains\""),
-            (Kind::PropertyNames(_), _) => ("KEYWORD_CHANGED", "propertyNames"),
+            (NodeKind::Not(_), _) => ("TYPE_CHANGED", "\"not\""),
+            (NodeKind::Enum(_), _) => ("TYPE_CHANGED", "enum or const"),
+            (NodeKind::If(_), _) => ("KEYWORD_CHANGED", "if, then and else"),
+            (NodeKind::Contains { .. }, _) => ("KEYWORD_CHANGED", "\"contains\""),
+            (NodeKind::PropertyNames(_), _) => ("KEYWORD_CHANGED", "propertyNames"),
             _ => ("KEYWORD_CHANGED", "a schema with unevaluatedProperties or unevaluatedItems"),
         };
         if !is_same(pair.reader, pair.writer, self.validator.budget)? {
             let problem = format!(
                 "the reader adds or changes {keyword}, which may refuse the writer's values"
             );
-            found.add(
+            incompatibilities.add(
                 rule,
                 "",
                 problem,

@@ -4,236 +4,297 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Number, Value};
 
-use super::nodes::{ANY, Checks, Id, Kind, TypeKeywords};
-use super::numbers::{BOUNDS, canonical, is_whole};
+use super::nodes::{Constraints, NodeId, NodeKind, TRUE_SCHEMA, TypeKeywords};
+use super::numbers::{BOUNDS, canonical_text, is_integer};
 use super::parse::{Draft, Parser, Scope};
 use super::patterns;
 
-use super::shapes::{Object, array, number, object, read, string, text};
-use super::types::{ALL_TYPES, ARRAY, NUMBER, OBJECT, TYPE_NAMES, Types};
-use crate::outcomes::{Misfit, expected};
-use crate::values::integer;
+use super::shapes::{
+    Object, expect_array, expect_number, expect_object, expect_string, read_keyword,
+    read_string_keyword,
+};
+use super::types::{ALL_TYPES, ARRAY, NUMBER, OBJECT, TYPE_NAMES, TypeSet};
+use crate::outcomes::{Misfit, expected_error};
+use crate::values::as_integer;
 
-fn count(value: &Value) -> Result<u64, Misfit> {
-    let is_huge = value.as_number().is_some_and(is_whole) && value.as_f64() > Some(0.0);
-    let count = integer(value).and_then(|it| it.try_into().ok()).or(is_huge.then_some(u64::MAX));
-    count.ok_or_else(|| expected("a whole number from 0", value))
+fn parse_count(value: &Value) -> Result<u64, Misfit> {
+    let is_huge = value.as_number().is_some_and(is_integer) && value.as_f64() > Some(0.0);
+    let count =
+        as_integer(value).and_then(|number| number.try_into().ok()).or(is_huge.then_some(u64::MAX));
+    count.ok_or_else(|| expected_error("a whole number from 0", value))
 }
 
-fn names(value: &Value) -> Result<BTreeSet<String>, Misfit> {
-    array(value)?.iter().map(|it| string(it).map(str::to_owned)).collect()
+fn parse_names(value: &Value) -> Result<BTreeSet<String>, Misfit> {
+    expect_array(value)?.iter().map(|name| expect_string(name).map(str::to_owned)).collect()
 }
 
-fn pattern(text: &str) -> Result<String, Misfit> {
-    let checked = patterns::check(text).map(|()| text.to_owned());
-    checked.map_err(|it| Misfit::at("", format!("it is no regular expression: {it}")))
+fn parse_pattern(text: &str) -> Result<String, Misfit> {
+    let checked = patterns::check_syntax(text).map(|()| text.to_owned());
+    checked.map_err(|error| Misfit::at_path("", format!("it is no regular expression: {error}")))
 }
 
 /// Reads the keyword `type`, a name or a list of names, as a set of types.
-fn types(value: &Value) -> Result<Types, Misfit> {
-    let one = |value: &Value| {
-        let found = TYPE_NAMES.iter().find(|it| value == it.0).map(|it| it.1);
-        found.ok_or_else(|| {
-            expected("object, array, string, number, integer, boolean or null", value)
+fn parse_types(value: &Value) -> Result<TypeSet, Misfit> {
+    let parse_name = |value: &Value| {
+        let type_bits = TYPE_NAMES.iter().find(|(name, _)| value == name).map(|&(_, bits)| bits);
+        type_bits.ok_or_else(|| {
+            expected_error("object, array, string, number, integer, boolean or null", value)
         })
     };
     match value {
-        Value::Array(all) if !all.is_empty() => {
-            all.iter().try_fold(0, |all, it| Ok(all | one(it)?))
+        Value::Array(type_names) if !type_names.is_empty() => {
+            type_names.iter().try_fold(0, |bits, name| Ok(bits | parse_name(name)?))
         }
-        _ => one(value),
+        _ => parse_name(value),
     }
 }
 
-fn choices(values: &[Value]) -> Kind {
-    Kind::Enum(values.iter().map(|it| (canonical(it), it.clone())).collect())
+fn enum_node(values: &[Value]) -> NodeKind {
+    NodeKind::Enum(values.iter().map(|value| (canonical_text(value), value.clone())).collect())
 }
 
-/// Reads the keywords that hold no subschema, and checks the shapes of the annotations.
-fn checks(map: &Object) -> Result<Checks, Misfit> {
-    let positive = |it: &Value| {
-        if it.as_f64() > Some(0.0) { number(it) } else { Err(expected("a number above 0", it)) }
+/// Reads the JSON Schema keywords that hold no subschema, such as `type`, the bounds and `required`. Also checks that annotations such as `title` are strings.
+fn parse_constraints(map: &Object) -> Result<Constraints, Misfit> {
+    let positive = |value: &Value| {
+        if value.as_f64() > Some(0.0) {
+            expect_number(value)
+        } else {
+            Err(expected_error("a number above 0", value))
+        }
     };
-    let flag = |it: &Value| it.as_bool().ok_or_else(|| expected("true or false", it));
-    let mut checks = Checks {
-        refused: read(map, "type", types)?.map_or(0, |it| ALL_TYPES & !it),
-        multiple_of: read(map, "multipleOf", positive)?,
-        pattern: read(map, "pattern", |it| pattern(string(it)?))?,
-        is_unique: read(map, "uniqueItems", flag)?.unwrap_or_default(),
-        required: read(map, "required", names)?.unwrap_or_default(),
-        ..Checks::default()
+    let flag =
+        |value: &Value| value.as_bool().ok_or_else(|| expected_error("true or false", value));
+    let mut checks = Constraints {
+        excluded_types: read_keyword(map, "type", parse_types)?
+            .map_or(0, |allowed| ALL_TYPES & !allowed),
+        multiple_of: read_keyword(map, "multipleOf", positive)?,
+        pattern: read_keyword(map, "pattern", |value| parse_pattern(expect_string(value)?))?,
+        unique_items: read_keyword(map, "uniqueItems", flag)?.unwrap_or_default(),
+        required: read_keyword(map, "required", parse_names)?.unwrap_or_default(),
+        ..Constraints::default()
     };
 
     for (index, bound) in BOUNDS.iter().enumerate() {
         checks.bounds[index] = match map.get(bound.keyword) {
-            // In draft 4, a flag makes the plain bound exclusive.
+            // In draft 4, `exclusiveMaximum: true` makes `maximum` exclusive. The inclusive bound is two entries earlier in `BOUNDS`.
             Some(Value::Bool(true)) if bound.is_exclusive() => checks.bounds[index - 2].take(),
             Some(Value::Bool(false)) if bound.is_exclusive() => None,
-            _ if bound.types == NUMBER => read(map, bound.keyword, number)?,
-            _ => read(map, bound.keyword, count)?.map(Number::from),
+            _ if bound.types == NUMBER => read_keyword(map, bound.keyword, expect_number)?,
+            _ => read_keyword(map, bound.keyword, parse_count)?.map(Number::from),
         };
     }
 
     for keyword in ["title", "description", "format"] {
         // Some generators write null for an absent annotation.
-        read(map, keyword, |it| if it.is_null() { Ok("") } else { string(it) })?;
+        read_keyword(
+            map,
+            keyword,
+            |value| if value.is_null() { Ok("") } else { expect_string(value) },
+        )?;
     }
     Ok(checks)
 }
 
 impl<'a> Parser<'a> {
-    /// Parses all keywords of one subschema into a node. Several kinds of keywords become an `All` of their nodes.
-    pub(super) fn keywords(&mut self, map: &'a Object, scope: &Scope<'a>) -> Result<Kind, Misfit> {
-        self.named(map, "definitions", scope)?;
-        self.named(map, "$defs", scope)?;
-        let mut plain = self.plain(map, scope)?;
-        let mut parts = self.applicators(map, scope)?;
-        let mut properties = self.one(map, "unevaluatedProperties", scope)?.unwrap_or(ANY);
-        let mut items = self.one(map, "unevaluatedItems", scope)?.unwrap_or(ANY);
+    /// Parses all keywords of one JSON subschema into a node. Several kinds of keywords become an `allOf` of their nodes.
+    pub(super) fn parse_keywords(
+        &mut self,
+        map: &'a Object,
+        scope: &Scope<'a>,
+    ) -> Result<NodeKind, Misfit> {
+        // Definitions constrain nothing. They are parsed so that references can find them.
+        self.parse_subschema_map(map, "definitions", scope)?;
+        self.parse_subschema_map(map, "$defs", scope)?;
+        let mut type_keywords = self.parse_type_keywords(map, scope)?;
+        let mut parts = self.parse_applicators(map, scope)?;
+        let mut properties =
+            self.parse_subschema(map, "unevaluatedProperties", scope)?.unwrap_or(TRUE_SCHEMA);
+        let mut items =
+            self.parse_subschema(map, "unevaluatedItems", scope)?.unwrap_or(TRUE_SCHEMA);
         for keyword in ["$ref", "$dynamicRef", "$recursiveRef"] {
-            let Some(reference) = text(map, keyword)? else { continue };
-            let link = Kind::Ref(self.refer(reference, scope));
+            let Some(reference) = read_string_keyword(map, keyword)? else { continue };
+            let ref_node = NodeKind::Ref(self.add_reference(reference, scope));
+            // Up to draft 7, `$ref` hides the keywords beside it.
             if keyword == "$ref" && scope.draft < Draft::Later {
-                return Ok(link);
+                return Ok(ref_node);
             }
-            parts.push(link);
+            parts.push(ref_node);
         }
 
-        for (types, keyword, last) in [
+        // Record for which JSON types this subschema evaluates all properties or items.
+        for (types, keyword, (unevaluated_keyword, unevaluated_schema)) in [
             (OBJECT, "additionalProperties", ("unevaluatedProperties", properties)),
-            (ARRAY, rest_keyword(map), ("unevaluatedItems", items)),
+            (ARRAY, additional_items_keyword(map), ("unevaluatedItems", items)),
         ] {
-            if map.contains_key(keyword) || (map.contains_key(last.0) && last.1 == ANY) {
-                plain.evaluates |= types;
+            if map.contains_key(keyword)
+                || (map.contains_key(unevaluated_keyword) && unevaluated_schema == TRUE_SCHEMA)
+            {
+                type_keywords.fully_evaluated_types |= types;
             }
         }
 
-        if parts.iter().all(|it| matches!(it, Kind::Enum(_))) && plain.dependents.is_empty() {
+        if parts.iter().all(|part| matches!(part, NodeKind::Enum(_)))
+            && type_keywords.dependent_schemas.is_empty()
+        {
             // Nothing else evaluates a property or an item, so these keywords mean the additional ones.
             if !map.contains_key("additionalProperties") {
-                plain.additional = properties;
+                type_keywords.additional_properties = properties;
             }
-            if !map.contains_key(rest_keyword(map)) {
-                plain.items = items;
+            if !map.contains_key(additional_items_keyword(map)) {
+                type_keywords.items = items;
             }
-            properties = ANY;
-            items = ANY;
+            properties = TRUE_SCHEMA;
+            items = TRUE_SCHEMA;
         }
 
-        if !plain.is_empty() {
-            parts.insert(0, Kind::TypeKeywords(plain));
+        if !type_keywords.is_empty() {
+            parts.insert(0, NodeKind::TypeKeywords(type_keywords));
         }
 
         let kind = match parts.len() {
-            0 | 1 => parts.pop().unwrap_or(Kind::Any),
-            _ => Kind::All(parts.into_iter().map(|it| self.add(it)).collect()),
+            0 | 1 => parts.pop().unwrap_or(NodeKind::Any),
+            _ => NodeKind::AllOf(parts.into_iter().map(|part| self.add(part)).collect()),
         };
         Ok(match (properties, items) {
-            (ANY, ANY) => kind,
-            _ => Kind::Unevaluated { inner: self.add(kind), properties, items },
+            (TRUE_SCHEMA, TRUE_SCHEMA) => kind,
+            _ => NodeKind::Unevaluated { inner: self.add(kind), properties, items },
         })
     }
 
     /// Parses the keywords that apply to one JSON type each, such as `properties` and `items`.
-    fn plain(&mut self, map: &'a Object, scope: &Scope<'a>) -> Result<Box<TypeKeywords>, Misfit> {
-        let mut plain = Box::new(TypeKeywords { checks: checks(map)?, ..TypeKeywords::default() });
-        plain.properties = self.named(map, "properties", scope)?;
-        plain
-            .order
-            .extend(read(map, "properties", object)?.into_iter().flat_map(Map::keys).cloned());
-        plain.patterns = self.named(map, "patternProperties", scope)?;
-        for text in plain.patterns.keys() {
-            pattern(text).map_err(|it| it.in_field(text).in_field("patternProperties"))?;
+    fn parse_type_keywords(
+        &mut self,
+        map: &'a Object,
+        scope: &Scope<'a>,
+    ) -> Result<Box<TypeKeywords>, Misfit> {
+        let mut type_keywords = Box::new(TypeKeywords {
+            constraints: parse_constraints(map)?,
+            ..TypeKeywords::default()
+        });
+        type_keywords.properties = self.parse_subschema_map(map, "properties", scope)?;
+        type_keywords.property_order.extend(
+            read_keyword(map, "properties", expect_object)?
+                .into_iter()
+                .flat_map(Map::keys)
+                .cloned(),
+        );
+        type_keywords.pattern_properties =
+            self.parse_subschema_map(map, "patternProperties", scope)?;
+        for text in type_keywords.pattern_properties.keys() {
+            parse_pattern(text)
+                .map_err(|error| error.in_field(text).in_field("patternProperties"))?;
         }
 
-        plain.additional = self.one(map, "additionalProperties", scope)?.unwrap_or(ANY);
-        let rest = rest_keyword(map);
-        let prefix = if rest == "items" { "prefixItems" } else { "items" };
-        plain.prefix = self.list(map, prefix, scope)?.unwrap_or_default();
-        plain.items = self.one(map, rest, scope)?.unwrap_or(ANY);
-        plain.dependents = self.named(map, "dependentSchemas", scope)?;
+        type_keywords.additional_properties =
+            self.parse_subschema(map, "additionalProperties", scope)?.unwrap_or(TRUE_SCHEMA);
+        let rest_items_keyword = additional_items_keyword(map);
+        let tuple_keyword = if rest_items_keyword == "items" { "prefixItems" } else { "items" };
+        type_keywords.prefix_items =
+            self.parse_subschema_list(map, tuple_keyword, scope)?.unwrap_or_default();
+        type_keywords.items =
+            self.parse_subschema(map, rest_items_keyword, scope)?.unwrap_or(TRUE_SCHEMA);
+        type_keywords.dependent_schemas =
+            self.parse_subschema_map(map, "dependentSchemas", scope)?;
 
         for keyword in ["dependencies", "dependentRequired"] {
-            for (name, value) in read(map, keyword, object)?.into_iter().flatten() {
-                let locate = |misfit: Misfit| misfit.in_field(name).in_field(keyword);
+            for (name, value) in read_keyword(map, keyword, expect_object)?.into_iter().flatten() {
+                let locate = |error: Misfit| error.in_field(name).in_field(keyword);
                 if value.is_array() || keyword == "dependentRequired" {
-                    plain
-                        .checks
-                        .needs
+                    type_keywords
+                        .constraints
+                        .dependent_required
                         .entry(name.clone())
                         .or_default()
-                        .extend(names(value).map_err(locate)?);
+                        .extend(parse_names(value).map_err(locate)?);
                     continue;
                 }
 
-                let id = self.schema(value, scope).map_err(locate)?;
-                let both =
-                    plain.dependents.get(name).map(|&first| self.add(Kind::All(vec![first, id])));
-                plain.dependents.insert(name.clone(), both.unwrap_or(id));
+                let id = self.parse_schema(value, scope).map_err(locate)?;
+                // `dependentSchemas` and `dependencies` can name the same property, and then both schemas apply.
+                let combined = type_keywords
+                    .dependent_schemas
+                    .get(name)
+                    .map(|&first| self.add(NodeKind::AllOf(vec![first, id])));
+                type_keywords.dependent_schemas.insert(name.clone(), combined.unwrap_or(id));
             }
         }
-        Ok(plain)
+        Ok(type_keywords)
     }
 
     /// Parses the keywords that get a node of their own: `enum`, `const`, the combinators, `if`, `contains` and `propertyNames`.
-    fn applicators(&mut self, map: &'a Object, scope: &Scope<'a>) -> Result<Vec<Kind>, Misfit> {
+    fn parse_applicators(
+        &mut self,
+        map: &'a Object,
+        scope: &Scope<'a>,
+    ) -> Result<Vec<NodeKind>, Misfit> {
         let mut parts = Vec::new();
-        parts.extend(read(map, "enum", array)?.map(|it| choices(it)));
-        parts.extend(map.get("const").map(|it| choices(std::slice::from_ref(it))));
-        parts.extend(self.list(map, "allOf", scope)?.map(Kind::All));
+        parts.extend(read_keyword(map, "enum", expect_array)?.map(|values| enum_node(values)));
+        parts.extend(map.get("const").map(|value| enum_node(std::slice::from_ref(value))));
+        parts.extend(self.parse_subschema_list(map, "allOf", scope)?.map(NodeKind::AllOf));
         for (keyword, is_exclusive) in [("anyOf", false), ("oneOf", true)] {
-            let branches = self.list(map, keyword, scope)?;
-            parts.extend(branches.map(|branches| Kind::Union { branches, is_exclusive }));
+            let branches = self.parse_subschema_list(map, keyword, scope)?;
+            parts.extend(branches.map(|branches| NodeKind::Union { branches, is_exclusive }));
         }
 
-        parts.extend(self.one(map, "not", scope)?.map(Kind::Not));
-        let then = self.one(map, "then", scope)?.unwrap_or(ANY);
-        let otherwise = self.one(map, "else", scope)?.unwrap_or(ANY);
-        parts.extend(self.one(map, "if", scope)?.map(|it| Kind::If([it, then, otherwise])));
+        parts.extend(self.parse_subschema(map, "not", scope)?.map(NodeKind::Not));
+        let then = self.parse_subschema(map, "then", scope)?.unwrap_or(TRUE_SCHEMA);
+        let otherwise = self.parse_subschema(map, "else", scope)?.unwrap_or(TRUE_SCHEMA);
+        parts.extend(
+            self.parse_subschema(map, "if", scope)?
+                .map(|condition| NodeKind::If([condition, then, otherwise])),
+        );
 
-        let min = read(map, "minContains", count)?.unwrap_or(1);
-        let max = read(map, "maxContains", count)?.unwrap_or(u64::MAX);
-        parts.extend(self.one(map, "contains", scope)?.map(|id| Kind::Contains { id, min, max }));
-        parts.extend(self.one(map, "propertyNames", scope)?.map(Kind::PropertyNames));
+        let min = read_keyword(map, "minContains", parse_count)?.unwrap_or(1);
+        let max = read_keyword(map, "maxContains", parse_count)?.unwrap_or(u64::MAX);
+        parts.extend(self.parse_subschema(map, "contains", scope)?.map(|id| NodeKind::Contains {
+            id,
+            min,
+            max,
+        }));
+        parts.extend(
+            self.parse_subschema(map, "propertyNames", scope)?.map(NodeKind::PropertyNames),
+        );
         Ok(parts)
     }
 
     /// Parses a keyword whose value is one subschema.
-    fn one(
+    fn parse_subschema(
         &mut self,
         map: &'a Object,
         keyword: &str,
         scope: &Scope<'a>,
-    ) -> Result<Option<Id>, Misfit> {
-        read(map, keyword, |it| self.schema(it, scope))
+    ) -> Result<Option<NodeId>, Misfit> {
+        read_keyword(map, keyword, |value| self.parse_schema(value, scope))
     }
 
     /// Parses a keyword whose value is an array of subschemas.
-    fn list(
+    fn parse_subschema_list(
         &mut self,
         map: &'a Object,
         keyword: &str,
         scope: &Scope<'a>,
-    ) -> Result<Option<Vec<Id>>, Misfit> {
-        read(map, keyword, |value| {
+    ) -> Result<Option<Vec<NodeId>>, Misfit> {
+        read_keyword(map, keyword, |value| {
             let mut ids = Vec::new();
-            for (index, item) in array(value)?.iter().enumerate() {
-                ids.push(self.schema(item, scope).map_err(|it| it.in_item(index))?);
+            for (index, item) in expect_array(value)?.iter().enumerate() {
+                ids.push(self.parse_schema(item, scope).map_err(|error| error.in_item(index))?);
             }
             Ok(ids)
         })
     }
 
     /// Parses a keyword whose value maps names to subschemas.
-    fn named(
+    fn parse_subschema_map(
         &mut self,
         map: &'a Object,
         keyword: &str,
         scope: &Scope<'a>,
-    ) -> Result<BTreeMap<String, Id>, Misfit> {
+    ) -> Result<BTreeMap<String, NodeId>, Misfit> {
         let mut ids = BTreeMap::new();
-        for (name, value) in read(map, keyword, object)?.into_iter().flatten() {
-            let id = self.schema(value, scope).map_err(|it| it.in_field(name).in_field(keyword))?;
+        for (name, value) in read_keyword(map, keyword, expect_object)?.into_iter().flatten() {
+            let id = self
+                .parse_schema(value, scope)
+                .map_err(|error| error.in_field(name).in_field(keyword))?;
             ids.insert(name.clone(), id);
         }
         Ok(ids)
@@ -241,6 +302,6 @@ impl<'a> Parser<'a> {
 }
 
 /// The keyword for the items after a tuple. Before draft 2020-12, `items` holds the tuple itself.
-fn rest_keyword(map: &Object) -> &'static str {
+fn additional_items_keyword(map: &Object) -> &'static str {
     if map.get("items").is_some_and(Value::is_array) { "additionalItems" } else { "items" }
 }

@@ -7,7 +7,7 @@ use regex_lite::{Regex, RegexBuilder};
 use crate::outcomes::{Budget, TooMuchWork};
 
 /// The sizes in KiB that a compiled pattern may have. The first that fits is the cost of each byte of text.
-const SIZES: [usize; 5] = [1, 4, 16, 64, 256];
+const SIZE_LIMITS_KIB: [usize; 5] = [1, 4, 16, 64, 256];
 /// Compiling costs so much that the budget also bounds memory.
 const STEPS_PER_KIB: usize = 128;
 
@@ -15,21 +15,21 @@ fn compile(pattern: &str, kib: usize) -> Result<Regex, regex_lite::Error> {
     RegexBuilder::new(pattern).size_limit(kib << 10).build()
 }
 
-/// Refuses unbalanced brackets. Other errors can come from a valid pattern, such as one with look-ahead.
-pub(super) fn check(pattern: &str) -> Result<(), String> {
-    match compile(pattern, 0).map_err(|it| it.to_string()) {
+/// Rejects unbalanced brackets. Other errors can come from a valid pattern, such as one with look-ahead.
+pub(super) fn check_syntax(pattern: &str) -> Result<(), String> {
+    match compile(pattern, 0).map_err(|error| error.to_string()) {
         Err(problem) if problem.contains("closing") && !pattern.contains("\\p") => Err(problem),
         _ => Ok(()),
     }
 }
 
 #[derive(Default)]
-pub(super) struct Patterns<'a>(HashMap<&'a str, Option<(Regex, usize)>>);
+pub(super) struct RegexCache<'a>(HashMap<&'a str, Option<(Regex, usize)>>);
 
-impl<'a> Patterns<'a> {
+impl<'a> RegexCache<'a> {
     /// Whether `pattern` matches somewhere in `text`. `None` if the pattern is too large, or needs look-around, back-references or
     /// Unicode classes.
-    pub(super) fn finds(
+    pub(super) fn is_match(
         &mut self,
         pattern: &'a str,
         text: &str,
@@ -38,7 +38,8 @@ impl<'a> Patterns<'a> {
         budget.spend(1 + pattern.len() / 64)?;
         if !self.0.contains_key(pattern) {
             let mut compiled = None;
-            for kib in SIZES {
+            // The smallest size limit under which the pattern compiles is the cost of matching one byte.
+            for kib in SIZE_LIMITS_KIB {
                 budget.spend(kib * STEPS_PER_KIB + pattern.len())?;
                 if let Ok(regex) = compile(pattern, kib) {
                     compiled = Some((regex, kib));

@@ -8,125 +8,141 @@ use std::collections::{HashMap, HashSet};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::nodes::{Kind, NEVER, NodeRef};
-use super::types::{ALL_TYPES, BOOLEAN, FRACTION, INTEGER, NULL, NUMBER, OBJECT, STRING, Types};
-use crate::digits::{is_respelled, shows};
-use crate::outcomes::{Misfit, expected};
+use super::nodes::{FALSE_SCHEMA, NodeKind, NodeRef};
+use super::types::{ALL_TYPES, BOOLEAN, FRACTION, INTEGER, NULL, NUMBER, OBJECT, STRING, TypeSet};
+use crate::digits::{has_same_digits, reformats_a_number};
+use crate::outcomes::{Misfit, expected_error};
 use crate::table::{Cell, Column, ColumnType};
-use crate::values::{integer, short};
+use crate::values::{as_integer, excerpt};
 
 #[derive(Debug)]
 pub(super) struct Table {
     pub(super) columns: Vec<Column>,
     /// The columns of the declared properties. Empty if the whole value is the one column.
-    places: HashMap<String, usize>,
+    column_indexes: HashMap<String, usize>,
 }
 
 impl Table {
     /// The table for a schema: a column for each declared property, and one for all others if the object is open. Any other schema has
     /// the one column `value`.
-    pub(super) fn of(root: NodeRef<'_>) -> Table {
-        let column = |name: &str, types| Column { name: name.to_owned(), kind: kind_of(types) };
-        let (properties, is_open) = properties(root);
+    pub(super) fn for_schema(root: NodeRef<'_>) -> Table {
+        let column = |name: &str, types| Column { name: name.to_owned(), kind: column_type(types) };
+        let (properties, is_open) = declared_properties(root);
         if properties.is_empty() || root.types() & OBJECT == 0 {
-            return Table { columns: vec![column("value", root.types())], places: HashMap::new() };
+            return Table {
+                columns: vec![column("value", root.types())],
+                column_indexes: HashMap::new(),
+            };
         }
 
-        let mut columns = Vec::from_iter(properties.iter().map(|it| column(it.0, it.1)));
-        let places: HashMap<_, _> = columns.iter().map(|it| it.name.clone()).zip(0..).collect();
+        let mut columns =
+            Vec::from_iter(properties.iter().map(|&(name, types)| column(name, types)));
+        let column_indexes: HashMap<_, _> =
+            columns.iter().map(|column| column.name.clone()).zip(0..).collect();
         if is_open {
             let mut name = "other_properties".to_owned();
-            while places.contains_key(&name) {
+            while column_indexes.contains_key(&name) {
                 name.push('_');
             }
             columns.push(column(&name, OBJECT));
         }
-        Table { columns, places }
+        Table { columns, column_indexes }
     }
 
-    /// Converts a payload into cells. `text` is the JSON that `value` was parsed from.
-    pub(super) fn row(&self, value: Value, text: &str) -> Result<Vec<Cell>, Misfit> {
-        if let (true, [only]) = (self.places.is_empty(), self.columns.as_slice()) {
-            return Ok(vec![cell(only.kind, value, || text)?]);
+    /// Converts a JSON payload into one cell for each column. Undeclared properties go into the last column as a JSON object, or are an error if the schema is closed. `text` is the JSON that `value` was parsed from, which has all digits of its numbers.
+    pub(super) fn to_row(&self, value: Value, text: &str) -> Result<Vec<Cell>, Misfit> {
+        if let (true, [only]) = (self.column_indexes.is_empty(), self.columns.as_slice()) {
+            return Ok(vec![to_cell(only.kind, value, || text)?]);
         }
 
         let mut cells = vec![Cell::Null; self.columns.len()];
         let map = match value {
             Value::Object(map) => map,
             Value::Null => return Ok(cells),
-            _ => return Err(expected("an object", &value)),
+            _ => return Err(expected_error("an object", &value)),
         };
-        let texts: LazyCell<HashMap<String, &RawValue>, _> =
+        let raw_values: LazyCell<HashMap<String, &RawValue>, _> =
             LazyCell::new(|| serde_json::from_str(text).unwrap_or_default());
 
-        let mut others = Vec::new();
-        let mut first_other = None;
+        let mut undeclared = Vec::new();
+        let mut first_undeclared = None;
         for (name, value) in map {
-            let text = || texts.get(&name).map_or("", |it| it.get());
-            match self.places.get(&name) {
-                Some(&at) => {
-                    cells[at] = cell(self.columns[at].kind, value, text)
-                        .map_err(|it| it.in_field(&name))?;
+            let text = || raw_values.get(&name).map_or("", |raw| raw.get());
+            match self.column_indexes.get(&name) {
+                Some(&index) => {
+                    cells[index] = to_cell(self.columns[index].kind, value, text)
+                        .map_err(|error| error.in_field(&name))?;
                 }
                 None => {
-                    others.push(format!("{}:{}", Value::from(&*name), printed(&value, text)));
-                    first_other.get_or_insert(name);
+                    undeclared.push(format!(
+                        "{}:{}",
+                        Value::from(&*name),
+                        to_json_text(&value, text)
+                    ));
+                    first_undeclared.get_or_insert(name);
                 }
             }
         }
 
-        match (&first_other, cells.get_mut(self.places.len())) {
+        match (&first_undeclared, cells.get_mut(self.column_indexes.len())) {
             (None, _) => {}
-            (Some(_), Some(last)) => *last = Cell::Text(format!("{{{}}}", others.join(","))),
+            (Some(_), Some(last)) => *last = Cell::Text(format!("{{{}}}", undeclared.join(","))),
             (Some(name), None) => {
-                return Err(Misfit::at("", "the schema has no such property").in_field(name));
+                return Err(Misfit::at_path("", "the schema has no such property").in_field(name));
             }
         }
         Ok(cells)
     }
 }
 
-/// The properties that every object of the schema declares, with their types, and whether it can have others.
-fn properties(root: NodeRef<'_>) -> (Vec<(&str, Types)>, bool) {
-    let mut found = Vec::new();
+/// The properties that every object of the schema declares, each with its bit set of JSON types, and whether an object can have other properties.
+fn declared_properties(root: NodeRef<'_>) -> (Vec<(&str, TypeSet)>, bool) {
+    let mut declared = Vec::new();
     let mut indexes = HashMap::new();
     let mut is_open = true;
     let mut pending = vec![root];
     let mut seen = HashSet::new();
-    while let Some(at) = pending.pop() {
-        match at.kind() {
-            _ if !seen.insert(at.key()) => {}
-            Kind::All(parts) => pending.extend(parts.iter().rev().map(|&id| at.to(id))),
-            Kind::Unevaluated { inner, .. } => pending.push(at.to(*inner)),
-            Kind::Union { branches, .. } => {
-                let mut others =
-                    branches.iter().map(|&id| at.to(id)).filter(|it| it.types() != NULL);
+    while let Some(node) = pending.pop() {
+        match node.kind() {
+            _ if !seen.insert(node.identity()) => {}
+            NodeKind::AllOf(parts) => {
+                pending.extend(parts.iter().rev().map(|&id| node.node_at(id)));
+            }
+            NodeKind::Unevaluated { inner, .. } => pending.push(node.node_at(*inner)),
+            NodeKind::Union { branches, .. } => {
+                let mut non_null = branches
+                    .iter()
+                    .map(|&id| node.node_at(id))
+                    .filter(|branch| branch.types() != NULL);
                 // Only a union with a single branch beside null has certain properties.
-                if let Some(only) = others.next()
-                    && others.next().is_none()
+                if let Some(only) = non_null.next()
+                    && non_null.next().is_none()
                 {
                     pending.push(only);
                 }
             }
-            Kind::TypeKeywords(plain) => {
-                is_open &= plain.additional != NEVER || !plain.patterns.is_empty();
-                for (name, &id) in
-                    plain.order.iter().filter_map(|it| plain.properties.get_key_value(it))
+            NodeKind::TypeKeywords(keywords) => {
+                is_open &= keywords.additional_properties != FALSE_SCHEMA
+                    || !keywords.pattern_properties.is_empty();
+                for (name, &id) in keywords
+                    .property_order
+                    .iter()
+                    .filter_map(|name| keywords.properties.get_key_value(name))
                 {
-                    let index = *indexes.entry(name).or_insert(found.len());
-                    if index == found.len() {
-                        found.push((name.as_str(), ALL_TYPES));
+                    let index = *indexes.entry(name).or_insert(declared.len());
+                    if index == declared.len() {
+                        declared.push((name.as_str(), ALL_TYPES));
                     }
-                    found[index].1 &= at.to(id).types();
+                    declared[index].1 &= node.node_at(id).types();
                 }
             }
             _ => {}
         }
     }
-    (found, is_open)
+    (declared, is_open)
 }
 
-fn kind_of(types: Types) -> ColumnType {
+fn column_type(types: TypeSet) -> ColumnType {
     match types & !NULL {
         BOOLEAN => ColumnType::Boolean,
         INTEGER => ColumnType::Long,
@@ -137,31 +153,36 @@ fn kind_of(types: Types) -> ColumnType {
 }
 
 /// Converts a value into a cell of the type `kind`. `text` returns the value's original JSON, which has all its digits.
-fn cell<'a>(kind: ColumnType, value: Value, text: impl Fn() -> &'a str) -> Result<Cell, Misfit> {
+fn to_cell<'a>(kind: ColumnType, value: Value, text: impl Fn() -> &'a str) -> Result<Cell, Misfit> {
     match (kind, value) {
         (_, Value::Null) => Ok(Cell::Null),
-        (ColumnType::Boolean, Value::Bool(it)) => Ok(Cell::Boolean(it)),
-        (ColumnType::Boolean, other) => Err(expected("true or false", &other)),
-        (ColumnType::Text, Value::String(it)) => Ok(Cell::Text(it)),
-        (ColumnType::Text, other) => Err(expected("a string", &other)),
-        (ColumnType::Long, it)
-            if it.is_f64() && !it.as_f64().is_some_and(|it| shows(it, text().trim())) =>
+        (ColumnType::Boolean, Value::Bool(flag)) => Ok(Cell::Boolean(flag)),
+        (ColumnType::Boolean, other) => Err(expected_error("true or false", &other)),
+        (ColumnType::Text, Value::String(string)) => Ok(Cell::Text(string)),
+        (ColumnType::Text, other) => Err(expected_error("a string", &other)),
+        // Parsing as a double has lost digits of this number.
+        (ColumnType::Long, json)
+            if json.is_f64()
+                && !json.as_f64().is_some_and(|double| has_same_digits(double, text().trim())) =>
         {
-            Err(Misfit::at("", format!("expected an integer of 64 bits, found {}", short(text()))))
+            Err(Misfit::at_path(
+                "",
+                format!("expected an integer of 64 bits, found {}", excerpt(text())),
+            ))
         }
-        (ColumnType::Long, it) => {
-            let long = integer(&it).and_then(|it| it.try_into().ok());
-            long.map(Cell::Long).ok_or_else(|| expected("an integer of 64 bits", &it))
+        (ColumnType::Long, json) => {
+            let long = as_integer(&json).and_then(|number| number.try_into().ok());
+            long.map(Cell::Long).ok_or_else(|| expected_error("an integer of 64 bits", &json))
         }
-        (ColumnType::Double, it) => {
-            it.as_f64().map(Cell::Double).ok_or_else(|| expected("a number", &it))
+        (ColumnType::Double, json) => {
+            json.as_f64().map(Cell::Double).ok_or_else(|| expected_error("a number", &json))
         }
-        (_, it) => Ok(Cell::Text(printed(&it, text))),
+        (_, json) => Ok(Cell::Text(to_json_text(&json, text))),
     }
 }
 
-/// A value as JSON, with its numbers as the text has them.
-fn printed<'a>(value: &Value, text: impl Fn() -> &'a str) -> String {
+/// Prints a value as JSON. If that would change the spelling of a number, it uses the original JSON that `text` returns.
+fn to_json_text<'a>(value: &Value, text: impl Fn() -> &'a str) -> String {
     fn has_double(value: &Value) -> bool {
         match value {
             Value::Array(items) => items.iter().any(has_double),
@@ -169,7 +190,7 @@ fn printed<'a>(value: &Value, text: impl Fn() -> &'a str) -> String {
             _ => value.is_f64(),
         }
     }
-    if has_double(value) && is_respelled(text()) {
+    if has_double(value) && reformats_a_number(text()) {
         forms::json::compact(text())
     } else {
         value.to_string()

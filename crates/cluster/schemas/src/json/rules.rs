@@ -1,111 +1,130 @@
 //! The compatibility rules for objects and arrays.
 //!
-//! One rule lets a reader refuse a value of the writer, as in Confluent's registry: a newly required property passes
+//! One rule lets a reader reject a value of the writer, as in Confluent's registry: a newly required property passes
 //! if it has a default.
 
-use super::bounds::{WIDEN, checks};
-use super::compare::{Breaks, Budgeted, Comparison, Pair};
-use super::nodes::{ANY, Id, Kind, TypeKeywords};
+use super::bounds::{FIX_WIDEN_READER, compare_constraints};
+use super::compare::{Budgeted, Comparison, Incompatibilities, SchemaPair};
+use super::nodes::{NodeId, NodeKind, TRUE_SCHEMA, TypeKeywords};
 use super::types::{ARRAY, OBJECT};
-use crate::values::listed;
+use crate::values::list_names;
 
-const OPEN_OBJECTS: &str = "An object is open unless it has \"additionalProperties\": false, so the writer's records \
+const FIX_OPEN_OBJECT: &str = "An object is open unless it has \"additionalProperties\": false, so the writer's records \
     may already hold any value under this name. Close objects from their first version on, or give the property \
     the schema {}, or register this version with the compatibility NONE";
-const GIVE_DEFAULT: &str = "Give the property a default, or make it optional";
+const FIX_ADD_DEFAULT: &str = "Give the property a default, or make it optional";
 
 impl<'a> Comparison<'a> {
     /// Compares the keywords of the reader and the writer that apply to one JSON type each.
-    pub(super) fn plain(
+    pub(super) fn compare_type_keywords(
         &mut self,
-        pair: Pair<'a>,
+        pair: SchemaPair<'a>,
         reader: &'a TypeKeywords,
         writer: &'a TypeKeywords,
-        found: &mut Breaks,
+        incompatibilities: &mut Incompatibilities,
     ) -> Budgeted {
-        checks(pair.types, &reader.checks, &writer.checks, found);
-        let pair = pair.only(reader.types());
+        compare_constraints(
+            pair.types,
+            &reader.constraints,
+            &writer.constraints,
+            incompatibilities,
+        );
+        let pair = pair.restrict_to(reader.types());
         if pair.types & OBJECT != 0 {
-            self.properties(pair, reader, writer, found)?;
-            required(pair, reader, writer, found);
-            self.undeclared(pair, reader, writer, found)?;
-            self.dependents(pair, reader, writer, found)?;
+            self.compare_properties(pair, reader, writer, incompatibilities)?;
+            compare_required(pair, reader, writer, incompatibilities);
+            self.compare_undeclared_properties(pair, reader, writer, incompatibilities)?;
+            self.compare_dependent_schemas(pair, reader, writer, incompatibilities)?;
         }
 
         if pair.types & ARRAY != 0 {
-            self.items(pair, reader, writer, found)?;
+            self.compare_items(pair, reader, writer, incompatibilities)?;
         }
         Ok(())
     }
 
     /// Compares the properties that the reader or the writer declares.
-    fn properties(
+    fn compare_properties(
         &mut self,
-        pair: Pair<'a>,
+        pair: SchemaPair<'a>,
         reader: &'a TypeKeywords,
         writer: &'a TypeKeywords,
-        found: &mut Breaks,
+        incompatibilities: &mut Incompatibilities,
     ) -> Budgeted {
-        for (name, &of_reader) in &reader.properties {
+        for (name, &reader_schema) in &reader.properties {
             match writer.properties.get(name) {
-                Some(&of_writer) => {
-                    found.nest(name, self.compare(pair.part(of_reader, of_writer))?);
+                Some(&writer_schema) => {
+                    incompatibilities
+                        .add_nested(name, self.compare(pair.child(reader_schema, writer_schema))?);
                 }
-                None => self.added(pair, name, of_reader, writer, found)?,
+                None => {
+                    self.check_added_property(
+                        pair,
+                        name,
+                        reader_schema,
+                        writer,
+                        incompatibilities,
+                    )?;
+                }
             }
         }
-        for (name, &of_writer) in
-            writer.properties.iter().filter(|it| !reader.properties.contains_key(it.0))
+        for (name, &writer_schema) in
+            writer.properties.iter().filter(|(name, _)| !reader.properties.contains_key(*name))
         {
-            self.removed(pair, name, of_writer, reader, found)?;
+            self.check_removed_property(pair, name, writer_schema, reader, incompatibilities)?;
         }
         Ok(())
     }
 
     /// Checks a property that only the reader declares: its schema must accept whatever the writer allows under that name.
-    fn added(
+    fn check_added_property(
         &mut self,
-        pair: Pair<'a>,
+        pair: SchemaPair<'a>,
         name: &str,
-        of_reader: Id,
+        reader_schema: NodeId,
         writer: &'a TypeKeywords,
-        found: &mut Breaks,
+        incompatibilities: &mut Incompatibilities,
     ) -> Budgeted {
-        let mut fits = true;
-        for of_writer in self.covering(writer, name)? {
-            fits &= self.fits(pair.part(of_reader, of_writer))?;
+        let mut is_compatible = true;
+        for writer_schema in self.schemas_for_undeclared(writer, name)? {
+            is_compatible &= self.is_compatible(pair.child(reader_schema, writer_schema))?;
         }
 
-        if !fits && writer.is_open() {
+        if !is_compatible && writer.is_open() {
             let problem = "the reader declares this property, and the writer's object is open";
-            found.add("PROPERTY_ADDED_TO_OPEN_CONTENT_MODEL", name, problem, OPEN_OBJECTS);
-        } else if !fits {
+            incompatibilities.add(
+                "PROPERTY_ADDED_TO_OPEN_CONTENT_MODEL",
+                name,
+                problem,
+                FIX_OPEN_OBJECT,
+            );
+        } else if !is_compatible {
             let problem = "the reader declares this property, and the writer allows other values under its name";
-            found.add(
+            incompatibilities.add(
                 "PROPERTY_ADDED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL",
                 name,
                 problem,
-                OPEN_OBJECTS,
+                FIX_OPEN_OBJECT,
             );
         }
         Ok(())
     }
 
     /// Checks a property that only the writer declares: the reader's patterns or `additionalProperties` must accept it.
-    fn removed(
+    fn check_removed_property(
         &mut self,
-        pair: Pair<'a>,
+        pair: SchemaPair<'a>,
         name: &str,
-        of_writer: Id,
+        writer_schema: NodeId,
         reader: &'a TypeKeywords,
-        found: &mut Breaks,
+        incompatibilities: &mut Incompatibilities,
     ) -> Budgeted {
-        for of_reader in self.covering(reader, name)? {
-            if self.fits(pair.part(of_reader, of_writer))? {
+        for reader_schema in self.schemas_for_undeclared(reader, name)? {
+            if self.is_compatible(pair.child(reader_schema, writer_schema))? {
                 continue;
             }
 
-            let (rule, problem) = if is_never(pair.reading(of_reader)) {
+            let (rule, problem) = if reader_rejects_all(pair.with_reader(reader_schema)) {
                 ("PROPERTY_REMOVED_FROM_CLOSED_CONTENT_MODEL", "its object is closed")
             } else {
                 (
@@ -116,7 +135,7 @@ impl<'a> Comparison<'a> {
 
             let problem =
                 format_args!("the reader lacks this property of the writer, and {problem}");
-            found.add(
+            incompatibilities.add(
                 rule,
                 name,
                 problem,
@@ -127,221 +146,269 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    /// The schemas that may apply to an undeclared property.
-    fn covering(&mut self, object: &'a TypeKeywords, name: &str) -> Budgeted<Vec<Id>> {
+    /// The subschemas that may apply to the undeclared property `name`: those of the matching patterns, or else `additionalProperties`. A pattern that cannot be evaluated may or may not match, so it adds to both.
+    fn schemas_for_undeclared(
+        &mut self,
+        object: &'a TypeKeywords,
+        name: &str,
+    ) -> Budgeted<Vec<NodeId>> {
         let mut ids = Vec::new();
         let mut is_matched = false;
-        for (pattern, &id) in &object.patterns {
-            let finds = self.finds(pattern, name)?;
-            is_matched |= finds == Some(true);
-            if finds != Some(false) {
+        for (pattern, &id) in &object.pattern_properties {
+            let matches = self.is_match(pattern, name)?;
+            is_matched |= matches == Some(true);
+            if matches != Some(false) {
                 ids.push(id);
             }
         }
         if !is_matched {
-            ids.push(object.additional);
+            ids.push(object.additional_properties);
         }
         Ok(ids)
     }
 
-    fn finds(&mut self, pattern: &'a str, name: &str) -> Budgeted<Option<bool>> {
-        self.validator.patterns.finds(pattern, name, self.validator.budget)
+    fn is_match(&mut self, pattern: &'a str, name: &str) -> Budgeted<Option<bool>> {
+        self.validator.patterns.is_match(pattern, name, self.validator.budget)
     }
 
     /// Compares `patternProperties` and `additionalProperties`.
-    fn undeclared(
+    fn compare_undeclared_properties(
         &mut self,
-        pair: Pair<'a>,
+        pair: SchemaPair<'a>,
         reader: &'a TypeKeywords,
         writer: &'a TypeKeywords,
-        found: &mut Breaks,
+        incompatibilities: &mut Incompatibilities,
     ) -> Budgeted {
-        for (pattern, &of_reader) in &reader.patterns {
-            match writer.patterns.get(pattern) {
-                Some(&of_writer) => {
-                    found.nest(pattern, self.compare(pair.part(of_reader, of_writer))?);
+        for (pattern, &reader_schema) in &reader.pattern_properties {
+            match writer.pattern_properties.get(pattern) {
+                Some(&writer_schema) => {
+                    incompatibilities.add_nested(
+                        pattern,
+                        self.compare(pair.child(reader_schema, writer_schema))?,
+                    );
                 }
-                None if self.takes_all(pair, pattern, of_reader, writer)? => {}
+                None if self.new_pattern_accepts_all(pair, pattern, reader_schema, writer)? => {}
                 None => {
                     let problem = "the reader adds this pattern, and the writer allows other values under such names";
-                    found.add("PATTERN_PROPERTY_ADDED", pattern, problem, WIDEN);
+                    incompatibilities.add(
+                        "PATTERN_PROPERTY_ADDED",
+                        pattern,
+                        problem,
+                        FIX_WIDEN_READER,
+                    );
                 }
             }
         }
 
-        for (pattern, &of_writer) in
-            writer.patterns.iter().filter(|it| !reader.patterns.contains_key(it.0))
+        for (pattern, &writer_schema) in writer
+            .pattern_properties
+            .iter()
+            .filter(|(pattern, _)| !reader.pattern_properties.contains_key(*pattern))
         {
-            if !self.fits(pair.part(reader.additional, of_writer))? {
+            if !self.is_compatible(pair.child(reader.additional_properties, writer_schema))? {
                 let problem =
                     "the reader lacks this pattern, and allows fewer values under such names";
-                found.add("PATTERN_PROPERTY_REMOVED", pattern, problem, WIDEN);
+                incompatibilities.add(
+                    "PATTERN_PROPERTY_REMOVED",
+                    pattern,
+                    problem,
+                    FIX_WIDEN_READER,
+                );
             }
         }
 
         let rules = ["ADDITIONAL_PROPERTIES_REMOVED", "ADDITIONAL_PROPERTIES_NARROWED"];
-        self.rest(
-            pair.part(reader.additional, writer.additional),
+        self.compare_additional(
+            pair.child(reader.additional_properties, writer.additional_properties),
             rules,
             "*",
             "undeclared properties",
-            found,
+            incompatibilities,
         )
     }
 
-    /// Whether a new pattern's schema accepts each property of the writer that it may match.
-    fn takes_all(
+    /// Whether the schema of a pattern that only the reader has accepts each property of the writer that the pattern may match.
+    fn new_pattern_accepts_all(
         &mut self,
-        pair: Pair<'a>,
+        pair: SchemaPair<'a>,
         pattern: &'a str,
-        of_reader: Id,
+        reader_schema: NodeId,
         writer: &TypeKeywords,
     ) -> Budgeted<bool> {
-        let mut others =
-            Vec::from_iter(writer.patterns.values().copied().chain([writer.additional]));
-        for (name, &of_writer) in &writer.properties {
-            others.extend((self.finds(pattern, name)? != Some(false)).then_some(of_writer));
+        let mut writer_schemas = Vec::from_iter(
+            writer.pattern_properties.values().copied().chain([writer.additional_properties]),
+        );
+        for (name, &writer_schema) in &writer.properties {
+            writer_schemas
+                .extend((self.is_match(pattern, name)? != Some(false)).then_some(writer_schema));
         }
-        let mut fits = true;
-        for of_writer in others {
-            fits &= self.fits(pair.part(of_reader, of_writer))?;
+        let mut is_compatible = true;
+        for writer_schema in writer_schemas {
+            is_compatible &= self.is_compatible(pair.child(reader_schema, writer_schema))?;
         }
-        Ok(fits)
+        Ok(is_compatible)
     }
 
-    /// Compares the additional properties or items, which `what` names. The break has the rule `none` if the reader allows none of
-    /// them, and `fewer` if only the reader restricts them.
-    fn rest(
+    /// Compares the schemas for additional properties or items, which `description` names in messages. It reports `removed_rule` if the reader allows none of them, and `narrowed_rule` if only the reader restricts them.
+    fn compare_additional(
         &mut self,
-        pair: Pair<'a>,
-        [none, fewer]: [&'static str; 2],
-        step: &str,
-        what: &str,
-        found: &mut Breaks,
+        pair: SchemaPair<'a>,
+        [removed_rule, narrowed_rule]: [&'static str; 2],
+        path: &str,
+        description: &str,
+        incompatibilities: &mut Incompatibilities,
     ) -> Budgeted {
-        let breaks = self.compare(pair)?;
-        if breaks.is_empty() {
+        let result = self.compare(pair)?;
+        if result.is_empty() {
             return Ok(());
         }
 
-        if is_never(pair) {
-            found.add(
-                none,
+        if reader_rejects_all(pair) {
+            incompatibilities.add(
+                removed_rule,
                 "",
-                format_args!("the writer allows {what}, and the reader does not"),
-                WIDEN,
+                format_args!("the writer allows {description}, and the reader does not"),
+                FIX_WIDEN_READER,
             );
-        } else if matches!(pair.writer.kind(), Kind::Any) {
-            found.add(fewer, "", format_args!("only the reader has a schema for {what}"), WIDEN);
+        } else if matches!(pair.writer.kind(), NodeKind::Any) {
+            incompatibilities.add(
+                narrowed_rule,
+                "",
+                format_args!("only the reader has a schema for {description}"),
+                FIX_WIDEN_READER,
+            );
         } else {
-            found.nest(step, breaks);
+            incompatibilities.add_nested(path, result);
         }
         Ok(())
     }
 
     /// Compares the schemas that apply to an object if it has a certain property.
-    fn dependents(
+    fn compare_dependent_schemas(
         &mut self,
-        pair: Pair<'a>,
+        pair: SchemaPair<'a>,
         reader: &TypeKeywords,
         writer: &TypeKeywords,
-        found: &mut Breaks,
+        incompatibilities: &mut Incompatibilities,
     ) -> Budgeted {
-        for (name, &of_reader) in &reader.dependents {
-            let of_writer = writer.dependents.get(name).copied();
-            let breaks =
-                self.compare(pair.part(of_reader, of_writer.unwrap_or(ANY)).only(OBJECT))?;
-            if of_writer.is_some() {
-                found.nest("", breaks);
-            } else if !breaks.is_empty() {
+        for (name, &reader_schema) in &reader.dependent_schemas {
+            let writer_schema = writer.dependent_schemas.get(name).copied();
+            let result = self.compare(
+                pair.child(reader_schema, writer_schema.unwrap_or(TRUE_SCHEMA)).restrict_to(OBJECT),
+            )?;
+            if writer_schema.is_some() {
+                incompatibilities.add_nested("", result);
+            } else if !result.is_empty() {
                 let problem = "only the reader has a schema that depends on this property";
-                found.add("DEPENDENCY_SCHEMA_ADDED", name, problem, WIDEN);
+                incompatibilities.add("DEPENDENCY_SCHEMA_ADDED", name, problem, FIX_WIDEN_READER);
             }
         }
         Ok(())
     }
 
     /// Compares arrays: each position of their tuples, and then the items after those.
-    fn items(
+    fn compare_items(
         &mut self,
-        pair: Pair<'a>,
+        pair: SchemaPair<'a>,
         reader: &TypeKeywords,
         writer: &TypeKeywords,
-        found: &mut Breaks,
+        incompatibilities: &mut Incompatibilities,
     ) -> Budgeted {
-        let length = reader.prefix.len().max(writer.prefix.len());
+        let length = reader.prefix_items.len().max(writer.prefix_items.len());
         for index in 0..length {
-            let item = pair.part(reader.item(index), writer.item(index));
-            let step = format!("[{index}]");
-            let breaks = self.compare(item)?;
-            let (rule, side) = match (index < reader.prefix.len(), index < writer.prefix.len()) {
-                _ if breaks.is_empty() => continue,
-                (true, true) => {
-                    found.nest(&step, breaks);
-                    continue;
-                }
-                (true, _) if writer.items == ANY => ("ITEM_ADDED_TO_OPEN_CONTENT_MODEL", "reader"),
-                (true, _) => ("ITEM_ADDED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL", "reader"),
-                _ if is_never(item) => ("ITEM_REMOVED_FROM_CLOSED_CONTENT_MODEL", "writer"),
-                _ => ("ITEM_REMOVED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL", "writer"),
-            };
+            let item = pair.child(reader.item_schema(index), writer.item_schema(index));
+            let path = format!("[{index}]");
+            let result = self.compare(item)?;
+            let (rule, side) =
+                match (index < reader.prefix_items.len(), index < writer.prefix_items.len()) {
+                    _ if result.is_empty() => continue,
+                    (true, true) => {
+                        incompatibilities.add_nested(&path, result);
+                        continue;
+                    }
+                    (true, _) if writer.items == TRUE_SCHEMA => {
+                        ("ITEM_ADDED_TO_OPEN_CONTENT_MODEL", "reader")
+                    }
+                    (true, _) => {
+                        ("ITEM_ADDED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL", "reader")
+                    }
+                    _ if reader_rejects_all(item) => {
+                        ("ITEM_REMOVED_FROM_CLOSED_CONTENT_MODEL", "writer")
+                    }
+                    _ => ("ITEM_REMOVED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL", "writer"),
+                };
 
             let problem = format_args!(
                 "only the {side} declares this item, and the writer allows more values for it"
             );
-            found.add(rule, &step, problem, WIDEN);
+            incompatibilities.add(rule, &path, problem, FIX_WIDEN_READER);
         }
 
-        let (rules, what) = match length {
+        let (rules, description) = match length {
             0 => (["TYPE_CHANGED", "SCHEMA_ADDED"], "items"),
             _ => (["ADDITIONAL_ITEMS_REMOVED", "ADDITIONAL_ITEMS_NARROWED"], "further items"),
         };
-        self.rest(pair.part(reader.items, writer.items), rules, "[]", what, found)
+        self.compare_additional(
+            pair.child(reader.items, writer.items),
+            rules,
+            "[]",
+            description,
+            incompatibilities,
+        )
     }
 }
 
-fn is_never(pair: Pair<'_>) -> bool {
-    matches!(pair.reader.kind(), Kind::Never)
+fn reader_rejects_all(pair: SchemaPair<'_>) -> bool {
+    matches!(pair.reader.kind(), NodeKind::Never)
 }
 
-/// Adds a break for each property that only the reader requires, always or together with another property. A property with a default
-/// may become required.
-fn required(pair: Pair<'_>, reader: &TypeKeywords, writer: &TypeKeywords, found: &mut Breaks) {
-    for name in reader.checks.required.difference(&writer.checks.required) {
-        let own = reader.properties.get(name);
-        if own.is_some_and(|&id| pair.reader.to(id).has_default()) {
+/// Adds an incompatibility for each property that only the reader requires, by `required` or by `dependentRequired`. As in Confluent's registry, a property with a default may become required.
+fn compare_required(
+    pair: SchemaPair<'_>,
+    reader: &TypeKeywords,
+    writer: &TypeKeywords,
+    incompatibilities: &mut Incompatibilities,
+) {
+    for name in reader.constraints.required.difference(&writer.constraints.required) {
+        let property = reader.properties.get(name);
+        if property.is_some_and(|&id| pair.reader.node_at(id).has_default()) {
             continue;
         }
 
-        let is_new = own.is_some() && !writer.properties.contains_key(name) && !writer.is_open();
+        let is_new =
+            property.is_some() && !writer.properties.contains_key(name) && !writer.is_open();
         let rule = if is_new {
             "REQUIRED_PROPERTY_ADDED_TO_UNOPEN_CONTENT_MODEL"
         } else {
             "REQUIRED_ATTRIBUTE_ADDED"
         };
-        found.add(
+        incompatibilities.add(
             rule,
             name,
             "the reader requires this property, and the writer can leave it out",
-            GIVE_DEFAULT,
+            FIX_ADD_DEFAULT,
         );
     }
-    for (name, own) in &reader.checks.needs {
-        let other = writer.checks.needs.get(name);
-        let rule = match other {
-            _ if own.is_empty() => continue,
+    for (name, reader_requires) in &reader.constraints.dependent_required {
+        let writer_requires = writer.constraints.dependent_required.get(name);
+        let rule = match writer_requires {
+            _ if reader_requires.is_empty() => continue,
             None => "DEPENDENCY_ARRAY_ADDED",
-            Some(other) if own.is_subset(other) => continue,
-            Some(other) if other.is_subset(own) => "DEPENDENCY_ARRAY_EXTENDED",
+            Some(writer_requires) if reader_requires.is_subset(writer_requires) => continue,
+            Some(writer_requires) if writer_requires.is_subset(reader_requires) => {
+                "DEPENDENCY_ARRAY_EXTENDED"
+            }
             Some(_) => "DEPENDENCY_ARRAY_CHANGED",
         };
 
-        let new = listed(own.iter().filter(|it| other.is_none_or(|other| !other.contains(*it))));
-        found.add(
+        let newly_required = list_names(reader_requires.iter().filter(|property| {
+            writer_requires.is_none_or(|writer_requires| !writer_requires.contains(*property))
+        }));
+        incompatibilities.add(
             rule,
             name,
-            format_args!("with this property, only the reader requires {new}"),
-            WIDEN,
+            format_args!("with this property, only the reader requires {newly_required}"),
+            FIX_WIDEN_READER,
         );
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use super::nodes::{Id, Kind, NodeRef};
+use super::nodes::{NodeId, NodeKind, NodeRef};
 use crate::outcomes::{Budget, TooMuchWork};
 
 /// Whether two subschemas are equal, apart from annotations and from how they use references.
@@ -11,66 +11,80 @@ pub(super) fn is_same(
     other: NodeRef<'_>,
     budget: &mut Budget,
 ) -> Result<bool, TooMuchWork> {
-    let mut open = vec![(one, other)];
+    let mut pending = vec![(one, other)];
     let mut seen = HashSet::new();
-    while let Some((one, other)) = open.pop() {
-        if !seen.insert((one.key(), other.key())) {
+    while let Some((one, other)) = pending.pop() {
+        if !seen.insert((one.identity(), other.identity())) {
             continue;
         }
-        let one_parts = parts(one.kind());
-        let other_parts = parts(other.kind());
-        budget
-            .spend(one.weight() + other.weight() + 5 * (1 + one_parts.len()) + other_parts.len())?;
-        if one_parts.len() != other_parts.len() || !is_alike(one.kind(), other.kind()) {
+        let one_children = subschemas(one.kind());
+        let other_children = subschemas(other.kind());
+        budget.spend(
+            one.cost() + other.cost() + 5 * (1 + one_children.len()) + other_children.len(),
+        )?;
+        if one_children.len() != other_children.len() || !is_shallow_equal(one.kind(), other.kind())
+        {
             return Ok(false);
         }
-        open.extend(
-            one_parts
+        pending.extend(
+            one_children
                 .into_iter()
-                .zip(other_parts)
-                .map(|(left, right)| (one.to(left), other.to(right))),
+                .zip(other_children)
+                .map(|(left, right)| (one.node_at(left), other.node_at(right))),
         );
     }
     Ok(true)
 }
 
 /// Whether two nodes are equal, apart from their subschemas.
-fn is_alike(one: &Kind, other: &Kind) -> bool {
-    let keys =
-        |one: &BTreeMap<String, Id>, other: &BTreeMap<String, Id>| one.keys().eq(other.keys());
+fn is_shallow_equal(one: &NodeKind, other: &NodeKind) -> bool {
+    let same_keys = |one: &BTreeMap<String, NodeId>, other: &BTreeMap<String, NodeId>| {
+        one.keys().eq(other.keys())
+    };
     match (one, other) {
-        (Kind::TypeKeywords(one), Kind::TypeKeywords(other)) => {
-            (one.checks == other.checks && one.evaluates == other.evaluates)
-                && keys(&one.properties, &other.properties)
-                && keys(&one.patterns, &other.patterns)
-                && keys(&one.dependents, &other.dependents)
+        (NodeKind::TypeKeywords(one), NodeKind::TypeKeywords(other)) => {
+            (one.constraints == other.constraints
+                && one.fully_evaluated_types == other.fully_evaluated_types)
+                && same_keys(&one.properties, &other.properties)
+                && same_keys(&one.pattern_properties, &other.pattern_properties)
+                && same_keys(&one.dependent_schemas, &other.dependent_schemas)
         }
-        (Kind::Enum(one), Kind::Enum(other)) => one.keys().eq(other.keys()),
-        (Kind::Union { is_exclusive: one, .. }, Kind::Union { is_exclusive: other, .. }) => {
-            one == other
-        }
-        (Kind::Contains { min, max, .. }, Kind::Contains { min: low, max: high, .. }) => {
-            (min, max) == (low, high)
-        }
+        (NodeKind::Enum(one), NodeKind::Enum(other)) => one.keys().eq(other.keys()),
+        (
+            NodeKind::Union { is_exclusive: one, .. },
+            NodeKind::Union { is_exclusive: other, .. },
+        ) => one == other,
+        (
+            NodeKind::Contains { min, max, .. },
+            NodeKind::Contains { min: other_min, max: other_max, .. },
+        ) => (min, max) == (other_min, other_max),
         _ => std::mem::discriminant(one) == std::mem::discriminant(other),
     }
 }
 
 /// The subschemas of a node, in a fixed order.
-fn parts(kind: &Kind) -> Vec<Id> {
+fn subschemas(kind: &NodeKind) -> Vec<NodeId> {
     match kind {
-        Kind::Any | Kind::Never | Kind::Enum(_) => Vec::new(),
-        Kind::Ref(id) | Kind::Not(id) | Kind::Contains { id, .. } | Kind::PropertyNames(id) => {
+        NodeKind::Any | NodeKind::Never | NodeKind::Enum(_) => Vec::new(),
+        NodeKind::Ref(id)
+        | NodeKind::Not(id)
+        | NodeKind::Contains { id, .. }
+        | NodeKind::PropertyNames(id) => {
             vec![*id]
         }
-        Kind::All(ids) | Kind::Union { branches: ids, .. } => ids.clone(),
-        Kind::If(ids) => ids.to_vec(),
-        Kind::Unevaluated { inner, properties, items } => vec![*inner, *properties, *items],
-        Kind::TypeKeywords(it) => {
-            let named = [&it.properties, &it.patterns, &it.dependents]
-                .into_iter()
-                .flat_map(BTreeMap::values);
-            named.chain(&it.prefix).chain([&it.additional, &it.items]).copied().collect()
+        NodeKind::AllOf(ids) | NodeKind::Union { branches: ids, .. } => ids.clone(),
+        NodeKind::If(ids) => ids.to_vec(),
+        NodeKind::Unevaluated { inner, properties, items } => vec![*inner, *properties, *items],
+        NodeKind::TypeKeywords(keywords) => {
+            let by_name =
+                [&keywords.properties, &keywords.pattern_properties, &keywords.dependent_schemas]
+                    .into_iter()
+                    .flat_map(BTreeMap::values);
+            by_name
+                .chain(&keywords.prefix_items)
+                .chain([&keywords.additional_properties, &keywords.items])
+                .copied()
+                .collect()
         }
     }
 }

@@ -141,13 +141,13 @@ fn rows_keep_undeclared_properties() {
     assert_eq!(Vec::from_iter(columns.iter().map(|it| it.kind)), kinds);
     let text = |it: &str| Cell::Text(it.into());
     let cells = [Cell::Long(1), Cell::Null, Cell::Double(2.0), text("[1]"), text(r#"{"x":null}"#)];
-    assert_eq!(open.row(br#"{"x":null,"j":[1],"d":2,"n":1.0}"#).unwrap(), cells);
-    assert_eq!(open.row(br#"{"n":"1"}"#).unwrap_err().path, "n");
+    assert_eq!(open.decode_row(br#"{"x":null,"j":[1],"d":2,"n":1.0}"#).unwrap(), cells);
+    assert_eq!(open.decode_row(br#"{"n":"1"}"#).unwrap_err().path, "n");
 
     schema["additionalProperties"] = json!(false);
     assert_eq!(parsed(&schema).columns().len(), 4);
-    assert_eq!(parsed(&schema).row(br#"{"x":1}"#).unwrap_err().path, "x");
-    assert_eq!(parsed(&json!({"type": "string"})).row(br#""a""#).unwrap(), [text("a")]);
+    assert_eq!(parsed(&schema).decode_row(br#"{"x":1}"#).unwrap_err().path, "x");
+    assert_eq!(parsed(&json!({"type": "string"})).decode_row(br#""a""#).unwrap(), [text("a")]);
 
     let clash = parsed(&json!({"properties": {"other_properties": {}}}));
     assert_eq!(clash.columns()[1].name, "other_properties_");
@@ -176,7 +176,7 @@ fn depth_and_work_have_limits() {
             let one = chain(1000, link, "object");
             let other = chain(1000, link, "array");
             assert!(one.encode(&json!({"a": 1})).unwrap_err().problem.contains("too deep"));
-            assert_ne!(other.breaks(&one, &mut Budget::default()), Ok(Vec::new()));
+            assert_ne!(other.incompatibilities(&one, &mut Budget::default()), Ok(Vec::new()));
         }
         let deep = (1..DEPTH_MAX).fold(json!({"type": "null"}), |inner, _| json!({"items": inner}));
         assert_eq!(parsed(&deep).text(), deep.to_string());

@@ -5,21 +5,23 @@ use std::fmt::Display;
 
 use serde_json::{Map, Number, Value};
 
-use super::nodes::{ANY, Checks, Id, Kind, NEVER, NodeRef, TypeKeywords, type_of};
-use super::numbers::{BOUNDS, canonical, is_multiple};
-use super::patterns::Patterns;
-use super::types::{ALL_TYPES, ARRAY, OBJECT, type_words};
+use super::nodes::{
+    Constraints, FALSE_SCHEMA, NodeId, NodeKind, NodeRef, TRUE_SCHEMA, TypeKeywords, type_of,
+};
+use super::numbers::{BOUNDS, canonical_text, is_multiple};
+use super::patterns::RegexCache;
+use super::types::{ALL_TYPES, ARRAY, OBJECT, describe_types};
 use crate::limits::WALK_DEPTH_MAX;
-use crate::outcomes::{Budget, Misfit, TooMuchWork, expected};
-use crate::values::{listed, short, shown};
+use crate::outcomes::{Budget, Misfit, TooMuchWork, expected_error};
+use crate::values::{describe_value, excerpt, list_names};
 
 /// A failed attempt builds a message, which costs more than a step.
 const STEPS_PER_FAILURE: usize = 5;
 
 pub(super) enum Failure {
-    Misfit(Misfit),
+    Invalid(Misfit),
     /// There is no verdict, so `not` and `anyOf` must pass this on.
-    Unchecked(Misfit),
+    Undecidable(Misfit),
     TooMuchWork,
 }
 
@@ -32,122 +34,152 @@ impl From<TooMuchWork> for Failure {
 impl Failure {
     fn map(self, locate: impl FnOnce(Misfit) -> Misfit) -> Failure {
         match self {
-            Failure::Misfit(it) => Failure::Misfit(locate(it)),
-            Failure::Unchecked(it) => Failure::Unchecked(locate(it)),
+            Failure::Invalid(error) => Failure::Invalid(locate(error)),
+            Failure::Undecidable(error) => Failure::Undecidable(locate(error)),
             Failure::TooMuchWork => self,
         }
     }
 }
 
-type Outcome<T = ()> = Result<T, Failure>;
+type ValidationResult<T = ()> = Result<T, Failure>;
 /// The positions of the value's properties or items that a keyword has evaluated.
 type EvaluatedIndexes = Vec<usize>;
 
-fn fail<T>(problem: impl Display) -> Outcome<T> {
-    Err(Failure::Misfit(Misfit::at("", problem)))
+fn fail<T>(problem: impl Display) -> ValidationResult<T> {
+    Err(Failure::Invalid(Misfit::at_path("", problem)))
 }
 
-fn wants(what: impl Display, value: &Value) -> Outcome {
-    Err(Failure::Misfit(expected(what, value)))
+fn fail_expected(what: impl Display, value: &Value) -> ValidationResult {
+    Err(Failure::Invalid(expected_error(what, value)))
 }
 
 pub(super) fn validate(schema: NodeRef<'_>, value: &Value) -> Result<(), Misfit> {
-    let mut validator = Validator { patterns: Patterns::default(), budget: &mut Budget::default() };
-    validator.value(schema, value, 0).map_err(|failure| match failure {
-        Failure::Misfit(it) | Failure::Unchecked(it) => it,
+    let mut validator =
+        Validator { patterns: RegexCache::default(), budget: &mut Budget::default() };
+    validator.validate_value(schema, value, 0).map_err(|failure| match failure {
+        Failure::Invalid(error) | Failure::Undecidable(error) => error,
         Failure::TooMuchWork => {
-            Misfit::at("", "checking it takes too many steps, or goes too deep")
+            Misfit::at_path("", "checking it takes too many steps, or goes too deep")
         }
     })
 }
 
 pub(super) struct Validator<'a> {
-    pub(super) patterns: Patterns<'a>,
+    pub(super) patterns: RegexCache<'a>,
     pub(super) budget: &'a mut Budget,
 }
 
 impl<'a> Validator<'a> {
-    pub(super) fn value(&mut self, at: NodeRef<'a>, value: &Value, depth: usize) -> Outcome {
-        self.check(at, value, &mut EvaluatedIndexes::new(), depth)
+    pub(super) fn validate_value(
+        &mut self,
+        node: NodeRef<'a>,
+        value: &Value,
+        depth: usize,
+    ) -> ValidationResult {
+        self.validate_node(node, value, &mut EvaluatedIndexes::new(), depth)
     }
 
-    /// Validates `value` against the node `at`, and adds the properties or items that it has evaluated to `marks`.
-    fn check(
+    /// Validates `value` against the JSON Schema `node`. Adds the indexes of the properties or items that it has evaluated to `evaluated`, which `unevaluatedProperties` and `unevaluatedItems` need.
+    fn validate_node(
         &mut self,
-        at: NodeRef<'a>,
+        node: NodeRef<'a>,
         value: &Value,
-        marks: &mut EvaluatedIndexes,
+        evaluated: &mut EvaluatedIndexes,
         depth: usize,
-    ) -> Outcome {
+    ) -> ValidationResult {
         self.budget.spend(1)?;
         if depth > WALK_DEPTH_MAX {
             return Err(Failure::TooMuchWork);
         }
 
         let depth = depth + 1;
-        match at.kind() {
-            Kind::Any | Kind::Ref(_) => Ok(()),
-            Kind::Never => fail("the schema allows no value here"),
-            Kind::TypeKeywords(plain) => {
-                self.checks(&plain.checks, value)?;
+        match node.kind() {
+            NodeKind::Any | NodeKind::Ref(_) => Ok(()),
+            NodeKind::Never => fail("the schema allows no value here"),
+            NodeKind::TypeKeywords(keywords) => {
+                self.validate_constraints(&keywords.constraints, value)?;
                 match value {
-                    Value::Object(map) => self.object(at, plain, value, map, marks, depth),
-                    Value::Array(items) => self.array(at, plain, items, marks, depth),
+                    Value::Object(map) => {
+                        self.validate_object(node, keywords, value, map, evaluated, depth)
+                    }
+                    Value::Array(items) => {
+                        self.validate_array(node, keywords, items, evaluated, depth)
+                    }
                     _ => Ok(()),
                 }
             }
-            Kind::Enum(values) if values.contains_key(&self.canonical(value)?) => Ok(()),
-            Kind::Enum(values) => wants(format!("one of {}", listed(values.keys())), value),
-            Kind::All(ids) => {
-                ids.iter().try_for_each(|&id| self.check(at.to(id), value, marks, depth))
+            NodeKind::Enum(values) if values.contains_key(&self.canonical_text(value)?) => Ok(()),
+            NodeKind::Enum(values) => {
+                fail_expected(format!("one of {}", list_names(values.keys())), value)
             }
-            Kind::Union { branches, is_exclusive } => {
-                self.union(at, branches, *is_exclusive, value, marks, depth)
+            NodeKind::AllOf(ids) => ids
+                .iter()
+                .try_for_each(|&id| self.validate_node(node.node_at(id), value, evaluated, depth)),
+            NodeKind::Union { branches, is_exclusive } => {
+                self.validate_union(node, branches, *is_exclusive, value, evaluated, depth)
             }
-            Kind::Not(id) => {
-                match self.attempt(at.to(*id), value, &mut EvaluatedIndexes::new(), depth)? {
+            NodeKind::Not(id) => {
+                match self.find_mismatch(
+                    node.node_at(*id),
+                    value,
+                    &mut EvaluatedIndexes::new(),
+                    depth,
+                )? {
                     None => fail("it fits the schema under \"not\""),
                     Some(_) => Ok(()),
                 }
             }
-            Kind::If([condition, then, otherwise]) => {
-                let holds = self.attempt(at.to(*condition), value, marks, depth)?.is_none();
-                self.check(at.to(if holds { *then } else { *otherwise }), value, marks, depth)
+            NodeKind::If([condition, then, otherwise]) => {
+                let holds = self
+                    .find_mismatch(node.node_at(*condition), value, evaluated, depth)?
+                    .is_none();
+                self.validate_node(
+                    node.node_at(if holds { *then } else { *otherwise }),
+                    value,
+                    evaluated,
+                    depth,
+                )
             }
-            Kind::Contains { id, min, max } => {
-                self.contains(at.to(*id), *min, *max, value, marks, depth)
+            NodeKind::Contains { id, min, max } => {
+                self.validate_contains(node.node_at(*id), *min, *max, value, evaluated, depth)
             }
-            Kind::PropertyNames(id) => self.names(at.to(*id), value, depth),
-            Kind::Unevaluated { inner, properties, items } => {
-                let mut evaluated = EvaluatedIndexes::new();
-                self.check(at.to(*inner), value, &mut evaluated, depth)?;
-                let rest = if value.is_object() { *properties } else { *items };
-                if rest != ANY {
-                    self.unevaluated(at.to(rest), value, &mut evaluated, depth)?;
+            NodeKind::PropertyNames(id) => {
+                self.validate_property_names(node.node_at(*id), value, depth)
+            }
+            NodeKind::Unevaluated { inner, properties, items } => {
+                let mut inner_evaluated = EvaluatedIndexes::new();
+                self.validate_node(node.node_at(*inner), value, &mut inner_evaluated, depth)?;
+                let rest_schema = if value.is_object() { *properties } else { *items };
+                if rest_schema != TRUE_SCHEMA {
+                    self.validate_unevaluated(
+                        node.node_at(rest_schema),
+                        value,
+                        &mut inner_evaluated,
+                        depth,
+                    )?;
                 }
-                self.budget.spend(evaluated.len())?;
-                marks.append(&mut evaluated);
+                self.budget.spend(inner_evaluated.len())?;
+                evaluated.append(&mut inner_evaluated);
                 Ok(())
             }
         }
     }
 
-    /// Validates a value where a mismatch is no error yet, as under `not` or `anyOf`. Returns the mismatch, and then leaves `marks`
-    /// unchanged.
-    fn attempt(
+    /// Validates a value where a mismatch is no error yet, as under `not` or `anyOf`. Returns `None` if the value is valid. Otherwise it returns the mismatch, and leaves `evaluated` unchanged.
+    fn find_mismatch(
         &mut self,
-        at: NodeRef<'a>,
+        node: NodeRef<'a>,
         value: &Value,
-        marks: &mut EvaluatedIndexes,
+        evaluated: &mut EvaluatedIndexes,
         depth: usize,
-    ) -> Outcome<Option<Misfit>> {
-        let before = marks.len();
-        match self.check(at, value, marks, depth) {
-            Err(Failure::Misfit(misfit)) => {
-                marks.truncate(before);
+    ) -> ValidationResult<Option<Misfit>> {
+        let before = evaluated.len();
+        match self.validate_node(node, value, evaluated, depth) {
+            Err(Failure::Invalid(error)) => {
+                evaluated.truncate(before);
                 self.budget
-                    .spend(STEPS_PER_FAILURE + (misfit.path.len() + misfit.problem.len()) / 16)?;
-                Ok(Some(misfit))
+                    .spend(STEPS_PER_FAILURE + (error.path.len() + error.problem.len()) / 16)?;
+                Ok(Some(error))
             }
             other => other.map(|()| None),
         }
@@ -155,34 +187,36 @@ impl<'a> Validator<'a> {
 
     /// Validates `anyOf`, or `oneOf` if `is_exclusive`. It tries every branch of the value's type, because each can evaluate
     /// properties.
-    fn union(
+    fn validate_union(
         &mut self,
-        at: NodeRef<'a>,
-        branches: &[Id],
+        node: NodeRef<'a>,
+        branches: &[NodeId],
         is_exclusive: bool,
         value: &Value,
-        marks: &mut EvaluatedIndexes,
+        evaluated: &mut EvaluatedIndexes,
         depth: usize,
-    ) -> Outcome {
+    ) -> ValidationResult {
         self.budget.spend(branches.len())?;
-        let mut fitting = 0;
-        let mut misfits = Vec::new();
-        for branch in
-            branches.iter().map(|&id| at.to(id)).filter(|it| it.types() & type_of(value) != 0)
+        let mut match_count = 0;
+        let mut mismatches = Vec::new();
+        for branch in branches
+            .iter()
+            .map(|&id| node.node_at(id))
+            .filter(|branch| branch.types() & type_of(value) != 0)
         {
-            match self.attempt(branch, value, marks, depth)? {
-                Some(misfit) => misfits.push(misfit),
-                None => fitting += 1,
+            match self.find_mismatch(branch, value, evaluated, depth)? {
+                Some(error) => mismatches.push(error),
+                None => match_count += 1,
             }
         }
 
-        match (fitting, misfits.as_slice()) {
+        match (match_count, mismatches.as_slice()) {
             (2.., _) if is_exclusive => {
-                fail(format!("it fits {fitting} branches of oneOf, and must fit one"))
+                fail(format!("it fits {match_count} branches of oneOf, and must fit one"))
             }
             (1.., _) => Ok(()),
-            (_, []) => wants(type_words(at.types()), value),
-            (_, [only]) => Err(Failure::Misfit(only.clone())),
+            (_, []) => fail_expected(describe_types(node.types()), value),
+            (_, [only]) => Err(Failure::Invalid(only.clone())),
             (_, [first, ..]) => {
                 fail(format!("it fits no branch; in the first of its type, {first}"))
             }
@@ -190,47 +224,53 @@ impl<'a> Validator<'a> {
     }
 
     /// Validates the keywords that hold no subschema, such as `type`, the bounds and `required`.
-    fn checks(&mut self, checks: &'a Checks, value: &Value) -> Outcome {
-        if checks.refused & type_of(value) != 0 {
-            return wants(type_words(ALL_TYPES & !checks.refused), value);
+    fn validate_constraints(
+        &mut self,
+        constraints: &'a Constraints,
+        value: &Value,
+    ) -> ValidationResult {
+        if constraints.excluded_types & type_of(value) != 0 {
+            return fail_expected(describe_types(ALL_TYPES & !constraints.excluded_types), value);
         }
-        for (bound, limit) in BOUNDS.iter().zip(&checks.bounds) {
+        for (bound, limit) in BOUNDS.iter().zip(&constraints.bounds) {
             let Some(limit) = limit else { continue };
             if bound.types & type_of(value) == 0 {
                 continue;
             }
-            let found = match value {
-                Value::Number(it) => it.clone(),
-                Value::String(it) => {
-                    self.budget.spend(it.len() / 256).map(|()| it.chars().count())?.into()
+            let actual = match value {
+                Value::Number(number) => number.clone(),
+                Value::String(text) => {
+                    self.budget.spend(text.len() / 256).map(|()| text.chars().count())?.into()
                 }
-                Value::Array(it) => it.len().into(),
+                Value::Array(items) => items.len().into(),
                 _ => Number::from(value.as_object().map_or(0, Map::len)),
             };
-            if !bound.allows(limit, &found) {
-                return fail(format!("{} is {limit}, found {found}", bound.keyword));
+            if !bound.allows(limit, &actual) {
+                return fail(format!("{} is {limit}, found {actual}", bound.keyword));
             }
         }
-        match (value, &checks.multiple_of, &checks.pattern) {
-            (Value::Number(it), Some(unit), _) if !is_multiple(it, unit) => {
-                wants(format!("a multiple of {unit}"), value)
+        match (value, &constraints.multiple_of, &constraints.pattern) {
+            (Value::Number(number), Some(unit), _) if !is_multiple(number, unit) => {
+                fail_expected(format!("a multiple of {unit}"), value)
             }
-            (Value::String(it), _, Some(pattern)) if !self.finds(pattern, it)? => {
-                wants(format!("the pattern {}", short(pattern)), value)
+            (Value::String(text), _, Some(pattern)) if !self.is_match(pattern, text)? => {
+                fail_expected(format!("the pattern {}", excerpt(pattern)), value)
             }
-            (Value::Array(items), ..) if checks.is_unique => self.unique(items),
-            (Value::Object(map), ..) => self.required(checks, map),
+            (Value::Array(items), ..) if constraints.unique_items => {
+                self.validate_unique_items(items)
+            }
+            (Value::Object(map), ..) => self.validate_required(constraints, map),
             _ => Ok(()),
         }
     }
 
-    fn unique(&mut self, items: &[Value]) -> Outcome {
+    fn validate_unique_items(&mut self, items: &[Value]) -> ValidationResult {
         let mut seen = HashMap::new();
         for (index, item) in items.iter().enumerate() {
-            if let Some(first) = seen.insert(self.canonical(item)?, index) {
+            if let Some(first) = seen.insert(self.canonical_text(item)?, index) {
                 return fail(format!(
                     "the items must be unique, and {} is at {first} and {index}",
-                    shown(item)
+                    describe_value(item)
                 ));
             }
         }
@@ -238,43 +278,49 @@ impl<'a> Validator<'a> {
     }
 
     /// Fails if the object lacks a property that `required` or `dependentRequired` demands.
-    fn required(&mut self, checks: &Checks, map: &Map<String, Value>) -> Outcome {
-        let mut wanted = vec![&checks.required];
-        for (name, others) in &checks.needs {
-            wanted.extend(self.has(map, name)?.then_some(others));
+    fn validate_required(
+        &mut self,
+        constraints: &Constraints,
+        map: &Map<String, Value>,
+    ) -> ValidationResult {
+        let mut required_sets = vec![&constraints.required];
+        for (name, dependents) in &constraints.dependent_required {
+            required_sets.extend(self.has_property(map, name)?.then_some(dependents));
         }
 
-        for name in wanted.into_iter().flatten() {
-            if !self.has(map, name)? {
+        for name in required_sets.into_iter().flatten() {
+            if !self.has_property(map, name)? {
                 return fail("this required property is missing")
-                    .map_err(|failure| failure.map(|misfit| misfit.in_field(name)));
+                    .map_err(|failure| failure.map(|error| error.in_field(name)));
             }
         }
         Ok(())
     }
 
-    /// Validates each property of the object `whole`, whose entries are `map`, and then the schemas that depend on its properties.
-    fn object(
+    /// Validates each property of `object`, whose entries are `map`, and then the schemas that depend on its properties. Adds the indexes of the properties that a subschema applied to to `evaluated`.
+    fn validate_object(
         &mut self,
-        at: NodeRef<'a>,
-        plain: &'a TypeKeywords,
-        whole: &Value,
+        node: NodeRef<'a>,
+        keywords: &'a TypeKeywords,
+        object: &Value,
         map: &Map<String, Value>,
-        marks: &mut EvaluatedIndexes,
+        evaluated: &mut EvaluatedIndexes,
         depth: usize,
-    ) -> Outcome {
+    ) -> ValidationResult {
         for (index, (name, value)) in map.iter().enumerate() {
-            let locate = |failure: Failure| failure.map(|misfit| misfit.in_field(name));
+            let locate = |failure: Failure| failure.map(|error| error.in_field(name));
             self.budget.spend(1 + name.len() / 64)?;
-            let mut ids = Vec::from_iter(plain.properties.get(name).copied());
-            for (pattern, &id) in &plain.patterns {
-                ids.extend(self.finds(pattern, name).map_err(locate)?.then_some(id));
+            let mut subschemas = Vec::from_iter(keywords.properties.get(name).copied());
+            for (pattern, &id) in &keywords.pattern_properties {
+                subschemas.extend(self.is_match(pattern, name).map_err(locate)?.then_some(id));
             }
 
-            if ids.is_empty() && plain.additional == NEVER {
-                let problem =
-                    format!("the schema has no such property; it has {}", listed(&plain.order));
-                return fail(if plain.order.is_empty() {
+            if subschemas.is_empty() && keywords.additional_properties == FALSE_SCHEMA {
+                let problem = format!(
+                    "the schema has no such property; it has {}",
+                    list_names(&keywords.property_order)
+                );
+                return fail(if keywords.property_order.is_empty() {
                     "the schema has no such property"
                 } else {
                     &problem
@@ -282,120 +328,136 @@ impl<'a> Validator<'a> {
                 .map_err(locate);
             }
 
-            if ids.is_empty() && (plain.additional != ANY || plain.evaluates & OBJECT != 0) {
-                ids.push(plain.additional);
+            if subschemas.is_empty()
+                && (keywords.additional_properties != TRUE_SCHEMA
+                    || keywords.fully_evaluated_types & OBJECT != 0)
+            {
+                subschemas.push(keywords.additional_properties);
             }
 
-            for id in ids {
-                self.value(at.to(id), value, depth).map_err(locate)?;
-                marks.push(index);
+            for id in subschemas {
+                self.validate_value(node.node_at(id), value, depth).map_err(locate)?;
+                evaluated.push(index);
             }
         }
-        for (name, &id) in &plain.dependents {
-            if self.has(map, name)? {
-                self.check(at.to(id), whole, marks, depth)?;
+        for (name, &id) in &keywords.dependent_schemas {
+            if self.has_property(map, name)? {
+                self.validate_node(node.node_at(id), object, evaluated, depth)?;
             }
         }
         Ok(())
     }
 
-    /// Validates the items of an array against their subschemas, and adds the indexes of the evaluated ones to `marks`.
-    fn array(
+    /// Validates the items of an array against their subschemas, and adds the indexes of the evaluated ones to `evaluated`.
+    fn validate_array(
         &mut self,
-        at: NodeRef<'a>,
-        plain: &TypeKeywords,
+        node: NodeRef<'a>,
+        keywords: &TypeKeywords,
         items: &[Value],
-        marks: &mut EvaluatedIndexes,
+        evaluated: &mut EvaluatedIndexes,
         depth: usize,
-    ) -> Outcome {
-        let has_rest = plain.items != ANY || plain.evaluates & ARRAY != 0;
-        for (index, item) in
-            items.iter().enumerate().take_while(|it| has_rest || it.0 < plain.prefix.len())
+    ) -> ValidationResult {
+        let evaluates_all_items =
+            keywords.items != TRUE_SCHEMA || keywords.fully_evaluated_types & ARRAY != 0;
+        for (index, item) in items
+            .iter()
+            .enumerate()
+            .take_while(|&(index, _)| evaluates_all_items || index < keywords.prefix_items.len())
         {
-            self.value(at.to(plain.item(index)), item, depth)
-                .map_err(|failure| failure.map(|misfit| misfit.in_item(index)))?;
-            marks.push(index);
+            self.validate_value(node.node_at(keywords.item_schema(index)), item, depth)
+                .map_err(|failure| failure.map(|error| error.in_item(index)))?;
+            evaluated.push(index);
         }
         Ok(())
     }
 
-    /// Validates `contains`: between `min` and `max` items of an array must fit the node `at`.
-    fn contains(
+    /// Validates `contains`: between `min` and `max` items of an array must match `node`. Adds their indexes to `evaluated`.
+    fn validate_contains(
         &mut self,
-        at: NodeRef<'a>,
+        node: NodeRef<'a>,
         min: u64,
         max: u64,
         value: &Value,
-        marks: &mut EvaluatedIndexes,
+        evaluated: &mut EvaluatedIndexes,
         depth: usize,
-    ) -> Outcome {
+    ) -> ValidationResult {
         let Value::Array(items) = value else { return Ok(()) };
-        let mut found = 0;
+        let mut match_count = 0;
         for (index, item) in items.iter().enumerate() {
-            if self.attempt(at, item, &mut EvaluatedIndexes::new(), depth)?.is_none() {
-                marks.push(index);
-                found += 1;
+            if self.find_mismatch(node, item, &mut EvaluatedIndexes::new(), depth)?.is_none() {
+                evaluated.push(index);
+                match_count += 1;
             }
         }
 
-        let (side, limit) = if found < min { ("least", min) } else { ("most", max) };
-        if (min..=max).contains(&found) {
+        let (side, limit) = if match_count < min { ("least", min) } else { ("most", max) };
+        if (min..=max).contains(&match_count) {
             return Ok(());
         }
-        fail(format!("at {side} {limit} of the items must fit \"contains\", found {found}"))
+        fail(format!("at {side} {limit} of the items must fit \"contains\", found {match_count}"))
     }
 
-    /// Validates each property name of an object against the node `at`.
-    fn names(&mut self, at: NodeRef<'a>, value: &Value, depth: usize) -> Outcome {
+    /// Validates `propertyNames`: each property name of an object must match `node`.
+    fn validate_property_names(
+        &mut self,
+        node: NodeRef<'a>,
+        value: &Value,
+        depth: usize,
+    ) -> ValidationResult {
         for name in value.as_object().into_iter().flat_map(Map::keys) {
             self.budget.spend(name.len() / 64)?;
-            let locate = |it: Misfit| Misfit::at("", format!("as a name, {it}")).in_field(name);
-            self.value(at, &Value::from(name.as_str()), depth).map_err(|it| it.map(locate))?;
+            let locate =
+                |error: Misfit| Misfit::at_path("", format!("as a name, {error}")).in_field(name);
+            self.validate_value(node, &Value::from(name.as_str()), depth)
+                .map_err(|failure| failure.map(locate))?;
         }
         Ok(())
     }
 
-    /// Validates the properties or items that are not in `marks` against the node `at`, and marks them.
-    fn unevaluated(
+    /// Validates `unevaluatedProperties` or `unevaluatedItems`: those whose index is not in `evaluated` must match `node`, and are then added to it.
+    fn validate_unevaluated(
         &mut self,
-        at: NodeRef<'a>,
+        node: NodeRef<'a>,
         value: &Value,
-        marks: &mut EvaluatedIndexes,
+        evaluated: &mut EvaluatedIndexes,
         depth: usize,
-    ) -> Outcome {
-        let done = HashSet::<usize>::from_iter(marks.iter().copied());
-        let properties = value.as_object().into_iter().flatten().map(|it| (Some(it.0), it.1));
-        let items = value.as_array().into_iter().flatten().map(|it| (None, it));
-        for (index, (name, part)) in
-            properties.chain(items).enumerate().filter(|it| !done.contains(&it.0))
+    ) -> ValidationResult {
+        let done = HashSet::<usize>::from_iter(evaluated.iter().copied());
+        let properties =
+            value.as_object().into_iter().flatten().map(|(name, child)| (Some(name), child));
+        let items = value.as_array().into_iter().flatten().map(|item| (None, item));
+        for (index, (name, child)) in
+            properties.chain(items).enumerate().filter(|(index, _)| !done.contains(index))
         {
-            let locate = |it: Misfit| match name {
-                Some(name) => it.in_field(name),
-                None => it.in_item(index),
+            let locate = |error: Misfit| match name {
+                Some(name) => error.in_field(name),
+                None => error.in_item(index),
             };
-            self.value(at, part, depth).map_err(|it| it.map(locate))?;
-            marks.push(index);
+            self.validate_value(node, child, depth).map_err(|failure| failure.map(locate))?;
+            evaluated.push(index);
         }
         Ok(())
     }
 
-    fn has(&mut self, map: &Map<String, Value>, name: &str) -> Outcome<bool> {
+    fn has_property(&mut self, map: &Map<String, Value>, name: &str) -> ValidationResult<bool> {
         self.budget.spend(1 + name.len() / 64)?;
         Ok(map.contains_key(name))
     }
 
-    fn canonical(&mut self, value: &Value) -> Outcome<String> {
-        let text = canonical(value);
+    fn canonical_text(&mut self, value: &Value) -> ValidationResult<String> {
+        let text = canonical_text(value);
         self.budget.spend(1 + text.len() / if value.is_string() { 64 } else { 4 })?;
         Ok(text)
     }
 
-    fn finds(&mut self, pattern: &'a str, text: &str) -> Outcome<bool> {
-        self.patterns.finds(pattern, text, self.budget)?.ok_or_else(|| {
-            let why = "it is too large, or needs look-around, back-references or Unicode classes";
-            Failure::Unchecked(Misfit::at(
+    /// Whether the regular expression `pattern` matches somewhere in `text`. A pattern that cannot be compiled leaves the validation without a verdict.
+    fn is_match(&mut self, pattern: &'a str, text: &str) -> ValidationResult<bool> {
+        self.patterns.is_match(pattern, text, self.budget)?.ok_or_else(|| {
+            let reason =
+                "it is too large, or needs look-around, back-references or Unicode classes";
+            Failure::Undecidable(Misfit::at_path(
                 "",
-                format!("cannot check the pattern {}: {why}", short(pattern)),
+                format!("cannot check the pattern {}: {reason}", excerpt(pattern)),
             ))
         })
     }

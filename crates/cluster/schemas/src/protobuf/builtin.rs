@@ -5,7 +5,7 @@ use prost_reflect::prost_types::FileDescriptorProto;
 use protox::file::{FileResolver, GoogleFileResolver};
 
 /// A file under `google/protobuf/`. The resolver holds them in memory.
-pub(super) fn standard(name: &str) -> Option<FileDescriptorProto> {
+pub(super) fn standard_file(name: &str) -> Option<FileDescriptorProto> {
     GoogleFileResolver::new().open_file(name).ok().map(FileDescriptorProto::from)
 }
 
@@ -25,7 +25,7 @@ pub(super) enum WellKnownType {
 
 /// Finds out whether a message is a well-known type with its own JSON form. It checks the file too: no reference can replace these
 /// files, so the fields are the standard ones.
-pub(super) fn special(message: &MessageDescriptor) -> Option<WellKnownType> {
+pub(super) fn well_known_type(message: &MessageDescriptor) -> Option<WellKnownType> {
     let name = message.full_name().strip_prefix("google.protobuf.")?;
     Some(match (message.parent_file().name().strip_prefix("google/protobuf/")?, name) {
         ("any.proto", _) => WellKnownType::Any,
@@ -38,10 +38,10 @@ pub(super) fn special(message: &MessageDescriptor) -> Option<WellKnownType> {
     })
 }
 
-/// The text of a file under `google/type/` or `confluent/`.
-pub(super) fn text(name: &str) -> Option<String> {
+/// The `.proto` text of a built-in file under `google/type/` or `confluent/`. `None` for any other name.
+pub(super) fn builtin_source(name: &str) -> Option<String> {
     let (package, body) = match name.strip_suffix(".proto")? {
-        "confluent/meta" => ("confluent", META),
+        "confluent/meta" => ("confluent", CONFLUENT_META_PROTO),
         "confluent/type/decimal" => (
             "confluent.type",
             "message Decimal { bytes value = 1; uint32 precision = 2; int32 scale = 3; }",
@@ -58,7 +58,7 @@ pub(super) fn text(name: &str) -> Option<String> {
     Some(format!("syntax = \"proto3\"; package {package}; {body}"))
 }
 
-const META: &str = r#"import "google/protobuf/descriptor.proto";
+const CONFLUENT_META_PROTO: &str = r#"import "google/protobuf/descriptor.proto";
     message Meta { string doc = 1; map<string, string> params = 2; repeated string tags = 3; repeated Rule rules = 4; }
     message Rule { string name = 1; string doc = 2; string expr = 3; string sql = 4; }
     extend google.protobuf.FileOptions { Meta file_meta = 1088; }

@@ -8,16 +8,16 @@ use prost_reflect::{DescriptorError, DescriptorPool, FileDescriptor};
 use registry::Import;
 
 use super::builtin;
-use super::literal::{from_base64, shown};
+use super::check::DescriptorChecker;
+use super::literal::{excerpt, from_base64};
 use super::scan;
-use super::vet::DescriptorChecker;
 use super::wire;
 use crate::limits::DEPTH_MAX;
 use crate::limits::proto::NAME_BYTES_MAX;
 use crate::outcomes::Invalid;
 
 /// The file name that Confluent's registry gives every schema. Clients replace it.
-const ROOT: &str = "default";
+const ROOT_FILE_NAME: &str = "default";
 /// The fields of `FileDescriptorProto` for its name, its three lists of imports, and source positions.
 const HEADER_FIELDS: [u32; 5] = [1, 3, 10, 11, 9];
 
@@ -29,7 +29,7 @@ pub(super) enum Source<'a> {
 
 impl Source<'_> {
     /// Detects whether a schema is .proto text or a descriptor in Base64, and decodes the latter.
-    pub(super) fn of(text: &str) -> Result<Source<'_>, Invalid> {
+    pub(super) fn detect(text: &str) -> Result<Source<'_>, Invalid> {
         let text = text.trim_start_matches('\u{feff}');
         let trimmed = text.trim();
         if trimmed.is_empty() {
@@ -37,7 +37,7 @@ impl Source<'_> {
         }
 
         // Every statement has a semicolon or a brace. A comment starts with a slash, and no descriptor does.
-        let is_base64 = |it: char| scan::is_word(it) || "+/-=\r\n".contains(it);
+        let is_base64 = |c: char| scan::is_word_char(c) || "+/-=\r\n".contains(c);
         if trimmed.starts_with('/') || !trimmed.chars().all(is_base64) {
             return Ok(Source::Text(text));
         }
@@ -53,13 +53,13 @@ impl Source<'_> {
 #[derive(Debug)]
 pub(super) struct LinkedFile {
     pub(super) file: FileDescriptor,
-    /// Only the name and the imports as submitted. The pool has other imports: see `Linker::add`.
+    /// Only the name and the imports as submitted. The pool has other imports: see `Linker::add_file`.
     pub(super) header: Box<FileDescriptorProto>,
 }
 
 impl LinkedFile {
     /// The encoded `FileDescriptorProto`, with its custom options.
-    pub(super) fn descriptor(&self) -> Vec<u8> {
+    pub(super) fn encode_descriptor(&self) -> Vec<u8> {
         with_header(&self.header, &self.file.encode_to_vec())
     }
 }
@@ -67,85 +67,91 @@ impl LinkedFile {
 /// Encodes `header`, followed by those fields of the descriptor `encoded` that do not belong to a header.
 fn with_header(header: &FileDescriptorProto, encoded: &[u8]) -> Vec<u8> {
     let mut out = header.encode_to_vec();
-    for (number, raw) in wire::fields(encoded).filter(|it| !HEADER_FIELDS.contains(&it.0)) {
+    for (number, raw) in wire::fields(encoded).filter(|(number, _)| !HEADER_FIELDS.contains(number))
+    {
         raw.put(number, &mut out);
     }
     out
 }
 
-/// Parses a schema and its imports, and resolves their names.
+/// Parses a Protobuf schema and its imports into one descriptor pool, which resolves their names. An error names the import that it is in.
 pub(super) fn link(source: &Source<'_>, imports: &[Import]) -> Result<LinkedFile, Invalid> {
     let mut linker = Linker {
         // Of two references with one name, the later is nearer to the schema.
-        texts: imports.iter().map(|it| (&*it.name, &*it.text)).collect(),
+        reference_texts: imports.iter().map(|import| (&*import.name, &*import.text)).collect(),
         ..Linker::default()
     };
-    match linker.add(ROOT, source) {
+    match linker.add_file(ROOT_FILE_NAME, source) {
         Ok(header) => {
             let header = Box::new(header);
-            let file = linker.pool.get_file_by_name(ROOT);
+            let file = linker.pool.get_file_by_name(ROOT_FILE_NAME);
             Ok(LinkedFile {
                 file: file.ok_or_else(|| Invalid("it defines no file".to_owned()))?,
                 header,
             })
         }
-        Err(Invalid(why)) => Err(Invalid(match linker.open.last() {
-            Some(name) => format!("in the import \"{}\": {why}", shown(name)),
-            None => why,
+        Err(Invalid(reason)) => Err(Invalid(match linker.import_stack.last() {
+            Some(name) => format!("in the import \"{}\": {reason}", excerpt(name)),
+            None => reason,
         })),
     }
 }
 
 #[derive(Default)]
 struct Linker<'a> {
-    texts: HashMap<&'a str, &'a str>,
+    reference_texts: HashMap<&'a str, &'a str>,
     pool: DescriptorPool,
-    vet: DescriptorChecker,
+    checker: DescriptorChecker,
     /// For each file in the pool, the files that importing it makes visible.
     exports: HashMap<String, BTreeSet<String>>,
     /// The chain of imports that are being added. It stays as it is after an error.
-    open: Vec<String>,
+    import_stack: Vec<String>,
 }
 
 impl Linker<'_> {
-    /// Adds the imported file `name` to the pool unless it is there. Standard files win over references, and those over other built-in
-    /// files.
+    /// Adds the imported file `name` to the descriptor pool unless it is there. Files under `google/protobuf/` win over the schema's references, and those over the other built-in files.
     fn import(&mut self, name: &str) -> Result<(), Invalid> {
-        let refuse = |why: &str| Err(Invalid(format!("the import \"{}\" {why}", shown(name))));
+        let reject =
+            |reason: &str| Err(Invalid(format!("the import \"{}\" {reason}", excerpt(name))));
         if self.exports.contains_key(name) {
             return Ok(());
-        } else if name == ROOT || name.len() > NAME_BYTES_MAX {
-            return refuse("needs another name");
-        } else if self.open.iter().any(|it| it == name) {
-            return refuse("imports itself");
-        } else if self.open.len() == DEPTH_MAX {
-            return refuse(&format!("ends a chain of more than {DEPTH_MAX} imports"));
+        } else if name == ROOT_FILE_NAME || name.len() > NAME_BYTES_MAX {
+            return reject("needs another name");
+        } else if self.import_stack.iter().any(|importer| importer == name) {
+            return reject("imports itself");
+        } else if self.import_stack.len() == DEPTH_MAX {
+            return reject(&format!("ends a chain of more than {DEPTH_MAX} imports"));
         }
 
-        if let Some(file) = builtin::standard(name) {
+        if let Some(file) = builtin::standard_file(name) {
             return self.add_standard(file);
         }
 
-        let builtin = builtin::text(name);
-        let Some(text) = self.texts.get(name).copied().or(builtin.as_deref()) else {
-            return refuse("is not built in, and no reference has this name");
+        let builtin = builtin::builtin_source(name);
+        let Some(text) = self.reference_texts.get(name).copied().or(builtin.as_deref()) else {
+            return reject("is not built in, and no reference has this name");
         };
 
-        self.open.push(name.to_owned());
-        self.add(name, &Source::of(text)?)?;
-        self.open.pop();
+        // After an error the name stays on the stack, so that the message can name the import.
+        self.import_stack.push(name.to_owned());
+        self.add_file(name, &Source::detect(text)?)?;
+        self.import_stack.pop();
         Ok(())
     }
 
     fn add_standard(&mut self, file: FileDescriptorProto) -> Result<(), Invalid> {
-        file.dependency.iter().try_for_each(|it| self.import(it))?;
+        file.dependency.iter().try_for_each(|dependency| self.import(dependency))?;
         self.exports.insert(file.name().to_owned(), BTreeSet::from([file.name().to_owned()]));
-        self.pool.add_file_descriptor_proto(file).map_err(|error| locate(&error, None))
+        self.pool.add_file_descriptor_proto(file).map_err(|error| with_line_number(&error, None))
     }
 
     /// Adds a file and its imports to the pool. Returns the file's header: its name and its imports as submitted.
-    fn add(&mut self, name: &str, source: &Source<'_>) -> Result<FileDescriptorProto, Invalid> {
-        let mut file = self.read(source)?;
+    fn add_file(
+        &mut self,
+        name: &str,
+        source: &Source<'_>,
+    ) -> Result<FileDescriptorProto, Invalid> {
+        let mut file = self.read_and_check(source)?;
         let positions = file.source_code_info.take();
         let header = FileDescriptorProto {
             name: Some(name.to_owned()),
@@ -155,26 +161,26 @@ impl Linker<'_> {
             ..FileDescriptorProto::default()
         };
 
-        header.dependency.iter().try_for_each(|it| self.import(it))?;
+        header.dependency.iter().try_for_each(|dependency| self.import(dependency))?;
         // The library misses chains of public imports, and takes exponential time for a web of them. So it gets a flat
         // list of all visible files, none of them public.
-        file.dependency = self.visible(&header)?;
+        file.dependency = self.visible_files(&header)?;
         file.name = Some(name.to_owned());
-        self.insert(file, source).map_err(|error| locate(&error, positions))?;
+        self.add_to_pool(file, source).map_err(|error| with_line_number(&error, positions))?;
         Ok(header)
     }
 
-    fn read(&mut self, source: &Source<'_>) -> Result<Box<FileDescriptorProto>, Invalid> {
+    fn read_and_check(&mut self, source: &Source<'_>) -> Result<Box<FileDescriptorProto>, Invalid> {
         let (mut file, encoded_bytes) = match source {
-            Source::Text(text) => (parse(text)?, 0),
-            Source::Descriptor(bytes) => (decode(bytes)?, bytes.len()),
+            Source::Text(text) => (parse_text(text)?, 0),
+            Source::Descriptor(bytes) => (decode_descriptor(bytes)?, bytes.len()),
         };
-        self.vet.file(&mut file, encoded_bytes)?;
+        self.checker.check_file(&mut file, encoded_bytes)?;
         Ok(Box::new(file))
     }
 
     /// Adds a file to the descriptor pool. A submitted descriptor is added from its original bytes.
-    fn insert(
+    fn add_to_pool(
         &mut self,
         file: Box<FileDescriptorProto>,
         source: &Source<'_>,
@@ -193,10 +199,10 @@ impl Linker<'_> {
 
     /// Returns the files that a file's imports make visible, including those that they import publicly. Also records the file's own
     /// exports.
-    fn visible(&mut self, header: &FileDescriptorProto) -> Result<Vec<String>, Invalid> {
+    fn visible_files(&mut self, header: &FileDescriptorProto) -> Result<Vec<String>, Invalid> {
         let count = header.dependency.len();
-        let mut marked = header.public_dependency.iter().chain(&header.weak_dependency);
-        if marked.any(|it| !usize::try_from(*it).is_ok_and(|it| it < count)) {
+        let mut public_and_weak = header.public_dependency.iter().chain(&header.weak_dependency);
+        if public_and_weak.any(|index| !usize::try_from(*index).is_ok_and(|index| index < count)) {
             return Err(Invalid("a public or weak import is not among the imports".to_owned()));
         }
 
@@ -206,10 +212,10 @@ impl Linker<'_> {
         let mut seen = HashSet::new();
         for (index, name) in (0..).zip(&header.dependency) {
             if !seen.insert(name) {
-                return Err(Invalid(format!("it imports \"{}\" twice", shown(name))));
+                return Err(Invalid(format!("it imports \"{}\" twice", excerpt(name))));
             }
             for file in self.exports.get(name).into_iter().flatten() {
-                self.vet.spend(256 + file.len())?;
+                self.checker.spend(256 + file.len())?;
                 visible.insert(file.clone());
                 if public.contains(&index) {
                     exports.insert(file.clone());
@@ -222,31 +228,32 @@ impl Linker<'_> {
     }
 }
 
-fn parse(text: &str) -> Result<FileDescriptorProto, Invalid> {
-    let file = protox::file::File::from_source(ROOT, &scan::prepare(text)?);
+/// Parses `.proto` text into a descriptor whose names are not resolved yet. An error has the line, if the parser knows it.
+fn parse_text(text: &str) -> Result<FileDescriptorProto, Invalid> {
+    let file = protox::file::File::from_source(ROOT_FILE_NAME, &scan::sanitize(text)?);
     file.map(FileDescriptorProto::from).map_err(|error| {
         // Only the debug form has the position, as `file:line:column: problem`.
         let debug = format!("{error:?}");
-        let problem = shown(&error.to_string());
-        Invalid(match debug.split(':').nth(1).and_then(|it| it.parse::<usize>().ok()) {
+        let problem = excerpt(&error.to_string());
+        Invalid(match debug.split(':').nth(1).and_then(|line| line.parse::<usize>().ok()) {
             Some(line) => format!("line {line}: {problem}"),
             None => problem,
         })
     })
 }
 
-/// Decodes a submitted descriptor, without its source positions. Refuses one with uninterpreted options.
-fn decode(bytes: &[u8]) -> Result<FileDescriptorProto, Invalid> {
+/// Decodes a submitted descriptor, without its source positions. Rejects one with uninterpreted options.
+fn decode_descriptor(bytes: &[u8]) -> Result<FileDescriptorProto, Invalid> {
     // `prost` stops at a depth of 100, and keeps the innermost cause at the end of its message.
     let mut file = FileDescriptorProto::decode(bytes).map_err(|error| {
         let error = error.to_string();
-        let cause = shown(error.rsplit(": ").next().unwrap_or_default());
+        let cause = excerpt(error.rsplit(": ").next().unwrap_or_default());
         Invalid(format!("it is base64, but no FileDescriptorProto: {cause}"))
     })?;
     file.source_code_info = None;
 
     // Values of options that are still text would reach their parser without the limits of `scan`.
-    if has_text_options(bytes, "google.protobuf.FileDescriptorProto") {
+    if has_uninterpreted_options(bytes, "google.protobuf.FileDescriptorProto") {
         return Err(Invalid(
             "the descriptor has uninterpreted options: send the .proto text".to_owned(),
         ));
@@ -255,27 +262,32 @@ fn decode(bytes: &[u8]) -> Result<FileDescriptorProto, Invalid> {
 }
 
 /// Whether an encoded descriptor of the type `message` has uninterpreted options. `prost` has decoded it, which bounds the recursion.
-fn has_text_options(bytes: &[u8], message: &str) -> bool {
+fn has_uninterpreted_options(bytes: &[u8], message: &str) -> bool {
     let Some(message) = DescriptorPool::global().get_message_by_name(message) else { return false };
     wire::fields(bytes).any(|(number, raw)| {
-        let kind = message.get_field(number).map(|it| it.kind());
-        match (kind.as_ref().and_then(|it| it.as_message()), raw) {
+        let kind = message.get_field(number).map(|field| field.kind());
+        match (kind.as_ref().and_then(|kind| kind.as_message()), raw) {
             (Some(child), _) if child.name() == "UninterpretedOption" => true,
-            (Some(child), wire::Raw::Bytes(bytes)) => has_text_options(bytes, child.full_name()),
+            (Some(child), wire::WireValue::Bytes(bytes)) => {
+                has_uninterpreted_options(bytes, child.full_name())
+            }
             _ => false,
         }
     })
 }
 
-/// Adds the line from `positions` to an error of the library. The library itself gets no positions, because it searches all of them for
-/// each option and each error.
-fn locate(error: &DescriptorError, positions: Option<SourceCodeInfo>) -> Invalid {
+/// Converts a link error of `prost-reflect`, and adds the line from `positions`. The library itself gets no positions, because it searches all of them for each option and each error.
+fn with_line_number(error: &DescriptorError, positions: Option<SourceCodeInfo>) -> Invalid {
     let path = error.path().unwrap_or_default();
-    let around =
-        positions.into_iter().flat_map(|it| it.location).filter(|it| path.starts_with(&it.path));
-    let nearest = around.filter(|it| !it.path.is_empty()).max_by_key(|it| it.path.len());
-    let problem = shown(&error.to_string());
-    Invalid(match nearest.and_then(|it| it.span.first().copied()) {
+    let enclosing = positions
+        .into_iter()
+        .flat_map(|info| info.location)
+        .filter(|location| path.starts_with(&location.path));
+    let innermost = enclosing
+        .filter(|location| !location.path.is_empty())
+        .max_by_key(|location| location.path.len());
+    let problem = excerpt(&error.to_string());
+    Invalid(match innermost.and_then(|location| location.span.first().copied()) {
         Some(line) => format!("line {}: {problem}", line + 1),
         None => problem,
     })

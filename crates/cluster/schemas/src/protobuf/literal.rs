@@ -31,10 +31,11 @@ pub(super) fn unescape(text: &str) -> Option<Vec<u8>> {
             continue;
         }
 
-        let kind = rest.next()?;
-        let mut number = |mut value: u32, radix: u32, digits_min: usize| {
+        let escape_char = rest.next()?;
+        let mut read_number = |mut value: u32, radix: u32, digits_min: usize| {
             let mut digits = 0;
-            while let Some(digit) = rest.next_if(|it| digits < 2 && char::from(*it).is_digit(radix))
+            while let Some(digit) =
+                rest.next_if(|next| digits < 2 && char::from(*next).is_digit(radix))
             {
                 value = value * radix + char::from(digit).to_digit(radix)?;
                 digits += 1;
@@ -45,9 +46,9 @@ pub(super) fn unescape(text: &str) -> Option<Vec<u8>> {
             u8::try_from(value).ok()
         };
 
-        out.push(match kind {
-            b'0'..=b'7' => number(u32::from(kind - b'0'), 8, 0)?,
-            b'x' | b'X' => number(0, 16, 2)?,
+        out.push(match escape_char {
+            b'0'..=b'7' => read_number(u32::from(escape_char - b'0'), 8, 0)?,
+            b'x' | b'X' => read_number(0, 16, 2)?,
             b'a' => 7,
             b'b' => 8,
             b't' => 9,
@@ -55,7 +56,7 @@ pub(super) fn unescape(text: &str) -> Option<Vec<u8>> {
             b'v' => 11,
             b'f' => 12,
             b'r' => 13,
-            b'\\' | b'\'' | b'"' | b'?' => kind,
+            b'\\' | b'\'' | b'"' | b'?' => escape_char,
             _ => return None,
         });
     }
@@ -65,25 +66,25 @@ pub(super) fn unescape(text: &str) -> Option<Vec<u8>> {
 /// A string in quotes. Letters of all scripts stay readable, and controls do not reach a terminal.
 pub(super) fn quote(text: &str) -> String {
     let mut out = String::from('"');
-    for it in text.chars() {
-        match it {
+    for char in text.chars() {
+        match char {
             '\0'..='\u{9f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
-                out.push_str(&escape(it.encode_utf8(&mut [0; 4]).as_bytes()));
+                out.push_str(&escape(char.encode_utf8(&mut [0; 4]).as_bytes()));
             }
-            _ => out.push(it),
+            _ => out.push(char),
         }
     }
     out + "\""
 }
 
-/// The shortest digits that give the same number.
-pub(super) fn float<F: Copy + Display + LowerExp + Into<f64>>(value: F) -> String {
-    let size = value.into().abs();
-    if size.is_nan() {
+/// Formats a float as a `.proto` literal, with the shortest digits that give the same number.
+pub(super) fn format_float<F: Copy + Display + LowerExp + Into<f64>>(value: F) -> String {
+    let magnitude = value.into().abs();
+    if magnitude.is_nan() {
         "nan".to_owned()
-    } else if size.is_finite() && size != 0.0 && !(1e-5..1e15).contains(&size) {
+    } else if magnitude.is_finite() && magnitude != 0.0 && !(1e-5..1e15).contains(&magnitude) {
         format!("{value:e}")
-    } else if size.fract() == 0.0 {
+    } else if magnitude.fract() == 0.0 {
         format!("{value}.0")
     } else {
         value.to_string()
@@ -96,14 +97,14 @@ pub(super) fn from_base64(text: &str) -> Option<Vec<u8>> {
     STANDARD_NO_PAD.decode(plain.trim_end_matches('=')).ok()
 }
 
-/// Users' text for a message: short, and without controls.
-pub(super) fn shown(text: &str) -> String {
+/// Shortens user input and escapes its control characters, so that an error message can quote it.
+pub(super) fn excerpt(text: &str) -> String {
     let mut rest = text.chars();
     let mut out = String::new();
-    for it in rest.by_ref().take(300) {
-        match it {
-            '"' | '\'' | '\\' => out.push(it),
-            _ => out.extend(it.escape_debug()),
+    for char in rest.by_ref().take(300) {
+        match char {
+            '"' | '\'' | '\\' => out.push(char),
+            _ => out.extend(char.escape_debug()),
         }
     }
     if rest.next().is_some() { out + "..." } else { out }
@@ -114,7 +115,9 @@ pub(super) fn camel_case(name: &str) -> String {
     let mut out = String::new();
     for (index, part) in name.split('_').enumerate() {
         let mut rest = part.chars();
-        out.extend(rest.next().map(|it| if index == 0 { it } else { it.to_ascii_uppercase() }));
+        out.extend(
+            rest.next().map(|first| if index == 0 { first } else { first.to_ascii_uppercase() }),
+        );
         out.extend(rest);
     }
     out

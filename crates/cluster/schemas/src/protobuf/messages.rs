@@ -6,45 +6,45 @@ use std::collections::HashMap;
 
 use prost_reflect::{ExtensionDescriptor, FileDescriptor, MessageDescriptor};
 
-use super::literal::shown;
+use super::literal::excerpt;
 use super::wire::{Reader, put_varint, unzigzag, zigzag};
 use crate::limits::DEPTH_MAX;
 use crate::outcomes::Misfit;
 
 #[derive(Debug, Default)]
-pub(super) struct Messages {
+pub(super) struct MessageIndex {
     /// Each message comes before those inside it, so the indexes are sorted. The position here is the table's number.
     /// Map entries are left out, but they count in the indexes of their neighbours.
-    all: Vec<(Vec<i64>, MessageDescriptor)>,
+    entries: Vec<(Vec<i64>, MessageDescriptor)>,
     /// By the message that they extend and their number. The library would search a list for each field of a payload.
     extensions: HashMap<String, HashMap<u32, ExtensionDescriptor>>,
 }
 
-impl Messages {
-    pub(super) fn of(file: &FileDescriptor) -> Messages {
-        let mut messages = Messages::default();
+impl MessageIndex {
+    pub(super) fn for_file(file: &FileDescriptor) -> MessageIndex {
+        let mut messages = MessageIndex::default();
         messages.add(&[], file.messages().collect());
-        for it in file.parent_pool().all_extensions() {
-            let extended = it.containing_message().full_name().to_owned();
-            messages.extensions.entry(extended).or_default().insert(it.number(), it);
+        for extension in file.parent_pool().all_extensions() {
+            let extended = extension.containing_message().full_name().to_owned();
+            messages.extensions.entry(extended).or_default().insert(extension.number(), extension);
         }
         messages
     }
 
     fn add(&mut self, outer: &[i64], children: Vec<MessageDescriptor>) {
-        for (index, message) in (0..).zip(children).filter(|it| !it.1.is_map_entry()) {
+        for (index, message) in (0..).zip(children).filter(|(_, child)| !child.is_map_entry()) {
             let indexes = [outer, &[index]].concat();
-            self.all.push((indexes.clone(), message.clone()));
+            self.entries.push((indexes.clone(), message.clone()));
             self.add(&indexes, message.child_messages().collect());
         }
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &MessageDescriptor> {
-        self.all.iter().map(|it| &it.1)
+        self.entries.iter().map(|(_, message)| message)
     }
 
     pub(super) fn get(&self, table: usize) -> Option<&MessageDescriptor> {
-        self.all.get(table).map(|it| &it.1)
+        self.entries.get(table).map(|(_, message)| message)
     }
 
     pub(super) fn extension(
@@ -56,75 +56,83 @@ impl Messages {
     }
 
     /// Whether both files have the same messages at the same indexes.
-    pub(super) fn has_positions_of(&self, other: &Messages) -> bool {
-        self.all.len() == other.all.len()
-            && self
-                .all
-                .iter()
-                .zip(&other.all)
-                .all(|(a, b)| a.0 == b.0 && a.1.full_name() == b.1.full_name())
+    pub(super) fn has_same_indexes(&self, other: &MessageIndex) -> bool {
+        self.entries.len() == other.entries.len()
+            && self.entries.iter().zip(&other.entries).all(
+                |((indexes, message), (other_indexes, other_message))| {
+                    indexes == other_indexes && message.full_name() == other_message.full_name()
+                },
+            )
     }
 
-    /// Finds the message that a payload names. Returns its table's number, the message, and the bytes after the indexes.
-    pub(super) fn split<'a>(
+    /// Finds the Protobuf message type that a payload names with Confluent's message indexes. Returns the type's position among all messages of the file, the type, and the bytes after the indexes.
+    pub(super) fn split_payload<'a>(
         &self,
         payload: &'a [u8],
     ) -> Result<(usize, &MessageDescriptor, &'a [u8]), Misfit> {
         // kafkajs's client writes the first message without indexes. A field's tag reads as four indexes or more.
-        let has_tag = payload.first().is_none_or(|it| *it >= 8);
-        self.split_at_indexes(payload).or_else(|misfit| {
-            self.get(0).filter(|_| has_tag).map(|first| (0, first, payload)).ok_or(misfit)
+        let has_tag = payload.first().is_none_or(|byte| *byte >= 8);
+        self.split_at_indexes(payload).or_else(|error| {
+            self.get(0).filter(|_| has_tag).map(|first| (0, first, payload)).ok_or(error)
         })
     }
 
-    /// Like [`Messages::split`], but fails for a payload without indexes.
+    /// Reads Confluent's message indexes from the start of a Protobuf payload. Returns the named type's position among all messages of the file, the type, and the bytes after the indexes. Fails for a payload without indexes.
     pub(super) fn split_at_indexes<'a>(
         &self,
         payload: &'a [u8],
     ) -> Result<(usize, &MessageDescriptor, &'a [u8]), Misfit> {
-        let malformed = || Misfit::at("", "the payload does not start with message indexes");
+        let malformed = || Misfit::at_path("", "the payload does not start with message indexes");
         let mut reader = Reader(payload);
-        let mut next = || reader.varint().map(unzigzag).map_err(|_| malformed());
-        let indexes = match usize::try_from(next()?) {
+        let mut next_varint = || reader.read_varint().map(unzigzag).map_err(|_| malformed());
+        let indexes = match usize::try_from(next_varint()?) {
+            // A count of 0 is short for the first message.
             Ok(0) => vec![0],
-            Ok(count @ ..=DEPTH_MAX) => (0..count).map(|_| next()).collect::<Result<_, _>>()?,
+            Ok(count @ ..=DEPTH_MAX) => {
+                (0..count).map(|_| next_varint()).collect::<Result<_, _>>()?
+            }
             _ => return Err(malformed()),
         };
-        let table = self.all.binary_search_by(|it| it.0.cmp(&indexes)).ok();
-        let found = table.and_then(|table| Some((table, self.get(table)?, reader.0)));
-        found.ok_or_else(|| {
-            Misfit::at("", format_args!("the schema has no message at the indexes {indexes:?}"))
+        let position =
+            self.entries.binary_search_by(|(entry_indexes, _)| entry_indexes.cmp(&indexes)).ok();
+        let split = position.and_then(|position| Some((position, self.get(position)?, reader.0)));
+        split.ok_or_else(|| {
+            Misfit::at_path(
+                "",
+                format_args!("the schema has no message at the indexes {indexes:?}"),
+            )
         })
     }
 
-    /// The message with this name, with or without its package, or else the first. Also returns its encoded indexes.
-    pub(super) fn choose(
+    /// Finds the message with this name, with or without its package, or else the first. Also returns Confluent's encoded message indexes, with which its payloads start.
+    pub(super) fn find_by_name(
         &self,
         name: Option<&str>,
     ) -> Result<(&MessageDescriptor, Vec<u8>), Misfit> {
-        let found = match name.map(|it| it.trim_start_matches('.')) {
-            None => self.all.first(),
-            Some(name) => (self.all.iter().find(|it| it.1.full_name() == name))
-                .or_else(|| self.all.iter().find(|it| local_name(&it.1) == name)),
+        let entry = match name.map(|name| name.trim_start_matches('.')) {
+            None => self.entries.first(),
+            Some(name) => (self.entries.iter().find(|(_, message)| message.full_name() == name))
+                .or_else(|| self.entries.iter().find(|(_, message)| local_name(message) == name)),
         };
 
-        let Some((indexes, message)) = found else {
+        let Some((indexes, message)) = entry else {
             let names: Vec<_> = self.iter().take(10).map(local_name).collect();
             let problem = match name.filter(|_| !names.is_empty()) {
                 Some(name) => format!(
                     "the schema has no message {}, but has {}",
-                    shown(name),
+                    excerpt(name),
                     names.join(", ")
                 ),
                 None => "the schema has no message".to_owned(),
             };
-            return Err(Misfit::at("", problem));
+            return Err(Misfit::at_path("", problem));
         };
 
+        // The first message is written as a count of 0. The count is a zigzag varint, so it is doubled.
         let indexes = if indexes == &[0] { &[] } else { indexes.as_slice() };
         let mut out = Vec::new();
         put_varint(2 * indexes.len() as u64, &mut out);
-        indexes.iter().for_each(|it| put_varint(zigzag(*it), &mut out));
+        indexes.iter().for_each(|index| put_varint(zigzag(*index), &mut out));
         Ok((message, out))
     }
 }

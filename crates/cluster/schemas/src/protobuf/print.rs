@@ -12,14 +12,14 @@ use prost_reflect::{
     ServiceDescriptor, Syntax,
 };
 
+use super::check;
+use super::field_info::{declared_fields, real_oneof};
 use super::link::LinkedFile;
 use super::literal::{camel_case, quote};
 use super::options;
-use super::slot::{declared, real_oneof};
-use super::vet;
 use super::wire;
 use crate::outcomes::Invalid;
-use crate::size::check_length;
+use crate::size::check_printed_length;
 
 const FIELD_NUMBER_MAX: i32 = (1 << 29) - 1;
 
@@ -27,15 +27,15 @@ type PrintResult = Result<(), Invalid>;
 
 /// The order of a message's fields.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Order {
+pub(super) enum FieldOrder {
     Declared,
     ByNumber,
 }
 
 /// Prints a whole file as `.proto` text.
-pub(super) fn file(
+pub(super) fn print_file(
     LinkedFile { file, header }: &LinkedFile,
-    order: Order,
+    order: FieldOrder,
 ) -> Result<String, Invalid> {
     let mut out =
         Printer { text: String::new(), depth: 0, proto3: file.syntax() == Syntax::Proto3, order };
@@ -44,47 +44,57 @@ pub(super) fn file(
         out.line(&format!("package {};", file.package_name()))?;
     }
 
-    let weak = header.weak_dependency.iter().map(|it| (*it, "weak "));
-    let marks: HashMap<_, _> =
-        weak.chain(header.public_dependency.iter().map(|it| (*it, "public "))).collect();
+    let weak = header.weak_dependency.iter().map(|index| (*index, "weak "));
+    let import_modifiers: HashMap<_, _> =
+        weak.chain(header.public_dependency.iter().map(|index| (*index, "public "))).collect();
     for (index, name) in (0..).zip(&header.dependency) {
-        out.line(&format!("import {}{};", marks.get(&index).unwrap_or(&""), quote(name)))?;
+        out.line(&format!(
+            "import {}{};",
+            import_modifiers.get(&index).unwrap_or(&""),
+            quote(name)
+        ))?;
     }
 
-    out.statements(&file.options())?;
+    out.print_options(&file.options())?;
     let encoded = file.encode_to_vec();
-    let mut scope =
-        Scope::new(file.messages().zip(wire::children(&encoded, 4)), &[], file.extensions());
-    out.catch_up(&mut scope, usize::MAX)?;
-    file.enums().try_for_each(|it| out.enumeration(&it))?;
-    file.services().try_for_each(|it| out.service(&it))?;
+    // Field 4 of `FileDescriptorProto` holds its messages.
+    let mut scope = PendingDeclarations::new(
+        file.messages().zip(wire::embedded_messages(&encoded, 4)),
+        &[],
+        file.extensions(),
+    );
+    out.print_declarations_before(&mut scope, usize::MAX)?;
+    file.enums().try_for_each(|enumeration| out.print_enum(&enumeration))?;
+    file.services().try_for_each(|service| out.print_service(&service))?;
     Ok(out.text)
 }
 
 /// A message with its encoded descriptor, which alone has the options of extension ranges.
-type Child<'a> = (MessageDescriptor, &'a [u8]);
+type EncodedMessage<'a> = (MessageDescriptor, &'a [u8]);
 
 /// What a file or a message still has to print.
-struct Scope<'a> {
+struct PendingDeclarations<'a> {
     /// By position. Those that a field defines are not here.
-    messages: VecDeque<(usize, Child<'a>)>,
+    messages: VecDeque<(usize, EncodedMessage<'a>)>,
     /// The messages that maps and groups define, by the name of their field.
-    inline: HashMap<String, (usize, Child<'a>)>,
+    inline_messages: HashMap<String, (usize, EncodedMessage<'a>)>,
     extensions: VecDeque<ExtensionDescriptor>,
 }
 
-impl<'a> Scope<'a> {
-    /// Sorts the `children` of a file or a message into those that are printed as messages, and those that a map or a group defines.
+impl<'a> PendingDeclarations<'a> {
+    /// Sorts the `children`, the messages declared in a file or a message, into those that are printed as `message` blocks, and those that a map or a group field defines inline. Each keeps its position, by which records name it.
     fn new(
-        children: impl Iterator<Item = Child<'a>>,
+        children: impl Iterator<Item = EncodedMessage<'a>>,
         fields: &[FieldDescriptor],
         extensions: impl Iterator<Item = ExtensionDescriptor>,
-    ) -> Scope<'a> {
+    ) -> PendingDeclarations<'a> {
         let extensions: VecDeque<_> = extensions.collect();
-        let mut children: HashMap<_, _> =
-            children.enumerate().map(|it| (format!(".{}", it.1.0.full_name()), it)).collect();
+        let mut children: HashMap<_, _> = children
+            .enumerate()
+            .map(|(position, child)| (format!(".{}", child.0.full_name()), (position, child)))
+            .collect();
         let mut inline = HashMap::new();
-        let mut next = 0;
+        let mut next_position = 0;
         let fields = fields.iter().map(FieldDescriptor::field_descriptor_proto);
 
         for field in
@@ -92,21 +102,25 @@ impl<'a> Scope<'a> {
         {
             let Some((position, (child, _))) = children.get(field.type_name()) else { continue };
             // An entry that is out of order stays a message with the option `map_entry`.
-            if field.r#type() == Type::Group || (*position >= next && is_plain_map(field, child)) {
-                next = position + 1;
+            if field.r#type() == Type::Group
+                || (*position >= next_position && is_plain_map(field, child))
+            {
+                next_position = position + 1;
                 inline.extend(
-                    children.remove(field.type_name()).map(|it| (field.name().to_owned(), it)),
+                    children
+                        .remove(field.type_name())
+                        .map(|child| (field.name().to_owned(), child)),
                 );
             }
         }
 
         let mut messages: Vec<_> = children.into_values().collect();
-        messages.sort_by_key(|it| it.0);
-        Scope { messages: messages.into(), inline, extensions }
+        messages.sort_by_key(|&(position, _)| position);
+        PendingDeclarations { messages: messages.into(), inline_messages: inline, extensions }
     }
 
-    fn position(&self, field: &str) -> Option<usize> {
-        self.inline.get(field).map(|it| it.0)
+    fn inline_position(&self, field: &str) -> Option<usize> {
+        self.inline_messages.get(field).map(|&(position, _)| position)
     }
 }
 
@@ -128,12 +142,12 @@ fn type_name(field: &FieldDescriptorProto) -> String {
     }
 }
 
-fn brackets(options: &[String]) -> String {
+fn bracket_options(options: &[String]) -> String {
     if options.is_empty() { String::new() } else { format!(" [{}]", options.join(", ")) }
 }
 
 /// Prints a range of numbers. `end` is inclusive, and appears as `max` from that value on.
-fn range(start: i32, end: i32, max: i32) -> String {
+fn format_range(start: i32, end: i32, max: i32) -> String {
     match end {
         _ if end == start => start.to_string(),
         _ if end >= max => format!("{start} to max"),
@@ -145,16 +159,21 @@ struct Printer {
     text: String,
     depth: usize,
     proto3: bool,
-    order: Order,
+    order: FieldOrder,
 }
 
 impl Printer {
     fn line(&mut self, line: &str) -> PrintResult {
         self.text.extend(std::iter::repeat_n("  ", self.depth).chain([line, "\n"]));
-        check_length(self.text.len())
+        check_printed_length(self.text.len())
     }
 
-    fn block(&mut self, head: &str, body: impl FnOnce(&mut Printer) -> PrintResult) -> PrintResult {
+    /// Prints `head { ... }` around what `body` prints. A top-level block follows an empty line.
+    fn print_block(
+        &mut self,
+        head: &str,
+        body: impl FnOnce(&mut Printer) -> PrintResult,
+    ) -> PrintResult {
         if self.depth == 0 {
             self.text.push('\n');
         }
@@ -165,94 +184,112 @@ impl Printer {
         self.line("}")
     }
 
-    fn statements(&mut self, options: &DynamicMessage) -> PrintResult {
-        options::list(options)?.iter().try_for_each(|it| self.line(&format!("option {it};")))
+    fn print_options(&mut self, options: &DynamicMessage) -> PrintResult {
+        options::format_options(options)?
+            .iter()
+            .try_for_each(|option| self.line(&format!("option {option};")))
     }
 
-    /// Prints the messages and the extensions with groups that come before position `end`. `usize::MAX` prints all.
-    fn catch_up(&mut self, scope: &mut Scope<'_>, end: usize) -> PrintResult {
+    /// Prints the pending messages and `extend` blocks that come before the message position `end`. `usize::MAX` prints all. Records name a message by position, and a group in an extension defines a message, so the order must stay.
+    fn print_declarations_before(
+        &mut self,
+        scope: &mut PendingDeclarations<'_>,
+        end: usize,
+    ) -> PrintResult {
         while let Some(extension) = scope.extensions.front().cloned() {
-            let position = scope.position(extension.name());
-            if position.is_some_and(|it| it > end) {
+            let position = scope.inline_position(extension.name());
+            if position.is_some_and(|position| position > end) {
                 break;
             }
             scope.extensions.pop_front();
-            self.messages_before(scope, position.unwrap_or(0))?;
+            self.print_messages_before(scope, position.unwrap_or(0))?;
             let field = extension.field_descriptor_proto();
-            self.block(&format!("extend {}", field.extendee()), |out| {
-                out.field(field, &extension.options(), scope)
+            self.print_block(&format!("extend {}", field.extendee()), |out| {
+                out.print_field(field, &extension.options(), scope)
             })?;
         }
-        self.messages_before(scope, end)
+        self.print_messages_before(scope, end)
     }
 
-    fn messages_before(&mut self, scope: &mut Scope<'_>, end: usize) -> PrintResult {
-        while scope.messages.front().is_some_and(|it| it.0 < end) {
+    fn print_messages_before(
+        &mut self,
+        scope: &mut PendingDeclarations<'_>,
+        end: usize,
+    ) -> PrintResult {
+        while scope.messages.front().is_some_and(|&(position, _)| position < end) {
             if let Some((_, child)) = scope.messages.pop_front() {
-                self.block(&format!("message {}", child.0.name()), |out| out.message(&child))?;
+                self.print_block(&format!("message {}", child.0.name()), |out| {
+                    out.print_message_body(&child)
+                })?;
             }
         }
         Ok(())
     }
 
-    /// Prints the body of a message. `vet` has limited the depth of this recursion.
-    fn message(&mut self, (message, encoded): &Child<'_>) -> PrintResult {
-        self.statements(&message.options())?;
-        let mut fields: Vec<_> = declared(message).collect();
-        let children = message.child_messages().zip(wire::children(encoded, 3));
-        let mut scope = Scope::new(children, &fields, message.child_extensions());
+    /// Prints the body of a message as `.proto` text. Nested messages are interleaved with the fields, so that they keep their positions. The descriptor's depth was checked, which bounds this recursion.
+    fn print_message_body(&mut self, (message, encoded): &EncodedMessage<'_>) -> PrintResult {
+        self.print_options(&message.options())?;
+        let mut fields: Vec<_> = declared_fields(message).collect();
+        // Field 3 of `DescriptorProto` holds its nested messages.
+        let children = message.child_messages().zip(wire::embedded_messages(encoded, 3));
+        let mut scope = PendingDeclarations::new(children, &fields, message.child_extensions());
 
         // Maps and groups define messages, whose positions have to stay.
-        let numbers = fields.iter().filter(|it| scope.position(it.name()).is_some());
-        let is_movable = numbers.clone().all(|it| real_oneof(it).is_none())
-            && numbers.map(FieldDescriptor::number).is_sorted();
-        if self.order == Order::ByNumber && is_movable {
+        let inline_fields =
+            fields.iter().filter(|field| scope.inline_position(field.name()).is_some());
+        let can_sort_fields = inline_fields.clone().all(|field| real_oneof(field).is_none())
+            && inline_fields.map(FieldDescriptor::number).is_sorted();
+        if self.order == FieldOrder::ByNumber && can_sort_fields {
             fields.sort_by_key(FieldDescriptor::number);
         }
 
-        let mut printed = HashSet::new();
+        let mut printed_oneofs = HashSet::new();
         for field in &fields {
             let oneof = real_oneof(field);
             let mut members = match &oneof {
-                Some(oneof) if !printed.insert(oneof.name().to_owned()) => continue,
+                Some(oneof) if !printed_oneofs.insert(oneof.name().to_owned()) => continue,
                 Some(oneof) => oneof.fields().collect(),
                 None => vec![field.clone()],
             };
-            if self.order == Order::ByNumber && is_movable {
+            if self.order == FieldOrder::ByNumber && can_sort_fields {
                 members.sort_by_key(FieldDescriptor::number);
             }
-            if let Some(position) = members.iter().find_map(|it| scope.position(it.name())) {
-                self.catch_up(&mut scope, position)?;
+            if let Some(position) =
+                members.iter().find_map(|member| scope.inline_position(member.name()))
+            {
+                self.print_declarations_before(&mut scope, position)?;
             }
 
             let body = |out: &mut Printer| {
-                members.iter().try_for_each(|it| {
-                    out.field(it.field_descriptor_proto(), &it.options(), &scope)
+                members.iter().try_for_each(|member| {
+                    out.print_field(member.field_descriptor_proto(), &member.options(), &scope)
                 })
             };
 
             match oneof {
-                Some(oneof) => self.block(&format!("oneof {}", oneof.name()), |out| {
-                    out.statements(&oneof.options())?;
+                Some(oneof) => self.print_block(&format!("oneof {}", oneof.name()), |out| {
+                    out.print_options(&oneof.options())?;
                     body(out)
                 })?,
                 None => body(self)?,
             }
         }
 
-        self.ranges(message, encoded)?;
-        self.catch_up(&mut scope, usize::MAX)?;
-        message.child_enums().try_for_each(|it| self.enumeration(&it))
+        self.print_ranges(message, encoded)?;
+        self.print_declarations_before(&mut scope, usize::MAX)?;
+        message.child_enums().try_for_each(|enumeration| self.print_enum(&enumeration))
     }
 
     /// Prints the `extensions` and `reserved` statements of a message.
-    fn ranges(&mut self, message: &MessageDescriptor, encoded: &[u8]) -> PrintResult {
+    fn print_ranges(&mut self, message: &MessageDescriptor, encoded: &[u8]) -> PrintResult {
         let proto = message.descriptor_proto();
-        let numbers = |start, end: i32| range(start, end.saturating_sub(1), FIELD_NUMBER_MAX);
+        let numbers =
+            |start, end: i32| format_range(start, end.saturating_sub(1), FIELD_NUMBER_MAX);
+        // Only the encoded descriptor has the custom options of a range: field 5 holds the extension ranges, and their field 3 the options.
         for (extension_range, encoded) in
-            proto.extension_range.iter().zip(wire::children(encoded, 5))
+            proto.extension_range.iter().zip(wire::embedded_messages(encoded, 5))
         {
-            let options = wire::children(encoded, 3).next().and_then(|bytes| {
+            let options = wire::embedded_messages(encoded, 3).next().and_then(|bytes| {
                 let name = "google.protobuf.ExtensionRangeOptions";
                 let kind = message.parent_pool().get_message_by_name(name);
                 let kind = kind
@@ -260,47 +297,53 @@ impl Printer {
                 DynamicMessage::decode(kind?, bytes).ok()
             });
 
-            let options = options.as_ref().map(options::list).transpose()?.unwrap_or_default();
+            let options =
+                options.as_ref().map(options::format_options).transpose()?.unwrap_or_default();
             // The parser takes options only after a range with both ends.
             let numbers = match numbers(extension_range.start(), extension_range.end()) {
                 one if !options.is_empty() && !one.contains(' ') => format!("{one} to {one}"),
                 other => other,
             };
-            self.line(&format!("extensions {numbers}{};", brackets(&options)))?;
+            self.line(&format!("extensions {numbers}{};", bracket_options(&options)))?;
         }
 
-        self.reserved(
-            proto.reserved_range.iter().map(|it| numbers(it.start(), it.end())),
+        self.print_reserved(
+            proto.reserved_range.iter().map(|reserved| numbers(reserved.start(), reserved.end())),
             &proto.reserved_name,
         )
     }
 
-    fn reserved(&mut self, ranges: impl Iterator<Item = String>, names: &[String]) -> PrintResult {
+    fn print_reserved(
+        &mut self,
+        ranges: impl Iterator<Item = String>,
+        names: &[String],
+    ) -> PrintResult {
         ranges
-            .chain(names.iter().map(|it| quote(it)))
-            .try_for_each(|it| self.line(&format!("reserved {it};")))
+            .chain(names.iter().map(|name| quote(name)))
+            .try_for_each(|item| self.line(&format!("reserved {item};")))
     }
 
     /// Prints the declaration of a field, a map or a group, with its default and its options.
-    fn field(
+    fn print_field(
         &mut self,
         field: &FieldDescriptorProto,
         options: &DynamicMessage,
-        scope: &Scope<'_>,
+        scope: &PendingDeclarations<'_>,
     ) -> PrintResult {
         let name = field.name();
         let number = field.number();
-        let mut all = Vec::from_iter(vet::default(field).map(|value| match field.r#type() {
-            Type::String => format!("default = {}", quote(&value)),
-            Type::Bytes => format!("default = \"{value}\""),
-            _ => format!("default = {value}"),
-        }));
+        let mut option_texts =
+            Vec::from_iter(check::canonical_default(field).map(|value| match field.r#type() {
+                Type::String => format!("default = {}", quote(&value)),
+                Type::Bytes => format!("default = \"{value}\""),
+                _ => format!("default = {value}"),
+            }));
         if field.json_name() != camel_case(name) {
-            all.push(format!("json_name = {}", quote(field.json_name())));
+            option_texts.push(format!("json_name = {}", quote(field.json_name())));
         }
 
-        all.extend(options::list(options)?);
-        let options = brackets(&all);
+        option_texts.extend(options::format_options(options)?);
+        let options = bracket_options(&option_texts);
         let label = match field.label() {
             Label::Repeated => "repeated ",
             Label::Required => "required ",
@@ -309,10 +352,10 @@ impl Printer {
             Label::Optional => "optional ",
         };
 
-        match scope.inline.get(name) {
+        match scope.inline_messages.get(name) {
             Some((_, child)) if field.r#type() == Type::Group => {
                 let head = format!("{label}group {} = {number}{options}", child.0.name());
-                self.block(&head, |out| out.message(child))
+                self.print_block(&head, |out| out.print_message_body(child))
             }
             Some((_, (entry, _))) => {
                 let types: Vec<_> = entry.descriptor_proto().field.iter().map(type_name).collect();
@@ -326,37 +369,39 @@ impl Printer {
     }
 
     /// Prints an enum with its options, values and reserved numbers and names.
-    fn enumeration(&mut self, enumeration: &EnumDescriptor) -> PrintResult {
+    fn print_enum(&mut self, enumeration: &EnumDescriptor) -> PrintResult {
         let proto = enumeration.enum_descriptor_proto();
-        self.block(&format!("enum {}", proto.name()), |out| {
-            out.statements(&enumeration.options())?;
+        self.print_block(&format!("enum {}", proto.name()), |out| {
+            out.print_options(&enumeration.options())?;
             for value in
-                proto.value.iter().filter_map(|it| enumeration.get_value_by_name(it.name()))
+                proto.value.iter().filter_map(|value| enumeration.get_value_by_name(value.name()))
             {
-                let options = brackets(&options::list(&value.options())?);
+                let options = bracket_options(&options::format_options(&value.options())?);
                 out.line(&format!("{} = {}{options};", value.name(), value.number()))?;
             }
-            let ranges =
-                proto.reserved_range.iter().map(|it| range(it.start(), it.end(), i32::MAX));
-            out.reserved(ranges, &proto.reserved_name)
+            let ranges = proto
+                .reserved_range
+                .iter()
+                .map(|reserved| format_range(reserved.start(), reserved.end(), i32::MAX));
+            out.print_reserved(ranges, &proto.reserved_name)
         })
     }
 
     /// Prints a service with its options and methods.
-    fn service(&mut self, service: &ServiceDescriptor) -> PrintResult {
-        let side =
+    fn print_service(&mut self, service: &ServiceDescriptor) -> PrintResult {
+        let format_type =
             |streams, name: &str| format!("({}{name})", if streams { "stream " } else { "" });
-        self.block(&format!("service {}", service.name()), |out| {
-            out.statements(&service.options())?;
+        self.print_block(&format!("service {}", service.name()), |out| {
+            out.print_options(&service.options())?;
             service.methods().try_for_each(|method| {
                 let proto = method.method_descriptor_proto();
-                let input = side(proto.client_streaming(), proto.input_type());
-                let output = side(proto.server_streaming(), proto.output_type());
+                let input = format_type(proto.client_streaming(), proto.input_type());
+                let output = format_type(proto.server_streaming(), proto.output_type());
                 let head = format!("rpc {}{input} returns {output}", method.name());
-                if options::list(&method.options())?.is_empty() {
+                if options::format_options(&method.options())?.is_empty() {
                     return out.line(&format!("{head};"));
                 }
-                out.block(&head, |out| out.statements(&method.options()))
+                out.print_block(&head, |out| out.print_options(&method.options()))
             })
         })
     }

@@ -2,10 +2,10 @@
 
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 
-use super::builtin::{WellKnownType, special};
-use super::decode::{Decoder, parts};
-use super::slot::{FieldInfo, declared, within};
-use super::wire::{self, Raw};
+use super::builtin::{WellKnownType, well_known_type};
+use super::decode::{Decoder, message_bodies};
+use super::field_info::{FieldInfo, declared_fields, prefix_path};
+use super::wire::{self, WireValue};
 use crate::outcomes::Misfit;
 use crate::table::{Cell, Column, ColumnType};
 
@@ -13,15 +13,18 @@ pub(super) fn columns(message: &MessageDescriptor) -> Vec<Column> {
     if message.fields().len() == 0 {
         return vec![Column { name: "value".to_owned(), kind: ColumnType::Json }];
     }
-    declared(message)
-        .map(|it| Column { name: it.name().to_owned(), kind: column_type(&FieldInfo::from(&it)) })
+    declared_fields(message)
+        .map(|field| Column {
+            name: field.name().to_owned(),
+            kind: column_type(&FieldInfo::from(&field)),
+        })
         .collect()
 }
 
 /// The type of the table column for a field. A wrapper counts as its scalar. Lists and messages other than timestamps become JSON.
-fn column_type(slot: &FieldInfo) -> ColumnType {
-    match &slot.kind {
-        _ if slot.is_list => ColumnType::Json,
+fn column_type(field_info: &FieldInfo) -> ColumnType {
+    match &field_info.kind {
+        _ if field_info.is_list => ColumnType::Json,
         Kind::Bool => ColumnType::Boolean,
         Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => ColumnType::Int,
         Kind::Uint32 | Kind::Fixed32 | Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => {
@@ -32,7 +35,7 @@ fn column_type(slot: &FieldInfo) -> ColumnType {
         Kind::Double => ColumnType::Double,
         Kind::String | Kind::Enum(_) => ColumnType::Text,
         Kind::Bytes => ColumnType::Bytes,
-        Kind::Message(message) => match (special(message), message.get_field(1)) {
+        Kind::Message(message) => match (well_known_type(message), message.get_field(1)) {
             (Some(WellKnownType::Timestamp), _) => ColumnType::TimestampMicros,
             (Some(WellKnownType::Wrapper), Some(inner)) => column_type(&FieldInfo::from(&inner)),
             _ => ColumnType::Json,
@@ -43,20 +46,22 @@ fn column_type(slot: &FieldInfo) -> ColumnType {
 /// Whether a timestamp field of the message has nanoseconds, which its cell of microseconds lacks.
 pub(super) fn has_nanoseconds(message: &MessageDescriptor, body: &[u8]) -> bool {
     let is_timestamp = |field: FieldDescriptor| {
-        field.kind().as_message().and_then(special) == Some(WellKnownType::Timestamp)
+        field.kind().as_message().and_then(well_known_type) == Some(WellKnownType::Timestamp)
     };
-    let is_fine = |part: (u32, Raw<'_>)| matches!(part, (2, Raw::Varint(it)) if it % 1_000 != 0);
+    // Field 2 of a `Timestamp` is `nanos`.
+    let has_sub_micros = |part: (u32, WireValue<'_>)| matches!(part, (2, WireValue::Varint(nanos)) if nanos % 1_000 != 0);
     wire::fields(body).any(|(number, raw)| {
-        let Raw::Bytes(inner) = raw else { return false };
-        message.get_field(number).is_some_and(is_timestamp) && wire::fields(inner).any(is_fine)
+        let WireValue::Bytes(inner) = raw else { return false };
+        message.get_field(number).is_some_and(is_timestamp)
+            && wire::fields(inner).any(has_sub_micros)
     })
 }
 
-/// Whether a message has a field that its schema does not name, at any depth.
+/// Whether the encoded message `body` has a field that its schema does not name, at any depth. A message that nests too deep to check counts as having one.
 pub(super) fn has_unknown_fields(message: &MessageDescriptor, body: &[u8], depth: usize) -> bool {
     wire::fields(body).any(|(number, raw)| {
         let Some(field) = message.get_field(number) else { return true };
-        let (Raw::Bytes(inner) | Raw::Group(inner)) = raw else { return false };
+        let (WireValue::Bytes(inner) | WireValue::Group(inner)) = raw else { return false };
         field.kind().as_message().is_some_and(|nested| {
             depth >= crate::limits::DEPTH_MAX || has_unknown_fields(nested, inner, depth + 1)
         })
@@ -64,52 +69,58 @@ pub(super) fn has_unknown_fields(message: &MessageDescriptor, body: &[u8], depth
 }
 
 /// Decodes a message into a table row, with a cell for each field. A message without fields becomes one cell of JSON.
-pub(super) fn row(
+pub(super) fn decode_row(
     decoder: &mut Decoder<'_>,
     message: &MessageDescriptor,
     body: &[u8],
 ) -> Result<Vec<Cell>, Misfit> {
     if message.fields().len() == 0 {
-        return Ok(vec![Cell::Text(decoder.message(message, &[body], 0)?.to_string())]);
+        return Ok(vec![Cell::Text(decoder.decode_message(message, &[body], 0)?.to_string())]);
     }
-    let fields = decoder.fields(message, &[body])?;
-    declared(message)
-        .map(|it| {
-            cell(decoder, &FieldInfo::from(&it), fields.get(it.number()))
-                .map_err(|why| within(it.name(), why))
+    let fields = decoder.collect_fields(message, &[body])?;
+    declared_fields(message)
+        .map(|field| {
+            decode_cell(decoder, &FieldInfo::from(&field), fields.get(field.number()))
+                .map_err(|error| prefix_path(field.name(), error))
         })
         .collect()
 }
 
 /// Decodes the values of one field into a cell. Timestamps become microseconds, and wrappers their scalars.
-fn cell(decoder: &mut Decoder<'_>, slot: &FieldInfo, raws: &[Raw<'_>]) -> Result<Cell, Misfit> {
-    if raws.is_empty() && slot.has_presence {
+fn decode_cell(
+    decoder: &mut Decoder<'_>,
+    field_info: &FieldInfo,
+    wire_values: &[WireValue<'_>],
+) -> Result<Cell, Misfit> {
+    if wire_values.is_empty() && field_info.has_presence {
         return Ok(Cell::Null);
     }
-    if column_type(slot) == ColumnType::Json {
-        return Ok(Cell::Text(decoder.field(slot, raws, 0)?.to_string()));
+    if column_type(field_info) == ColumnType::Json {
+        return Ok(Cell::Text(decoder.decode_field(field_info, wire_values, 0)?.to_string()));
     }
 
-    let Kind::Message(message) = &slot.kind else {
-        return Ok(match (decoder.scalar(slot, raws)?, &slot.kind) {
+    let Kind::Message(message) = &field_info.kind else {
+        return Ok(match (decoder.decode_scalar(field_info, wire_values)?, &field_info.kind) {
             (Cell::Int(number), Kind::Enum(_)) => Cell::Text(number.to_string()),
             (cell, _) => cell,
         });
     };
 
-    let fields = decoder.fields(message, &parts(slot, raws)?)?;
-    let inner =
-        message.fields().map(|it| decoder.scalar(&FieldInfo::from(&it), fields.get(it.number())));
+    let fields = decoder.collect_fields(message, &message_bodies(field_info, wire_values)?)?;
+    let inner = message
+        .fields()
+        .map(|field| decoder.decode_scalar(&FieldInfo::from(&field), fields.get(field.number())));
     let mut inner = inner.collect::<Result<Vec<_>, _>>()?;
 
     // A timestamp has two fields, and a wrapper has one.
     if let [Cell::Long(seconds), Cell::Int(nanos)] = *inner {
-        let micros =
-            seconds.checked_mul(1_000_000).and_then(|it| it.checked_add(i64::from(nanos / 1000)));
+        let micros = seconds
+            .checked_mul(1_000_000)
+            .and_then(|micros| micros.checked_add(i64::from(nanos / 1000)));
         let micros = micros.filter(|_| (0..1_000_000_000).contains(&nanos));
         return micros
             .map(Cell::Long)
-            .ok_or_else(|| Misfit::at("", "it is no valid google.protobuf.Timestamp"));
+            .ok_or_else(|| Misfit::at_path("", "it is no valid google.protobuf.Timestamp"));
     }
     Ok(inner.pop().unwrap_or(Cell::Null))
 }

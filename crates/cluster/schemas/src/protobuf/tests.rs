@@ -23,7 +23,7 @@ fn parse(text: &str) -> Schema {
 #[test]
 fn a_text_and_its_descriptor_are_one_schema() {
     for text in [PROTO3, PROTO2] {
-        let again = parse(&parse(text).serialized());
+        let again = parse(&parse(text).descriptor_base64());
         assert_eq!(again.text(), parse(text).normalized());
         assert_eq!(again.identity(), parse(text).identity());
     }
@@ -47,7 +47,8 @@ fn a_row_is_not_whole_without_the_nanoseconds_of_a_timestamp() {
     for (fraction, is_whole) in [("000001", true), ("000000001", false)] {
         let value = json!({"t": format!("9999-12-31T23:59:59.{fraction}Z")});
         assert_eq!(
-            schema.row_is_whole(&schema.encode(&value, None, &RoundedNumbers::default()).unwrap()),
+            schema
+                .is_row_lossless(&schema.encode(&value, None, &RoundedNumbers::default()).unwrap()),
             is_whole
         );
     }
@@ -64,7 +65,7 @@ fn a_row_is_not_whole_without_the_fields_of_a_newer_schema() {
         (json!({"inner": {"b": true}}), false),
     ] {
         let payload = new.encode(&value, None, &RoundedNumbers::default()).unwrap();
-        assert_eq!(old.row_is_whole(&payload), is_whole, "{value}");
+        assert_eq!(old.is_row_lossless(&payload), is_whole, "{value}");
     }
 }
 
@@ -75,7 +76,7 @@ fn payloads_go_both_ways() {
     let payload = schema.encode(&value, None, &RoundedNumbers::default()).unwrap();
     assert_eq!(schema.decode(&payload).unwrap(), value);
 
-    let row = schema.row(&payload).unwrap();
+    let row = schema.decode_row(&payload).unwrap();
     assert_eq!(row[1..5], [Cell::Long(-5), Cell::Null, Cell::Null, Cell::Long(1_000_000)]);
     assert_eq!(
         schema.encode(&json!({"bigN": 1}), None, &RoundedNumbers::default()).unwrap(),
@@ -117,7 +118,8 @@ fn an_extension_range_of_one_number_can_have_options() {
 #[test]
 fn each_rule_has_its_name() {
     let check = |reader: &str, writer: &str, rules: &[&str]| {
-        let found = parse(reader).breaks(&parse(writer), &mut Budget::default()).unwrap();
+        let found =
+            parse(reader).incompatibilities(&parse(writer), &mut Budget::default()).unwrap();
         assert_eq!(found.iter().map(|it| it.rule).collect::<Vec<_>>(), rules, "{reader}");
     };
     check("package a; message M {}", "message M {}", &["PACKAGE_CHANGED"]);
@@ -183,7 +185,7 @@ fn deep_and_long_input_fits_a_small_stack() {
 #[test]
 fn a_mangled_descriptor_is_refused_or_has_a_stable_text() {
     use base64::Engine;
-    let bytes = parse(PROTO2).linked.descriptor();
+    let bytes = parse(PROTO2).linked.encode_descriptor();
     for (position, flip) in (0..bytes.len()).flat_map(|it| [(it, 1), (it, 8), (it, 0x81)]) {
         let mut mangled = bytes.clone();
         mangled[position] ^= flip;

@@ -4,7 +4,7 @@ use prost_reflect::{
     EnumDescriptor, ExtensionDescriptor, FieldDescriptor, Kind, MessageDescriptor, OneofDescriptor,
 };
 
-use super::wire::Raw;
+use super::wire::WireValue;
 use crate::limits::{VALUES_MAX, values_max};
 use crate::outcomes::Misfit;
 
@@ -16,10 +16,10 @@ pub(super) struct FieldInfo {
     pub(super) is_group: bool,
     pub(super) has_presence: bool,
     /// The key and the value of a map.
-    pub(super) entry: Option<(FieldDescriptor, FieldDescriptor)>,
+    pub(super) map_entry: Option<(FieldDescriptor, FieldDescriptor)>,
 }
 
-macro_rules! slot_from {
+macro_rules! impl_from_descriptor {
     ($descriptor:ty) => {
         impl From<&$descriptor> for FieldInfo {
             fn from(field: &$descriptor) -> FieldInfo {
@@ -31,7 +31,7 @@ macro_rules! slot_from {
                     is_packed: field.is_packed(),
                     is_group: field.is_group(),
                     has_presence: field.supports_presence(),
-                    entry: entry.and_then(|it| it.get_field(1).zip(it.get_field(2))),
+                    map_entry: entry.and_then(|entry| entry.get_field(1).zip(entry.get_field(2))),
                     kind,
                 }
             }
@@ -39,25 +39,31 @@ macro_rules! slot_from {
     };
 }
 
-slot_from!(FieldDescriptor);
-slot_from!(ExtensionDescriptor);
+impl_from_descriptor!(FieldDescriptor);
+impl_from_descriptor!(ExtensionDescriptor);
 
 impl FieldInfo {
     /// The value that an absent field stands for. It also gives the wire type.
-    pub(super) fn zero(&self) -> Raw<'static> {
+    pub(super) fn zero_value(&self) -> WireValue<'static> {
         match &self.kind {
-            Kind::Message(_) if self.is_group => Raw::Group(&[]),
-            Kind::Message(_) | Kind::String | Kind::Bytes => Raw::Bytes(&[]),
-            Kind::Double | Kind::Fixed64 | Kind::Sfixed64 => Raw::Fixed64(0),
-            Kind::Float | Kind::Fixed32 | Kind::Sfixed32 => Raw::Fixed32(0),
-            _ => Raw::Varint(0),
+            Kind::Message(_) if self.is_group => WireValue::Group(&[]),
+            Kind::Message(_) | Kind::String | Kind::Bytes => WireValue::Bytes(&[]),
+            Kind::Double | Kind::Fixed64 | Kind::Sfixed64 => WireValue::Fixed64(0),
+            Kind::Float | Kind::Fixed32 | Kind::Sfixed32 => WireValue::Fixed32(0),
+            _ => WireValue::Varint(0),
         }
     }
 }
 
 /// The fields in the order of the text.
-pub(super) fn declared(message: &MessageDescriptor) -> impl Iterator<Item = FieldDescriptor> {
-    message.descriptor_proto().field.iter().filter_map(|it| message.get_field_by_name(it.name()))
+pub(super) fn declared_fields(
+    message: &MessageDescriptor,
+) -> impl Iterator<Item = FieldDescriptor> {
+    message
+        .descriptor_proto()
+        .field
+        .iter()
+        .filter_map(|field| message.get_field_by_name(field.name()))
 }
 
 /// The oneof that a field is declared in. The one that the compiler makes for an `optional` field does not count.
@@ -66,46 +72,54 @@ pub(super) fn real_oneof(field: &FieldDescriptor) -> Option<OneofDescriptor> {
 }
 
 /// The name of an enum's value. Of several aliases, it returns the first in the text, where the library would pick any.
-pub(super) fn symbol(enumeration: &EnumDescriptor, number: i32) -> Option<String> {
+pub(super) fn enum_symbol(enumeration: &EnumDescriptor, number: i32) -> Option<String> {
     if has_aliases(enumeration) {
         let values = &enumeration.enum_descriptor_proto().value;
-        return values.iter().find(|it| it.number() == number).map(|it| it.name().to_owned());
+        return values
+            .iter()
+            .find(|value| value.number() == number)
+            .map(|value| value.name().to_owned());
     }
-    enumeration.get_value(number).map(|it| it.name().to_owned())
+    enumeration.get_value(number).map(|value| value.name().to_owned())
 }
 
 pub(super) fn has_aliases(enumeration: &EnumDescriptor) -> bool {
-    enumeration.enum_descriptor_proto().options.as_ref().is_some_and(|it| it.allow_alias())
+    enumeration
+        .enum_descriptor_proto()
+        .options
+        .as_ref()
+        .is_some_and(|options| options.allow_alias())
 }
 
-/// Puts a field's name or an `[index]` in front of a mistake's path.
-pub(super) fn within(step: &str, mut misfit: Misfit) -> Misfit {
-    let dot = if misfit.path.is_empty() || misfit.path.starts_with('[') { "" } else { "." };
-    misfit.path = format!("{step}{dot}{}", misfit.path);
-    misfit
+/// Puts a field's name or an `[index]` in front of an error's path.
+pub(super) fn prefix_path(segment: &str, mut error: Misfit) -> Misfit {
+    let dot = if error.path.is_empty() || error.path.starts_with('[') { "" } else { "." };
+    error.path = format!("{segment}{dot}{}", error.path);
+    error
 }
 
 /// Counts the values of one payload against their limit.
-pub(super) struct Count {
+pub(super) struct ValueCounter {
     values: usize,
     max: usize,
 }
 
-impl Default for Count {
-    fn default() -> Count {
-        Count { values: 0, max: VALUES_MAX }
+impl Default for ValueCounter {
+    fn default() -> ValueCounter {
+        ValueCounter { values: 0, max: VALUES_MAX }
     }
 }
 
-impl Count {
-    pub(super) fn for_payload(payload: &[u8]) -> Count {
-        Count { values: 0, max: values_max(payload.len()) }
+impl ValueCounter {
+    pub(super) fn for_payload(payload: &[u8]) -> ValueCounter {
+        ValueCounter { values: 0, max: values_max(payload.len()) }
     }
 
+    /// Counts `values` more values of the payload, and fails above the limit.
     pub(super) fn add(&mut self, values: usize) -> Result<(), Misfit> {
         self.values += values;
         if self.values > self.max {
-            return Err(Misfit::at(
+            return Err(Misfit::at_path(
                 "",
                 format_args!("it decodes to more than {} values", self.max),
             ));
