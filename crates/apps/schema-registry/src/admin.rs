@@ -9,7 +9,7 @@ use gateway::Agent;
 use gateway::admin::{AdminRequest, json};
 use serde::{Deserialize, Serialize};
 
-/// A call. Its answer is a result of its own, inside that of the request.
+/// A call of the registry. Its response is a result of its own, inside that of the admin request.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct RegistryRequest(pub registry::Call);
 
@@ -23,7 +23,7 @@ impl AdminRequest for RegistryRequest {
 
     #[cfg(not(feature = "schemas"))]
     async fn handle(self, _: Agent) -> Vec<u8> {
-        let why = "This node is built without the feature 'registry'.";
-        json(&Ok(Err::<(), _>(registry::Code::NOT_PERMITTED.because(why))))
+        let reason = "This node is built without the feature 'registry'.";
+        json(&Ok(Err::<(), _>(registry::Code::NOT_PERMITTED.because(reason))))
     }
 }

@@ -1,4 +1,4 @@
-//! Carries out the calls of the registry for an agent.
+//! Executes the calls of the registry for an agent.
 
 use crate::agent::RegistryAgent;
 use std::time::Duration;
@@ -14,31 +14,38 @@ use registry::{
 use serde_json::{Value, json};
 
 use crate::driver::client as leader;
-use crate::driver::client::refusal;
+use crate::driver::client::to_registry_error;
 
 /// How often a registration compares its schema, while others keep changing the subject.
 const CHECKS_MAX: usize = 50;
 
-pub(crate) fn unexpected() -> Refusal {
+/// Whether to fetch the schemas that a schema references along with it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Imports {
+    Include,
+    Omit,
+}
+
+pub(crate) fn unexpected_reply() -> Refusal {
     Code::FAILED.because("The registry's leader has answered another question.")
 }
 
 /// The JSON of a reply that goes to the caller as it is.
-fn shown(reply: Reply) -> Result<Value, Refusal> {
+fn reply_to_json(reply: Reply) -> Result<Value, Refusal> {
     Ok(match reply {
-        Reply::Version(it) => json!(it),
-        Reply::Versions(it) => json!(it),
-        Reply::Numbers(it) => json!(it),
-        Reply::Config(it) => json!(it),
+        Reply::Version(value) => json!(value),
+        Reply::Versions(value) => json!(value),
+        Reply::Numbers(value) => json!(value),
+        Reply::Config(value) => json!(value),
         Reply::Mode(mode) => json!(ModeView { mode }),
-        _ => return Err(unexpected()),
+        _ => return Err(unexpected_reply()),
     })
 }
 
 impl RegistryAgent {
-    /// Answers with the JSON that Confluent's API has for the call.
+    /// Executes a call of the schema registry, and returns the JSON that Confluent's API has for it. A change goes to the audit log.
     pub async fn call_registry(&self, call: Call) -> Result<Value, Refusal> {
-        let change = match &call {
+        let audit_entry = match &call {
             Call::Register { subject, .. } => Some(("RegisterSchema", Some(subject))),
             Call::Reserve { .. } => Some(("ReserveSchemaIds", None)),
             Call::DeleteSubject { subject, .. } => Some(("DeleteSubject", Some(subject))),
@@ -52,9 +59,10 @@ impl RegistryAgent {
             _ => None,
         };
 
-        let change = change.map(|(name, subject)| {
-            (name, format!("{:.512}", subject.map_or("the registry", |it| it)))
+        let audit_entry = audit_entry.map(|(name, subject)| {
+            (name, format!("{:.512}", subject.map_or("the registry", |subject| subject)))
         });
+        // These calls hold referenced schemas and earlier versions in memory, so only a few run at a time.
         let _permit = match call {
             Call::Register { .. } | Call::LookUp { .. } | Call::Check { .. } => {
                 self.client.submissions.acquire().await.ok()
@@ -62,9 +70,10 @@ impl RegistryAgent {
             _ => None,
         };
 
-        let outcome = Box::pin(self.carry_out(call)).await;
-        let result = outcome.as_ref().map_or_else(|it| it.error_code, |_| Code(200));
-        if let Some((name, subject)) = change
+        let outcome = Box::pin(self.execute(call)).await;
+        let result = outcome.as_ref().map_or_else(|error| error.error_code, |_| Code(200));
+        // A denial was logged where it was decided.
+        if let Some((name, subject)) = audit_entry
             && result != Code::DENIED
         {
             let result =
@@ -75,15 +84,16 @@ impl RegistryAgent {
     }
 
     /// Checks the caller's permissions for a call, and turns it into requests to the registry's leader.
-    async fn carry_out(&self, call: Call) -> Result<Value, Refusal> {
+    async fn execute(&self, call: Call) -> Result<Value, Refusal> {
         use Action::{AlterConfigs, Delete, Describe, DescribeConfigs, Read};
         let request = match call {
             Call::Register { subject, submission, normalize } => {
-                return shown(self.register_schema(subject, submission, normalize).await?);
+                return reply_to_json(self.register_schema(subject, submission, normalize).await?);
             }
             Call::LookUp { subject, submission, normalize, shown } => {
                 self.require_subject(Read, &subject)?;
-                let digest = self.draft(&subject, submission, normalize).await?.0.digest;
+                let digest =
+                    self.prepare_submission(&subject, submission, normalize).await?.0.digest;
                 Request::LookUp { subject, digest, shown }
             }
             Call::WithMetadata { subject, properties, shown } => {
@@ -92,21 +102,21 @@ impl RegistryAgent {
             }
             Call::Check { subject, submission, normalize, against } => {
                 self.require_subject(Read, &subject)?;
-                let (_, schema) = self.draft(&subject, submission, normalize).await?;
+                let (_, schema) = self.prepare_submission(&subject, submission, normalize).await?;
                 let Reply::Earlier(earlier) =
-                    self.ask(&Request::Earlier { subject, against }).await?
+                    self.call_leader(&Request::Earlier { subject, against }).await?
                 else {
-                    return Err(unexpected());
+                    return Err(unexpected_reply());
                 };
-                return Ok(json!(self.compare(schema, earlier).await?.0));
+                return Ok(json!(self.check_compatibility(schema, earlier).await?.0));
             }
             Call::Subjects { prefix, shown } => {
                 let Reply::Names(mut names) =
-                    self.ask(&Request::Subjects { prefix, shown }).await?
+                    self.call_leader(&Request::Subjects { prefix, shown }).await?
                 else {
-                    return Err(unexpected());
+                    return Err(unexpected_reply());
                 };
-                names.retain(|it| self.may_subject(Describe, it));
+                names.retain(|subject| self.is_allowed_on_subject(Describe, subject));
                 return Ok(json!(names));
             }
             Call::Versions { subject, shown } => {
@@ -114,15 +124,17 @@ impl RegistryAgent {
                 Request::Versions { subject, shown }
             }
             Call::Version { subject, which, shown } => {
-                return Ok(json!(self.version(subject, which, shown).await?));
+                return Ok(json!(self.get_version(subject, which, shown).await?));
             }
             Call::All { prefix, shown, latest_only, page: Page { offset, limit } } => {
                 let Reply::Uses(uses) =
-                    self.ask(&Request::Listing { prefix, shown, latest_only }).await?
+                    self.call_leader(&Request::Listing { prefix, shown, latest_only }).await?
                 else {
-                    return Err(unexpected());
+                    return Err(unexpected_reply());
                 };
-                let readable = uses.into_iter().filter(|it| self.may_subject(Read, &it.subject));
+                let readable = uses
+                    .into_iter()
+                    .filter(|entry| self.is_allowed_on_subject(Read, &entry.subject));
                 Request::Several(
                     readable.skip(offset).take(limit.unwrap_or(PAGE_MAX).min(PAGE_MAX)).collect(),
                 )
@@ -132,27 +144,33 @@ impl RegistryAgent {
                 Request::Referrers { subject, which }
             }
             Call::Schema { mark } => {
-                return Ok(json!(self.bundle(mark, false, NODE_WAIT).await?.0.definition));
+                return Ok(json!(
+                    self.fetch_schema(mark, Imports::Omit, NODE_WAIT).await?.0.definition
+                ));
             }
-            Call::Bundle { mark } => return Ok(json!(self.bundle(mark, true, NODE_WAIT).await?.0)),
+            Call::Bundle { mark } => {
+                return Ok(json!(self.fetch_schema(mark, Imports::Include, NODE_WAIT).await?.0));
+            }
             Call::Uses { id, shown } => {
-                let (_, uses) = self.bundle(Mark::Id(id), false, NODE_WAIT).await?;
+                let (_, uses) = self.fetch_schema(Mark::Id(id), Imports::Omit, NODE_WAIT).await?;
                 let visible = uses.into_iter().filter(|(version, is_deleted)| {
-                    shown.has(*is_deleted) && self.may_subject(Describe, &version.subject)
+                    shown.has(*is_deleted) && self.is_allowed_on_subject(Describe, &version.subject)
                 });
                 return Ok(json!(Vec::from_iter(visible.map(|(version, _)| version))));
             }
             Call::Reserve { id } => {
                 self.require_import()?;
-                self.ensure_registry().await?;
+                self.ensure_schemas_topic().await?;
                 Request::Reserve { id }
             }
             Call::DeleteSubject { subject, permanent } => {
                 self.require_subject(Delete, &subject)?;
-                let deleted =
-                    self.ask(&Request::DeleteSubject { subject: subject.clone(), permanent }).await;
+                let deleted = self
+                    .call_leader(&Request::DeleteSubject { subject: subject.clone(), permanent })
+                    .await;
+                // Partitions cache the schema ids that they accept for a subject.
                 self.client.remote.replicas.schema_gate.expire_everywhere(subject).await;
-                return shown(deleted?);
+                return reply_to_json(deleted?);
             }
             Call::DeleteVersion { subject, which, permanent } => {
                 return self.delete_version(subject, which, permanent).await;
@@ -167,7 +185,7 @@ impl RegistryAgent {
             }
             Call::SetConfig { subject, config } => {
                 self.require_for_settings(AlterConfigs, subject.as_deref())?;
-                self.ensure_registry().await?;
+                self.ensure_schemas_topic().await?;
                 Request::SetConfig { subject, config }
             }
             Call::SetMode { subject, mode, force } => {
@@ -175,7 +193,7 @@ impl RegistryAgent {
                 if mode == Mode::Import {
                     self.require_import()?;
                 }
-                self.ensure_registry().await?;
+                self.ensure_schemas_topic().await?;
                 Request::SetMode { subject, mode, force }
             }
             Call::DeleteConfig { subject } => {
@@ -187,19 +205,19 @@ impl RegistryAgent {
                 Request::DeleteMode { subject }
             }
         };
-        shown(self.ask(&request).await?)
+        reply_to_json(self.call_leader(&request).await?)
     }
 
-    pub(crate) async fn ask(&self, request: &Request) -> Result<Reply, Refusal> {
-        Box::pin(leader::ask(&self.client, request, NODE_WAIT)).await
+    pub(crate) async fn call_leader(&self, request: &Request) -> Result<Reply, Refusal> {
+        Box::pin(leader::call_leader(&self.client, request, NODE_WAIT)).await
     }
 
-    /// Creates the registry's topic if it is missing. Fails if  an ordinary topic has that name.
-    async fn ensure_registry(&self) -> Result<(), Refusal> {
+    /// Creates the registry's topic if it is missing. Fails if an ordinary topic has that name.
+    async fn ensure_schemas_topic(&self) -> Result<(), Refusal> {
         let remote = &self.client.remote;
         let creating = remote.ensure(SCHEMAS_TOPIC, remote.replicas.auto_create(SCHEMAS_TOPIC));
         Code::NOT_PERMITTED.unless(
-            Box::pin(creating).await.map_err(refusal)?.internal,
+            Box::pin(creating).await.map_err(to_registry_error)?.internal,
             format_args!("An earlier release has created a topic {SCHEMAS_TOPIC}. The registry needs that name: delete it."),
         )
     }
@@ -213,25 +231,29 @@ impl RegistryAgent {
         normalize: bool,
     ) -> Result<Reply, Refusal> {
         self.require_subject(Action::Write, &subject)?;
-        let (draft, schema) = self.draft(&subject, submission, normalize).await?;
+        let (draft, schema) = self.prepare_submission(&subject, submission, normalize).await?;
         if draft.definition.id > 0 && self.require_import().is_err() {
-            // Some clients send the id that they know along with the schema.
-            let known = self
-                .ask(&Request::LookUp { subject, digest: draft.digest, shown: Shown::Live })
+            // Some clients send the id that they know along with the schema. Without the permission to import, that is only a look-up.
+            let existing = self
+                .call_leader(&Request::LookUp { subject, digest: draft.digest, shown: Shown::Live })
                 .await;
-            return known.or_else(|other| self.require_import().and(Err(other)));
+            return existing.or_else(|error| self.require_import().and(Err(error)));
         }
 
-        self.ensure_registry().await?;
-        let mut checked = None;
+        self.ensure_schemas_topic().await?;
+        let mut checked_stamp = None;
         for _ in 0..CHECKS_MAX {
-            let request =
-                Request::Register { subject: subject.clone(), draft: draft.clone(), checked };
-            let earlier = match self.ask(&request).await? {
-                Reply::Earlier(earlier) => earlier,
+            let request = Request::Register {
+                subject: subject.clone(),
+                draft: draft.clone(),
+                checked: checked_stamp,
+            };
+            let earlier_versions = match self.call_leader(&request).await? {
+                Reply::Earlier(earlier_versions) => earlier_versions,
                 registered => return Ok(registered),
             };
-            let (verdict, stamp) = self.compare(schema.clone(), earlier).await?;
+            let (verdict, stamp) =
+                self.check_compatibility(schema.clone(), earlier_versions).await?;
             Code::INCOMPATIBLE.unless(
                 verdict.is_compatible,
                 format_args!(
@@ -240,78 +262,87 @@ impl RegistryAgent {
                     verdict.messages.join(" ")
                 ),
             )?;
-            checked = Some(stamp);
+            checked_stamp = Some(stamp);
         }
         Err(Code::TIMED_OUT.because("Others keep changing the subject. Try again."))
     }
 
-    pub(crate) async fn version(
+    pub(crate) async fn get_version(
         &self,
         subject: String,
         which: Which,
         shown: Shown,
     ) -> Result<Version, Refusal> {
         self.require_subject(Action::Read, &subject)?;
-        match self.ask(&Request::Version { subject, which, shown }).await? {
+        match self.call_leader(&Request::Version { subject, which, shown }).await? {
             Reply::Version(version) => Ok(version),
-            _ => Err(unexpected()),
+            _ => Err(unexpected_reply()),
         }
     }
 
-    /// Fetches a schema, and the versions that have it with whether each is soft-deleted. The caller must be allowed to read one
-    /// subject that has the schema, and the subjects of all imports.
-    pub(crate) async fn bundle(
+    /// Fetches a schema by its id, and the subject versions that have it, each with whether it is soft-deleted. The caller must be allowed to read one subject that has the schema, and the subjects of all imports.
+    pub(crate) async fn fetch_schema(
         &self,
-        mark: Mark,
-        with_imports: bool,
-        within: Duration,
+        schema_id: Mark,
+        imports: Imports,
+        timeout: Duration,
     ) -> Result<(Bundle, Vec<(Use, bool)>), Refusal> {
-        let request = Request::Schema { mark, with_imports };
+        let request =
+            Request::Schema { mark: schema_id, with_imports: imports == Imports::Include };
         let Reply::Schema { bundle, uses, subjects } =
-            Box::pin(leader::ask(&self.client, &request, within)).await?
+            Box::pin(leader::call_leader(&self.client, &request, timeout)).await?
         else {
-            return Err(unexpected());
+            return Err(unexpected_reply());
         };
 
-        if !uses.iter().any(|it| self.may_subject(Action::Read, &it.0.subject)) {
+        if !uses
+            .iter()
+            .any(|(version, _)| self.is_allowed_on_subject(Action::Read, &version.subject))
+        {
             let caller = self.caller();
-            let what = format!("schema {mark}");
+            let resource = format!("schema {schema_id}");
             self.gateway().guard().denied(
                 caller,
                 Action::Read.name(),
-                &what,
+                &resource,
                 "no rule allows it for any of its subjects",
             );
 
             let user = caller.principal();
             return Err(Code::DENIED.because(format_args!(
-                "{user} lacks the permission 'read' on a subject of {what}."
+                "{user} lacks the permission 'read' on a subject of {resource}."
             )));
         }
-        self.require_subjects(&subjects).map(|()| (bundle, uses))
+        self.require_read_on_all(&subjects).map(|()| (bundle, uses))
     }
 
     /// Deletes one version of a subject, softly unless `permanent` is set. Returns its number.
     async fn delete_version(
         &self,
         subject: String,
-        which: Which,
+        selector: Which,
         permanent: bool,
     ) -> Result<Value, Refusal> {
         self.require_subject(Action::Delete, &subject)?;
         // The router may repeat the request, and the latest version would be another one by then. So look up its number first.
         let shown = if permanent { Shown::All } else { Shown::Live };
-        let version = match which {
+        let version = match selector {
             Which::Number(number) => number,
             Which::Latest => {
-                match self.ask(&Request::Versions { subject: subject.clone(), shown }).await? {
-                    Reply::Numbers(numbers) => numbers.last().copied().ok_or_else(unexpected)?,
-                    _ => return Err(unexpected()),
+                match self
+                    .call_leader(&Request::Versions { subject: subject.clone(), shown })
+                    .await?
+                {
+                    Reply::Numbers(numbers) => {
+                        numbers.last().copied().ok_or_else(unexpected_reply)?
+                    }
+                    _ => return Err(unexpected_reply()),
                 }
             }
         };
         let deletion = Request::DeleteVersion { subject: subject.clone(), version, permanent };
-        let deleted = self.ask(&deletion).await;
+        let deleted = self.call_leader(&deletion).await;
+        // Partitions cache the schema ids that they accept for a subject. Expire them also after an error, because the deletion may have happened.
         self.client.remote.replicas.schema_gate.expire_everywhere(subject).await;
         deleted.map(|_| json!(version))
     }

@@ -14,7 +14,7 @@ use schemas::limits::TEXT_BYTES_MAX;
 use schemas::{Budget, Schema};
 use serde_json::{Value, json};
 
-use crate::calls::unexpected;
+use crate::calls::{Imports, unexpected_reply};
 use crate::driver::client as leader;
 use crate::limits::REGISTRY_WAIT;
 
@@ -38,28 +38,29 @@ pub struct ParsedSchema {
 
 impl RegistryAgent {
     /// Fetches and parses the schema that a record names. `None` if there is none. The caller needs the same permissions as for a call.
-    pub async fn schema_of(&self, mark: Mark) -> Result<Option<ParsedSchema>, Refusal> {
-        if !leader::exists(&self.client) {
+    #[deprecated = "RN:pub:9783727:schema_of:schema_by_id"]
+    pub async fn schema_of(&self, schema_id: Mark) -> Result<Option<ParsedSchema>, Refusal> {
+        if !leader::has_schemas_topic(&self.client) {
             return Ok(None);
         }
-        let with_imports = true;
-        match self.bundle(mark, with_imports, REGISTRY_WAIT).await {
-            Ok((bundle, _)) => self.work(move || parse_stored(&bundle)).await.map(Some),
-            Err(refusal) if refusal.error_code == Code::NO_SCHEMA => Ok(None),
-            Err(refusal) => Err(refusal),
+        match self.fetch_schema(schema_id, Imports::Include, REGISTRY_WAIT).await {
+            Ok((bundle, _)) => self.run_blocking(move || parse_stored(&bundle)).await.map(Some),
+            Err(error) if error.error_code == Code::NO_SCHEMA => Ok(None),
+            Err(error) => Err(error),
         }
     }
 
     /// Fetches and parses a live version of a subject, to write records with.
+    #[deprecated = "RN:pub:4218032:schema_in:schema_by_version"]
     pub async fn schema_in(&self, subject: String, which: Which) -> Result<ParsedSchema, Refusal> {
-        let id = self.version(subject, which, Shown::Live).await?.definition.id;
+        let id = self.get_version(subject, which, Shown::Live).await?.definition.id;
         self.schema_of(Mark::Id(id))
             .await?
             .ok_or_else(|| Code::NO_SCHEMA.because("The schema was deleted."))
     }
 
     /// Runs `work` on a blocking thread, once the limit on parsers allows it.
-    async fn work<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
     ) -> Result<T, Refusal> {
@@ -68,11 +69,11 @@ impl RegistryAgent {
             let _permit = permit;
             work()
         });
-        done.await.map_err(|it| Code::FAILED.because(it))?
+        done.await.map_err(|error| Code::FAILED.because(error))?
     }
 
-    /// Resolves the references of a submitted schema, checks that the caller may read them, and parses it into a draft.
-    pub(crate) async fn draft(
+    /// Resolves the references of a submitted schema, checks that the caller may read them, and parses it. Returns the version to register, and the parsed schema.
+    pub(crate) async fn prepare_submission(
         &self,
         subject: &str,
         mut submission: Submission,
@@ -95,47 +96,53 @@ impl RegistryAgent {
         }
 
         let Reply::Resolved(resolved) =
-            self.ask(&Request::Resolve { subject: subject.to_owned(), references }).await?
+            self.call_leader(&Request::Resolve { subject: subject.to_owned(), references }).await?
         else {
-            return Err(unexpected());
+            return Err(unexpected_reply());
         };
 
-        self.require_subjects(&resolved.subjects)?;
+        self.require_read_on_all(&resolved.subjects)?;
         let ((draft, schema), unsorted) =
-            self.work(move || parse_submitted(submission, resolved, normalize)).await?;
+            self.run_blocking(move || parse_submitted(submission, resolved, normalize)).await?;
 
         // Release 4a70d7a normalized Protobuf without sorting its fields, and such a version is still the caller's schema.
         if let Some(unsorted) = unsorted {
             let subject = subject.to_owned();
             let digest = unsorted.digest;
-            if self.ask(&Request::LookUp { subject, digest, shown: Shown::Live }).await.is_ok() {
+            if self
+                .call_leader(&Request::LookUp { subject, digest, shown: Shown::Live })
+                .await
+                .is_ok()
+            {
                 return Ok((unsorted, schema));
             }
         }
         Ok((draft, schema))
     }
 
-    pub(crate) async fn compare(
+    /// Checks a new schema against the subject's earlier versions, on a blocking thread. Also returns their stamp, by which the leader notices if the subject has changed since.
+    pub(crate) async fn check_compatibility(
         &self,
         new: Arc<Schema>,
         earlier: Earlier,
     ) -> Result<(Verdict, Stamp), Refusal> {
-        self.work(move || {
-            let messages = breaks(&new, &earlier)?;
+        self.run_blocking(move || {
+            let messages = incompatibility_messages(&new, &earlier)?;
             Ok((Verdict { is_compatible: messages.is_empty(), messages }, earlier.stamp))
         })
         .await
     }
 }
 
-fn invalid(cause: impl std::fmt::Display) -> Refusal {
+fn invalid_schema(cause: impl std::fmt::Display) -> Refusal {
     Code::BAD_SCHEMA.because(format_args!("Invalid schema: {cause}."))
 }
 
 fn parse_stored(Bundle { definition, imports }: &Bundle) -> Result<ParsedSchema, Refusal> {
-    let schema =
-        Schema::parse(definition.schema_type, &definition.schema, imports).map_err(invalid)?;
-    let bytes = definition.schema.len() + imports.iter().map(|it| it.text.len()).sum::<usize>();
+    let schema = Schema::parse(definition.schema_type, &definition.schema, imports)
+        .map_err(invalid_schema)?;
+    let bytes =
+        definition.schema.len() + imports.iter().map(|import| import.text.len()).sum::<usize>();
     Ok(ParsedSchema { id: definition.id, schema, bytes })
 }
 
@@ -155,8 +162,9 @@ fn depth(value: &Value) -> usize {
     }
 }
 
-/// Validates and parses a submission, and computes its digests. Also returns the draft with the declared order of fields, if
-/// normalizing has changed that.
+/// Validates and parses a submitted schema, and computes the digests by which the registry recognizes it again.
+///
+/// The second result is the same version with its Protobuf fields in their declared order, if normalizing has changed that. An earlier release stored it in that form.
 fn parse_submitted(
     submission: Submission,
     Resolved { references, referred, imports, imported, normalizes, .. }: Resolved,
@@ -174,37 +182,40 @@ fn parse_submitted(
         "This registry has no rule sets. Send the schema without its ruleSet.",
     )?;
 
-    let mut metadata = submission.metadata.filter(|it| !is_empty(it));
+    let mut metadata = submission.metadata.filter(|value| !is_empty(value));
     metadata.iter_mut().for_each(Value::sort_all_objects);
     Code::TOO_LARGE.unless(
-        metadata.iter().all(|it| {
-            depth(it) <= METADATA_DEPTH_MAX && it.to_string().len() <= METADATA_BYTES_MAX
+        metadata.iter().all(|value| {
+            depth(value) <= METADATA_DEPTH_MAX && value.to_string().len() <= METADATA_BYTES_MAX
         }),
         format_args!(
             "Metadata may have {METADATA_BYTES_MAX} bytes and {METADATA_DEPTH_MAX} levels at most."
         ),
     )?;
 
-    let submitted = Schema::parse(format, &submission.schema, &imports).map_err(invalid)?;
+    let submitted = Schema::parse(format, &submission.schema, &imports).map_err(invalid_schema)?;
     let text = if normalize || normalizes { submitted.normalized() } else { submitted.text() };
     // What is stored has to parse again, also at a limit.
-    let schema = Schema::parse(format, &text, &imports).map_err(invalid)?;
-    let mut sorted =
-        Vec::from_iter(references.iter().map(|it| (&it.name, &it.subject, it.version)));
-    sorted.sort();
+    let schema = Schema::parse(format, &text, &imports).map_err(invalid_schema)?;
+    let mut sorted_references = Vec::from_iter(
+        references.iter().map(|reference| (&reference.name, &reference.subject, reference.version)),
+    );
+    sorted_references.sort();
 
-    let context = json!([format.name(), sorted, imported, metadata]);
+    let context = json!([format.name(), sorted_references, imported, metadata]);
     let digest = digest_of(&context, &schema.identity());
-    let declared = (format == Format::Protobuf).then(|| digest_of(&context, &submitted.identity()));
+    let declared_digest =
+        (format == Format::Protobuf).then(|| digest_of(&context, &submitted.identity()));
+    // Generated Avro classes define all imported types inline, so that form gets a digest too.
     let written_out = if references.is_empty() { None } else { schema.written_out() };
     let written_out =
-        written_out.map(|it| digest_of(&json!([format.name(), [], {}, metadata]), &it));
+        written_out.map(|identity| digest_of(&json!([format.name(), [], {}, metadata]), &identity));
     let guid = submission
         .guid
-        .filter(|it| !it.is_empty())
-        .map(|it| it.parse())
+        .filter(|guid| !guid.is_empty())
+        .map(|guid| guid.parse())
         .transpose()
-        .map_err(invalid)?;
+        .map_err(invalid_schema)?;
 
     let id = submission.id.unwrap_or(0).max(0);
     let definition = Definition {
@@ -217,9 +228,9 @@ fn parse_submitted(
         schema: text,
     };
 
-    let version = submission.version.filter(|it| *it > 0);
+    let version = submission.version.filter(|version| *version > 0);
     let draft = Box::new(Draft { definition, digest, written_out, referred, version });
-    let unsorted = declared.filter(|it| *it != digest).map(|digest| {
+    let unsorted = declared_digest.filter(|declared| *declared != digest).map(|digest| {
         let definition = Definition { schema: submitted.text(), ..draft.definition.clone() };
         Box::new(Draft { definition, digest, ..(*draft).clone() })
     });
@@ -232,9 +243,8 @@ fn digest_of(context: &Value, identity: &[u8]) -> Digest {
     std::array::from_fn(|index| sum.as_ref()[index])
 }
 
-/// Compares a new schema with the earlier versions, in the directions that the level demands. Returns a message for each
-/// incompatibility.
-fn breaks(
+/// Compares a new schema with the earlier versions, in the directions that the compatibility level demands. Returns a message for each incompatibility.
+fn incompatibility_messages(
     new: &Schema,
     Earlier { stamp: Stamp { level, .. }, versions }: &Earlier,
 ) -> Result<Vec<String>, Refusal> {
@@ -244,30 +254,36 @@ fn breaks(
 
     let mut messages = Vec::new();
     let mut budget = Budget::default();
-    for (number, bundle) in versions {
+    for (version, bundle) in versions {
         let old = parse_stored(bundle)?.schema;
         let directions = [
             (
                 level.is_backward(),
                 new,
                 &old,
-                format!("The new schema (reader) cannot read version {number} (writer)"),
+                format!("The new schema (reader) cannot read version {version} (writer)"),
             ),
             (
                 level.is_forward(),
                 &old,
                 new,
-                format!("Version {number} (reader) cannot read the new schema (writer)"),
+                format!("Version {version} (reader) cannot read the new schema (writer)"),
             ),
         ];
 
-        for (_, reader, writer, who) in directions.into_iter().filter(|it| it.0) {
-            let found = reader.breaks(writer, &mut budget).map_err(|it| {
+        for (_, reader, writer, direction) in
+            directions.into_iter().filter(|&(is_required, ..)| is_required)
+        {
+            let incompatibilities = reader.breaks(writer, &mut budget).map_err(|error| {
                 Code::TOO_LARGE.because(format_args!(
-                    "The schema cannot be checked: {it}. Set the level NONE to register it."
+                    "The schema cannot be checked: {error}. Set the level NONE to register it."
                 ))
             })?;
-            messages.extend(found.iter().map(|it| format!("{who}: {it}")));
+            messages.extend(
+                incompatibilities
+                    .iter()
+                    .map(|incompatibility| format!("{direction}: {incompatibility}")),
+            );
         }
 
         if messages.len() >= MESSAGES_MAX {

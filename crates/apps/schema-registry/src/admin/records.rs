@@ -22,7 +22,7 @@ use crate::parsing::ParsedSchema;
 const CACHE_TTL: Duration = Duration::from_secs(10);
 
 /// The schemas of one search or stream.
-pub(crate) struct Schemas {
+pub(crate) struct SchemaDecoder {
     agent: RegistryAgent,
     runtime: Handle,
     cache: Mutex<SchemaCache>,
@@ -32,14 +32,14 @@ pub(crate) struct Schemas {
 struct SchemaCache {
     schemas: HashMap<Mark, Option<Arc<ParsedSchema>>>,
     bytes: usize,
-    until: Duration,
+    expires_at: Duration,
     /// The registry has not answered, so further records do not wait for it.
-    is_away: bool,
+    is_registry_down: bool,
 }
 
-impl Schemas {
-    pub fn new(agent: &Agent) -> Schemas {
-        Schemas {
+impl SchemaDecoder {
+    pub fn new(agent: &Agent) -> SchemaDecoder {
+        SchemaDecoder {
             agent: RegistryAgent::new(agent.clone()),
             runtime: Handle::current(),
             cache: Mutex::default(),
@@ -48,53 +48,55 @@ impl Schemas {
 
     /// Returns the schema for an id or GUID, from the cache or else from the registry. `None` if it is unknown, denied or unavailable.
     /// Blocks the calling thread.
-    fn schema(&self, mark: Mark) -> Option<Arc<ParsedSchema>> {
+    fn schema(&self, schema_id: Mark) -> Option<Arc<ParsedSchema>> {
         let now = self.agent.gateway().env().clock.monotonic();
         {
             let mut cache = self.cache.lock();
-            if now >= cache.until || cache.bytes > SCHEMAS_BYTES_MAX {
-                *cache = SchemaCache { until: now + CACHE_TTL, ..SchemaCache::default() };
+            if now >= cache.expires_at || cache.bytes > SCHEMAS_BYTES_MAX {
+                *cache = SchemaCache { expires_at: now + CACHE_TTL, ..SchemaCache::default() };
             }
-            match cache.schemas.get(&mark) {
-                Some(found) => return found.clone(),
-                None if cache.is_away => return None,
+            match cache.schemas.get(&schema_id) {
+                Some(schema) => return schema.clone(),
+                // The registry has failed recently, so further records do not wait for it.
+                None if cache.is_registry_down => return None,
                 None => {}
             }
         }
 
-        let (sender, answer) = tokio::sync::oneshot::channel();
+        let (sender, response) = tokio::sync::oneshot::channel();
         let agent = self.agent.clone();
-        self.runtime.spawn(async move { drop(sender.send(agent.schema_of(mark).await)) });
-        let answer = answer.blocking_recv().ok()?;
+        self.runtime.spawn(async move { drop(sender.send(agent.schema_of(schema_id).await)) });
+        let response = response.blocking_recv().ok()?;
         let mut cache = self.cache.lock();
-        cache.is_away = answer.as_ref().is_err_and(|it| it.error_code.status() >= 500);
+        cache.is_registry_down =
+            response.as_ref().is_err_and(|error| error.error_code.status() >= 500);
 
-        let found = answer.ok().flatten().map(Arc::new);
-        cache.bytes += 64 + found.as_ref().map_or(0, |it| it.bytes);
-        cache.schemas.insert(mark, found.clone());
-        found
+        let schema = response.ok().flatten().map(Arc::new);
+        cache.bytes += 64 + schema.as_ref().map_or(0, |parsed| parsed.bytes);
+        cache.schemas.insert(schema_id, schema.clone());
+        schema
     }
 }
 
-impl Decoder for Schemas {
+impl Decoder for SchemaDecoder {
+    /// Decodes a record's key and value to JSON, each with the schema that its prefix or its header names. A part is `None` if it is null, or its schema is not available.
     fn decode(&self, (key, value, headers): Parts<'_>) -> Decoded {
-        let part = |side: Side, bytes: Option<&[u8]>| {
-            let header = headers.iter().rfind(|it| it.0 == side.header().as_bytes());
-            let (mark, payload) = Mark::of(bytes?, header.and_then(|it| it.1))?;
-            let parsed = self.schema(mark)?;
-            let json = parsed.schema.decode_to_text(&payload).map_err(|it| it.to_string());
-            let json = json.and_then(|it| match it.get().len() {
-                ..=DECODED_BYTES_MAX => Ok(it),
+        let decode_part = |side: Side, bytes: Option<&[u8]>| {
+            let header = headers.iter().rfind(|&&(name, _)| name == side.header().as_bytes());
+            let (schema_id, payload) = Mark::of(bytes?, header.and_then(|&(_, value)| value))?;
+            let parsed = self.schema(schema_id)?;
+            let json = parsed.schema.decode_to_text(&payload).map_err(|error| error.to_string());
+            let json = json.and_then(|json| match json.get().len() {
+                ..=DECODED_BYTES_MAX => Ok(json),
                 _ => Err(format!("its JSON has more than {DECODED_BYTES_MAX} bytes")),
             });
             Some(Part { id: parsed.id, json })
         };
-        Decoded { key: part(Side::Key, key), value: part(Side::Value, value) }
+        Decoded { key: decode_part(Side::Key, key), value: decode_part(Side::Value, value) }
     }
 }
 
-/// Encodes the JSON keys and values of `drafts` with the chosen schemas, and puts the schema id before each. A null key or value stays
-/// null.
+/// Encodes the JSON keys and values of the records in `drafts` with the chosen schemas, and puts the schema id before each. A null key or value stays null.
 pub(super) async fn encode(
     call: &Call,
     mut drafts: Vec<Draft>,
@@ -106,29 +108,29 @@ pub(super) async fn encode(
         let parsed = RegistryAgent::new(call.agent.clone())
             .schema_in(subject, version.map_or(Which::Latest, Which::Number))
             .await
-            .map_err(error_of)?;
+            .map_err(to_http_error)?;
         let encoding = call.app.work(move || {
             let mut bytes = 0;
-            for (number, draft) in (1..).zip(&mut drafts) {
+            for (record_number, draft) in (1..).zip(&mut drafts) {
                 let (part, is_text) = match side {
                     Side::Key => (&mut draft.key, draft.is_key_text),
                     Side::Value => (&mut draft.value, draft.is_value_text),
                 };
-                let Some(given) = part else { continue };
+                let Some(input) = part else { continue };
                 let message = message.as_deref();
-                let text = String::from_utf8_lossy(given);
+                let text = String::from_utf8_lossy(input);
                 let encode = |json| parsed.schema.encode_parsed(&json, &text, message);
                 let as_text = || parsed.schema.encode(&(*text).into(), message);
-                let payload = match serde_json::from_slice(given) {
+                let payload = match serde_json::from_slice(input) {
                     // A string can hold the JSON, as when it comes from a topic without a schema.
                     Ok(json) if is_text => as_text().or_else(|_| encode(json)),
                     Ok(json) => encode(json),
                     Err(_) => as_text(),
                 };
 
-                let payload = payload.map_err(|misfit| {
+                let payload = payload.map_err(|error| {
                     invalid(format!(
-                        "The {} of record {number} does not fit schema {}: {misfit}.",
+                        "The {} of record {record_number} does not fit schema {}: {error}.",
                         side.name(),
                         parsed.id
                     ))
@@ -143,9 +145,9 @@ pub(super) async fn encode(
                 }
 
                 *part = Some(Mark::Id(parsed.id).before(&payload));
-                // Readers would prefer an old mark in a header to the new one.
-                let old = std::mem::take(&mut draft.headers);
-                for (name, value) in old.iter().filter(|it| it.0 != side.header()) {
+                // Consumers would prefer an old schema id in a header to the new one.
+                let old_headers = std::mem::take(&mut draft.headers);
+                for (name, value) in old_headers.iter().filter(|&(name, _)| name != side.header()) {
                     draft.headers.push(name, value).map_err(invalid)?;
                 }
             }
@@ -156,7 +158,7 @@ pub(super) async fn encode(
     Ok(drafts)
 }
 
-fn error_of(Refusal { error_code, message }: Refusal) -> Error {
+fn to_http_error(Refusal { error_code, message }: Refusal) -> Error {
     use http::error::Code::{Denied, Invalid, NotFound, Unavailable};
     let code = match error_code.status() {
         403 => Denied,

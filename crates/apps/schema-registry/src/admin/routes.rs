@@ -26,19 +26,19 @@ use registry::{
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
-const MEDIA: &str = "application/vnd.schemaregistry.v1+json";
+const MEDIA_TYPE: &str = "application/vnd.schemaregistry.v1+json";
 const BAD_REQUEST: Code = Code(400);
 
 type Result<T> = std::result::Result<T, Refusal>;
 
-/// Turns a request into a call of the registry, or directly into its answer.
-type RouteParser = fn(&Request<'_>) -> Result<Step>;
+/// Turns a request into a call of the registry, or directly into its response.
+type RouteParser = fn(&Request<'_>) -> Result<RouteAction>;
 
 #[expect(clippy::large_enum_variant, reason = "a request has one")]
-enum Step {
-    /// A call, and the function that converts its answer into the response.
-    Ask(RegistryCall, fn(&Request<'_>, Value) -> Value),
-    Answer(Value),
+enum RouteAction {
+    /// A call, and the function that converts its result into the response.
+    Call(RegistryCall, fn(&Request<'_>, Value) -> Value),
+    Respond(Value),
 }
 
 struct Request<'a> {
@@ -47,59 +47,58 @@ struct Request<'a> {
     body: Bytes,
 }
 
-fn ask(asked: RegistryCall) -> Result<Step> {
-    Ok(Step::Ask(asked, |_, answer| answer))
+fn plain_call(call: RegistryCall) -> Result<RouteAction> {
+    Ok(RouteAction::Call(call, |_, response| response))
 }
 
 /// The routes below `/registry`.
 #[rustfmt::skip]
 const ROUTES: &[(&str, RouteParser)] = &[
-    ("GET ", |_| Ok(Step::Answer(json!({})))),
-    ("GET /contexts", |_| Ok(Step::Answer(json!(["."])))),
-    ("GET /schemas/types", |_| Ok(Step::Answer(json!(Format::ALL)))),
-    ("GET /schemas", |it| ask(RegistryCall::All { prefix: it.prefix(), shown: it.shown(), latest_only: it.flag("latestOnly"), page: it.page() })),
-    ("GET /schemas/ids/{id}", |it| ask(RegistryCall::Schema { mark: Mark::Id(it.id()?) })),
-    ("GET /schemas/ids/{id}/schema", |it| Ok(Step::Ask(RegistryCall::Schema { mark: Mark::Id(it.id()?) }, bare))),
-    ("GET /schemas/ids/{id}/versions", |it| Ok(Step::Ask(RegistryCall::Uses { id: it.id()?, shown: it.shown() }, paged))),
-    ("GET /schemas/ids/{id}/subjects", |it| Ok(Step::Ask(RegistryCall::Uses { id: it.id()?, shown: it.shown() }, subjects))),
-    ("GET /schemas/guids/{id}", |it| ask(RegistryCall::Schema { mark: Mark::Guid(it.id()?) })),
-    ("GET /subjects", |it| Ok(Step::Ask(RegistryCall::Subjects { prefix: it.prefix(), shown: it.shown() }, paged))),
-    ("POST /subjects/{subject}", |it| ask(RegistryCall::LookUp { subject: it.subject(), submission: it.submission()?, normalize: it.flag("normalize"), shown: it.shown() })),
-    ("DELETE /subjects/{subject}", |it| ask(RegistryCall::DeleteSubject { subject: it.subject(), permanent: it.flag("permanent") })),
-    ("GET /subjects/{subject}/metadata", |it| ask(RegistryCall::WithMetadata { subject: it.subject(), properties: it.properties(), shown: it.shown() })),
-    ("GET /subjects/{subject}/versions", |it| Ok(Step::Ask(RegistryCall::Versions { subject: it.subject(), shown: it.shown() }, paged))),
-    ("POST /subjects/{subject}/versions", |it| ask(RegistryCall::Register { subject: it.subject(), submission: it.submission()?, normalize: it.flag("normalize") })),
-    ("GET /subjects/{subject}/versions/{version}", |it| ask(it.version()?)),
-    ("DELETE /subjects/{subject}/versions/{version}", |it| ask(RegistryCall::DeleteVersion { subject: it.subject(), which: it.call.name("version").parse()?, permanent: it.flag("permanent") })),
-    ("GET /subjects/{subject}/versions/{version}/schema", |it| Ok(Step::Ask(it.version()?, bare))),
-    ("GET /subjects/{subject}/versions/{version}/referencedby", |it| Ok(Step::Ask(RegistryCall::Referrers { subject: it.subject(), which: it.call.name("version").parse()? }, paged))),
-    ("POST /compatibility/subjects/{subject}/versions", check),
-    ("POST /compatibility/subjects/{subject}/versions/{version}", check),
-    ("GET /config", config),
-    ("GET /config/{subject}", config),
+    ("GET ", |_| Ok(RouteAction::Respond(json!({})))),
+    ("GET /contexts", |_| Ok(RouteAction::Respond(json!(["."])))),
+    ("GET /schemas/types", |_| Ok(RouteAction::Respond(json!(Format::ALL)))),
+    ("GET /schemas", |request| plain_call(RegistryCall::All { prefix: request.prefix(), shown: request.deletion_filter(), latest_only: request.flag("latestOnly"), page: request.page() })),
+    ("GET /schemas/ids/{id}", |request| plain_call(RegistryCall::Schema { mark: Mark::Id(request.id()?) })),
+    ("GET /schemas/ids/{id}/schema", |request| Ok(RouteAction::Call(RegistryCall::Schema { mark: Mark::Id(request.id()?) }, schema_text_only))),
+    ("GET /schemas/ids/{id}/versions", |request| Ok(RouteAction::Call(RegistryCall::Uses { id: request.id()?, shown: request.deletion_filter() }, paginate))),
+    ("GET /schemas/ids/{id}/subjects", |request| Ok(RouteAction::Call(RegistryCall::Uses { id: request.id()?, shown: request.deletion_filter() }, subject_names))),
+    ("GET /schemas/guids/{id}", |request| plain_call(RegistryCall::Schema { mark: Mark::Guid(request.id()?) })),
+    ("GET /subjects", |request| Ok(RouteAction::Call(RegistryCall::Subjects { prefix: request.prefix(), shown: request.deletion_filter() }, paginate))),
+    ("POST /subjects/{subject}", |request| plain_call(RegistryCall::LookUp { subject: request.subject(), submission: request.submission()?, normalize: request.flag("normalize"), shown: request.deletion_filter() })),
+    ("DELETE /subjects/{subject}", |request| plain_call(RegistryCall::DeleteSubject { subject: request.subject(), permanent: request.flag("permanent") })),
+    ("GET /subjects/{subject}/metadata", |request| plain_call(RegistryCall::WithMetadata { subject: request.subject(), properties: request.properties(), shown: request.deletion_filter() })),
+    ("GET /subjects/{subject}/versions", |request| Ok(RouteAction::Call(RegistryCall::Versions { subject: request.subject(), shown: request.deletion_filter() }, paginate))),
+    ("POST /subjects/{subject}/versions", |request| plain_call(RegistryCall::Register { subject: request.subject(), submission: request.submission()?, normalize: request.flag("normalize") })),
+    ("GET /subjects/{subject}/versions/{version}", |request| plain_call(request.version_call()?)),
+    ("DELETE /subjects/{subject}/versions/{version}", |request| plain_call(RegistryCall::DeleteVersion { subject: request.subject(), which: request.call.name("version").parse()?, permanent: request.flag("permanent") })),
+    ("GET /subjects/{subject}/versions/{version}/schema", |request| Ok(RouteAction::Call(request.version_call()?, schema_text_only))),
+    ("GET /subjects/{subject}/versions/{version}/referencedby", |request| Ok(RouteAction::Call(RegistryCall::Referrers { subject: request.subject(), which: request.call.name("version").parse()? }, paginate))),
+    ("POST /compatibility/subjects/{subject}/versions", check_compatibility),
+    ("POST /compatibility/subjects/{subject}/versions/{version}", check_compatibility),
+    ("GET /config", get_config),
+    ("GET /config/{subject}", get_config),
     ("PUT /config", set_config),
     ("PUT /config/{subject}", set_config),
-    ("DELETE /config", |_| ask(RegistryCall::DeleteConfig { subject: None })),
-    ("DELETE /config/{subject}", |it| ask(RegistryCall::DeleteConfig { subject: it.owner() })),
-    ("GET /mode", mode),
-    ("GET /mode/{subject}", mode),
+    ("DELETE /config", |_| plain_call(RegistryCall::DeleteConfig { subject: None })),
+    ("DELETE /config/{subject}", |request| plain_call(RegistryCall::DeleteConfig { subject: request.optional_subject() })),
+    ("GET /mode", get_mode),
+    ("GET /mode/{subject}", get_mode),
     ("PUT /mode", set_mode),
     ("PUT /mode/{subject}", set_mode),
-    ("DELETE /mode", |_| ask(RegistryCall::DeleteMode { subject: None })),
-    ("DELETE /mode/{subject}", |it| ask(RegistryCall::DeleteMode { subject: it.owner() })),
+    ("DELETE /mode", |_| plain_call(RegistryCall::DeleteMode { subject: None })),
+    ("DELETE /mode/{subject}", |request| plain_call(RegistryCall::DeleteMode { subject: request.optional_subject() })),
 ];
 
-/// Builds the call that checks a schema's compatibility, against the version in the path if there is one. Without `verbose`, the answer
-/// has only `is_compatible`.
-fn check(request: &Request<'_>) -> Result<Step> {
+/// Builds the call that checks a schema's compatibility, against the version in the path if there is one. Without `verbose`, the response has only `is_compatible`.
+fn check_compatibility(request: &Request<'_>) -> Result<RouteAction> {
     let against = Some(request.call.name("version"))
-        .filter(|it| !it.is_empty())
+        .filter(|version| !version.is_empty())
         .map(str::parse)
         .transpose()?;
     let subject = request.subject();
     let submission = request.submission()?;
     let normalize = request.flag("normalize");
-    Ok(Step::Ask(
+    Ok(RouteAction::Call(
         RegistryCall::Check { subject, submission, normalize, against },
         |request, verdict| {
             if request.flag("verbose") {
@@ -111,22 +110,22 @@ fn check(request: &Request<'_>) -> Result<Step> {
     ))
 }
 
-fn config(request: &Request<'_>) -> Result<Step> {
-    ask(RegistryCall::Config {
-        subject: request.owner(),
+fn get_config(request: &Request<'_>) -> Result<RouteAction> {
+    plain_call(RegistryCall::Config {
+        subject: request.optional_subject(),
         default_to_global: request.flag("defaultToGlobal"),
     })
 }
 
-fn mode(request: &Request<'_>) -> Result<Step> {
-    ask(RegistryCall::Mode {
-        subject: request.owner(),
+fn get_mode(request: &Request<'_>) -> Result<RouteAction> {
+    plain_call(RegistryCall::Mode {
+        subject: request.optional_subject(),
         default_to_global: request.flag("defaultToGlobal"),
     })
 }
 
 /// Parses the body of `PUT /config`. Unsupported fields are an error, unless they are null, false or empty.
-fn set_config(request: &Request<'_>) -> Result<Step> {
+fn set_config(request: &Request<'_>) -> Result<RouteAction> {
     let mut config = Config::default();
     for (name, value) in request.json::<Map<String, Value>>()? {
         match (name.as_str(), value) {
@@ -146,45 +145,57 @@ fn set_config(request: &Request<'_>) -> Result<Step> {
 
     Code::BAD_LEVEL
         .unless(config != Config::default(), "The body has neither compatibility nor normalize.")?;
-    Ok(Step::Ask(RegistryCall::SetConfig { subject: request.owner(), config }, |_, config| {
-        let fields = config.as_object().into_iter().flatten();
-        fields.map(|(name, value)| (name.trim_end_matches("Level"), value.clone())).collect()
-    }))
+    Ok(RouteAction::Call(
+        RegistryCall::SetConfig { subject: request.optional_subject(), config },
+        |_, config| {
+            // The response to a PUT says `compatibility`, where the stored config says `compatibilityLevel`.
+            let fields = config.as_object().into_iter().flatten();
+            fields.map(|(name, value)| (name.trim_end_matches("Level"), value.clone())).collect()
+        },
+    ))
 }
 
-fn set_mode(request: &Request<'_>) -> Result<Step> {
+fn set_mode(request: &Request<'_>) -> Result<RouteAction> {
     let mode = request.json::<Value>()?["mode"].as_str().unwrap_or_default().parse()?;
-    ask(RegistryCall::SetMode { subject: request.owner(), mode, force: request.flag("force") })
+    plain_call(RegistryCall::SetMode {
+        subject: request.optional_subject(),
+        mode,
+        force: request.flag("force"),
+    })
 }
 
-/// Reduces an answer to the schema's text. [`handle`] sends a string without quotes.
-fn bare(_: &Request<'_>, schema: Value) -> Value {
+/// Reduces a response to the schema's text. [`handle`] sends a string without quotes.
+fn schema_text_only(_: &Request<'_>, schema: Value) -> Value {
     schema.get("schema").cloned().unwrap_or(schema)
 }
 
-fn paged(request: &Request<'_>, list: Value) -> Value {
+fn paginate(request: &Request<'_>, list: Value) -> Value {
     let (Page { offset, limit }, Value::Array(items)) = (request.page(), list) else {
         return json!([]);
     };
     items.into_iter().skip(offset).take(limit.unwrap_or(usize::MAX)).collect()
 }
 
-fn subjects(request: &Request<'_>, uses: Value) -> Value {
+fn subject_names(request: &Request<'_>, uses: Value) -> Value {
     let Value::Array(uses) = uses else { return uses };
-    let mut names = Vec::from_iter(uses.into_iter().map(|mut it| it["subject"].take()));
+    let mut names = Vec::from_iter(uses.into_iter().map(|mut entry| entry["subject"].take()));
     names.dedup();
-    paged(request, names.into())
+    paginate(request, names.into())
 }
 
 impl Request<'_> {
     fn parameter(&self, name: &str) -> &str {
-        self.parameters.iter().rfind(|it| it.0 == name).map_or("", |it| &it.1)
+        self.parameters.iter().rfind(|(key, _)| key == name).map_or("", |(_, value)| value)
     }
 
     /// The parameters `key` and `value`, in pairs.
     fn properties(&self) -> Vec<(String, String)> {
-        let all =
-            |name| self.parameters.iter().filter(move |it| it.0 == name).map(|it| it.1.clone());
+        let all = |name| {
+            self.parameters
+                .iter()
+                .filter(move |(key, _)| key == name)
+                .map(|(_, value)| value.clone())
+        };
         all("key").zip(all("value")).collect()
     }
 
@@ -192,7 +203,7 @@ impl Request<'_> {
         self.parameter(name).eq_ignore_ascii_case("true")
     }
 
-    fn shown(&self) -> Shown {
+    fn deletion_filter(&self) -> Shown {
         match (self.flag("deletedOnly") || self.flag("deleted_only"), self.flag("deleted")) {
             (true, _) => Shown::Deleted,
             (false, true) => Shown::All,
@@ -202,7 +213,7 @@ impl Request<'_> {
 
     /// The parameters `offset` and `limit`. A limit of -1 means no limit.
     fn page(&self) -> Page {
-        let limit = self.parameter("limit").parse().ok().filter(|it| *it > 0);
+        let limit = self.parameter("limit").parse().ok().filter(|limit| *limit > 0);
         Page { offset: self.parameter("offset").parse().unwrap_or(0), limit }
     }
 
@@ -217,8 +228,8 @@ impl Request<'_> {
     }
 
     /// The subject of a setting; `None` for the whole registry.
-    fn owner(&self) -> Option<String> {
-        Some(self.subject()).filter(|it| !it.is_empty())
+    fn optional_subject(&self) -> Option<String> {
+        Some(self.subject()).filter(|subject| !subject.is_empty())
     }
 
     fn id<T: FromStr>(&self) -> Result<T> {
@@ -226,11 +237,11 @@ impl Request<'_> {
         id.parse().map_err(|_| Code::NO_SCHEMA.because(format_args!("Schema {id:.60} not found.")))
     }
 
-    fn version(&self) -> Result<RegistryCall> {
+    fn version_call(&self) -> Result<RegistryCall> {
         Ok(RegistryCall::Version {
             subject: self.subject(),
             which: self.call.name("version").parse()?,
-            shown: self.shown(),
+            shown: self.deletion_filter(),
         })
     }
 
@@ -239,38 +250,39 @@ impl Request<'_> {
         BAD_REQUEST
             .unless(body.trim_ascii_start().starts_with(b"{"), "The body must be a JSON object.")?;
         serde_json::from_slice(body)
-            .map_err(|it| BAD_REQUEST.because(format_args!("The body is invalid: {it}.")))
+            .map_err(|error| BAD_REQUEST.because(format_args!("The body is invalid: {error}.")))
     }
 
+    /// Parses the request's body as a schema to register, look up or check.
     fn submission(&self) -> Result<Submission> {
         let body = self.json::<Value>()?;
         Code::BAD_SCHEMA.unless(
             body["schema"].is_string(),
             r#"The body needs the schema as a string, such as {"schema": "{\"type\": \"int\"}"}."#,
         )?;
-        serde_json::from_value(body)
-            .map_err(|it| Code::BAD_SCHEMA.because(format_args!("The body is invalid: {it}.")))
+        serde_json::from_value(body).map_err(|error| {
+            Code::BAD_SCHEMA.because(format_args!("The body is invalid: {error}."))
+        })
     }
 
-    /// Parses the request with `reading`, makes its call, and converts the answer. With `format=serialized`, a Protobuf schema is
-    /// returned as its descriptor.
-    async fn answer(&self, reading: RouteParser) -> Result<Value> {
-        let (asked, finish) = match reading(self)? {
-            Step::Answer(answer) => return Ok(answer),
-            Step::Ask(asked, finish) => (asked, finish),
+    /// Parses the HTTP request with `parser`, calls the schema registry, and converts the result. With `format=serialized`, a Protobuf schema is returned as its descriptor.
+    async fn execute(&self, parser: RouteParser) -> Result<Value> {
+        let (call, convert) = match parser(self)? {
+            RouteAction::Respond(response) => return Ok(response),
+            RouteAction::Call(call, convert) => (call, convert),
         };
         let agent = RegistryAgent::new(self.call.agent.clone());
 
-        let mut answer = agent.call_registry(asked).await?;
+        let mut response = agent.call_registry(call).await?;
         if self.parameter("format") == "serialized"
-            && answer["schemaType"] == Format::Protobuf.name()
-            && let Some(id) = answer["id"].as_i64().and_then(|it| it.try_into().ok())
+            && response["schemaType"] == Format::Protobuf.name()
+            && let Some(id) = response["id"].as_i64().and_then(|id| id.try_into().ok())
             && let Some(descriptor) =
-                agent.schema_of(Mark::Id(id)).await?.and_then(|it| it.schema.serialized())
+                agent.schema_of(Mark::Id(id)).await?.and_then(|parsed| parsed.schema.serialized())
         {
-            answer["schema"] = descriptor.into();
+            response["schema"] = descriptor.into();
         }
-        Ok(finish(self, answer))
+        Ok(convert(self, response))
     }
 }
 
@@ -279,47 +291,48 @@ fn in_default_context(subject: &str) -> String {
     subject.strip_prefix(":.:").unwrap_or(subject).to_owned()
 }
 
-async fn handle(call: Call, body: Bytes, reading: RouteParser) -> http::error::Result<Response> {
+/// Serves one request of Confluent's schema registry API. A string result is a schema's text, and is sent as it is.
+async fn handle(call: Call, body: Bytes, parser: RouteParser) -> http::error::Result<Response> {
     let request = Request { call: &call, parameters: query(&call.head)?, body };
-    Ok(match request.answer(reading).await {
-        Ok(Value::String(text)) => http::response::typed(MEDIA, text.into()),
-        Ok(answer) => respond(StatusCode::OK, &answer),
-        Err(refusal) => refuse(&refusal),
+    Ok(match request.execute(parser).await {
+        Ok(Value::String(text)) => http::response::typed(MEDIA_TYPE, text.into()),
+        Ok(result) => respond(StatusCode::OK, &result),
+        Err(error) => error_response(&error),
     })
 }
 
 fn respond(status: StatusCode, body: &impl serde::Serialize) -> Response {
     let mut response = json(status, body);
-    set(&mut response, "content-type", MEDIA);
+    set(&mut response, "content-type", MEDIA_TYPE);
     response
 }
 
-fn refuse(refusal: &Refusal) -> Response {
+fn error_response(error: &Refusal) -> Response {
     respond(
-        StatusCode::from_u16(refusal.error_code.status())
+        StatusCode::from_u16(error.error_code.status())
             .unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
-        refusal,
+        error,
     )
 }
 
 /// A failure of the router, such as a missing login, in the form that the registry's clients read.
-fn fail(error: Error) -> Response {
-    refuse(&Code(error.code.status().as_u16().into()).because(error.message))
+fn router_error_response(error: Error) -> Response {
+    error_response(&Code(error.code.status().as_u16().into()).because(error.message))
 }
 
 /// The paths of the schema registry. The console uses the second, because a browser sends its cookie only below `/api/v1`.
-const REGISTRY: [&str; 2] = ["/registry", "/api/v1/registry"];
+const PATH_PREFIXES: [&str; 2] = ["/registry", "/api/v1/registry"];
 
 /// What the registry adds to the HTTP API.
 pub struct RegistryApi;
 
 impl SchemaRegistry for RegistryApi {
     fn failure_for(&self, path: &str) -> Option<fn(Error) -> Response> {
-        REGISTRY.iter().any(|it| path.starts_with(it)).then_some(fail)
+        PATH_PREFIXES.iter().any(|prefix| path.starts_with(prefix)).then_some(router_error_response)
     }
 
     fn decoder(&self, agent: &Agent) -> Box<dyn Decoder> {
-        Box::new(records::Schemas::new(agent))
+        Box::new(records::SchemaDecoder::new(agent))
     }
 
     fn encode<'a>(
@@ -335,17 +348,19 @@ impl SchemaRegistry for RegistryApi {
 /// The routes of the registry. Confluent documents them.
 #[must_use]
 pub fn routes() -> Vec<Route> {
-    let all_spellings = |&(line, reading): &(&str, RouteParser)| {
-        [(REGISTRY[0], ""), (REGISTRY[0], "/"), (REGISTRY[1], "")].map(|(start, end)| {
-            let line = line.replacen(' ', &format!(" {start}"), 1) + end;
-            let handler: Box<Handler> =
-                Box::new(move |call, body| Box::pin(handle(call, body, reading)));
-            let route = Route::new(&line, Need::Login, "", |_| {}, handler);
-            // A look-up and a check change nothing.
-            let is_brief = route.path.contains("/compatibility/")
-                || line.starts_with("POST") && !line.contains("/versions");
-            Route { body_bytes_max: http::limits::SCHEMA_BODY_BYTES_MAX, is_brief, ..route }
-        })
+    let all_spellings = |&(line, parser): &(&str, RouteParser)| {
+        [(PATH_PREFIXES[0], ""), (PATH_PREFIXES[0], "/"), (PATH_PREFIXES[1], "")].map(
+            |(prefix, suffix)| {
+                let line = line.replacen(' ', &format!(" {prefix}"), 1) + suffix;
+                let handler: Box<Handler> =
+                    Box::new(move |call, body| Box::pin(handle(call, body, parser)));
+                let route = Route::new(&line, Need::Login, "", |_| {}, handler);
+                // A look-up and a check change nothing.
+                let is_brief = route.path.contains("/compatibility/")
+                    || line.starts_with("POST") && !line.contains("/versions");
+                Route { body_bytes_max: http::limits::SCHEMA_BODY_BYTES_MAX, is_brief, ..route }
+            },
+        )
     };
     ROUTES.iter().flat_map(all_spellings).collect()
 }

@@ -17,38 +17,41 @@ use crate::limits::REGISTRY_WAIT;
 pub(crate) struct RegistryClient {
     pub remote: Arc<Remote>,
     /// The registry, if this node leads it.
+    #[deprecated = "RN:pub:7159266:schemas:local_registry"]
     pub schemas: Schemas,
     /// Limits the threads that parse and compare schemas.
     #[cfg(feature = "schemas")]
+    #[deprecated = "RN:pub:9999170:parsers:parser_permits"]
     pub parsers: Arc<tokio::sync::Semaphore>,
     /// Limits the calls that hold references and earlier versions in memory.
     #[cfg(feature = "schemas")]
+    #[deprecated = "RN:pub:168986:submissions:submission_permits"]
     pub submissions: tokio::sync::Semaphore,
 }
 
 /// A request to the registry.
 #[derive(Clone, Serialize, Deserialize)]
-struct Ask {
+struct LeaderRequest {
     json: String,
-    /// Only the asking node knows this.
+    /// Only the sending node knows this.
     #[serde(skip)]
     may_write: bool,
 }
 
-/// The answer.
+/// The leader's response.
 #[derive(Clone, Serialize, Deserialize)]
-struct Json(String);
+struct JsonResponse(String);
 
-impl Ask {
-    fn of(request: &Request) -> Result<Ask, Refusal> {
-        let json = serde_json::to_string(request).map_err(|it| Code::FAILED.because(it))?;
-        Ok(Ask { json, may_write: request.may_write() })
+impl LeaderRequest {
+    fn encode(request: &Request) -> Result<LeaderRequest, Refusal> {
+        let json = serde_json::to_string(request).map_err(|error| Code::FAILED.because(error))?;
+        Ok(LeaderRequest { json, may_write: request.may_write() })
     }
 }
 
-impl link::Request for Ask {
+impl link::Request for LeaderRequest {
     const NAME: &'static str = "schemas";
-    type Response = gateway::Result<Json>;
+    type Response = gateway::Result<JsonResponse>;
 
     /// A node that the cluster has excluded must not repeat a change, which could undo a later one.
     fn effect(&self) -> Effect {
@@ -68,14 +71,17 @@ impl RegistryClient {
         }
     }
 
-    async fn answer(self: Arc<Self>, ask: Ask) -> gateway::Result<Json> {
-        let request = serde_json::from_str(&ask.json).map_err(|it| Kind::Invalid.because(it))?;
-        let answer = self.schemas.ask(request).await.map_err(unavailable)?;
-        serde_json::to_string(&answer).map(Json).map_err(|it| Kind::Failed.because(it))
+    async fn handle(self: Arc<Self>, encoded: LeaderRequest) -> gateway::Result<JsonResponse> {
+        let request =
+            serde_json::from_str(&encoded.json).map_err(|error| Kind::Invalid.because(error))?;
+        let response = self.schemas.ask(request).await.map_err(unavailable)?;
+        serde_json::to_string(&response)
+            .map(JsonResponse)
+            .map_err(|error| Kind::Failed.because(error))
     }
 }
 
-pub(crate) fn refusal(Error { kind, message }: Error) -> Refusal {
+pub(crate) fn to_registry_error(Error { kind, message }: Error) -> Refusal {
     let code = match kind {
         Kind::Denied => Code::DENIED,
         Kind::TimedOut => Code::TIMED_OUT,
@@ -85,49 +91,48 @@ pub(crate) fn refusal(Error { kind, message }: Error) -> Refusal {
     code.because(message)
 }
 
-pub(crate) fn exists(client: &RegistryClient) -> bool {
-    client.remote.node().image().topic(SCHEMAS_TOPIC).is_some_and(|it| it.internal)
+pub(crate) fn has_schemas_topic(client: &RegistryClient) -> bool {
+    client.remote.node().image().topic(SCHEMAS_TOPIC).is_some_and(|topic| topic.internal)
 }
 
-/// Sends a request to the registry's leader, and retries during a change of leader. Before its topic exists, the registry answers reads
-/// as an empty one, and refuses changes.
-pub(crate) async fn ask(
+/// Sends a request to the leader of the schema registry's topic, and retries during a change of leader. Before that topic exists, reads get the result of an empty registry, and changes are rejected.
+pub(crate) async fn call_leader(
     client: &RegistryClient,
     request: &Request,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<Reply, Refusal> {
     let node = client.remote.node();
     Code::NO_LEADER
         .unless(!node.is_cut_off(), "The node cannot reach a majority of the cluster.")?;
-    if !exists(client) {
+    if !has_schemas_topic(client) {
         // Another node may just have created it.
-        env::clock::timeout(within, Box::pin(node.catch_up())).await;
+        env::clock::timeout(timeout, Box::pin(node.catch_up())).await;
     }
 
-    if !exists(client) {
+    if !has_schemas_topic(client) {
         let (reply, records) = Registry::default().take(0, request.clone());
         Code::NO_LEADER
             .unless(records.is_empty(), "The topic of the registry does not exist yet.")?;
         return reply;
     }
 
-    let ask = Ask::of(request)?;
+    let encoded = LeaderRequest::encode(request)?;
     let router = &client.remote.router;
-    let place = (SCHEMAS_TOPIC.into(), 0);
-    let asking = router.at_leader(&place, &ask, router.within(within));
-    let done = Box::pin(asking).await.map_err(refusal)?;
-    serde_json::from_str(&done.0).map_err(|it| Code::FAILED.because(it))?
+    let topic_partition = (SCHEMAS_TOPIC.into(), 0);
+    let call = router.at_leader(&topic_partition, &encoded, router.within(timeout));
+    let response = Box::pin(call).await.map_err(to_registry_error)?;
+    serde_json::from_str(&response.0).map_err(|error| Code::FAILED.because(error))?
 }
 
-/// Answers other nodes, and gives this node's partitions a way to ask for the ids of their subjects.
+/// Serves the registry requests of other nodes. Also lets this node's partitions look up the schema ids of a subject, to validate produced records. A failed look-up gives `None`.
 pub(crate) fn serve(client: &Arc<RegistryClient>) {
-    client.remote.router.serve(client, RegistryClient::answer);
+    client.remote.router.serve(client, RegistryClient::handle);
     let weak = Arc::downgrade(client);
     client.remote.replicas.schema_gate.ask_with(move |subject| {
         let client = weak.upgrade();
         Box::pin(async move {
-            match ask(&*client?, &Request::Marks { subject }, REGISTRY_WAIT).await {
-                Ok(Reply::Marks(marks)) => Some(marks),
+            match call_leader(&*client?, &Request::Marks { subject }, REGISTRY_WAIT).await {
+                Ok(Reply::Marks(schema_ids)) => Some(schema_ids),
                 _ => None,
             }
         })

@@ -22,11 +22,13 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The free disk space that a step needs. The largest schema fits into it.
 const STEP_BYTES: u64 = 2 << 20;
 
-/// The registry's answer, or why there is none.
+/// The registry's result, or why the registry is unavailable.
+#[deprecated = "RN:pub:3718422:Answer:LeaderResult"]
 pub type Answer = Result<Result<Reply, Refusal>, &'static str>;
 
 /// The registry, on the node that leads it.
 #[derive(Debug)]
+#[deprecated = "RN:pub:1249960:Schemas:LocalRegistry"]
 pub struct Schemas {
     pub(crate) coordinator: Arc<Coordinator<RegistryMachine>>,
 }
@@ -35,8 +37,8 @@ pub struct Schemas {
 pub(crate) struct RegistryMachine {
     replicas: Arc<Replicas>,
     pub registry: Registry,
-    unreadable: usize,
-    damaged: i64,
+    unreadable_records: usize,
+    damaged_records: i64,
 }
 
 impl Schemas {
@@ -50,10 +52,12 @@ impl Schemas {
         }
     }
 
-    /// Asks the registry.
+    /// Handles a request in the schema registry, if this node leads its topic. The reply waits until all earlier records are committed.
+    #[deprecated = "RN:pub:249480:ask:handle"]
     pub async fn ask(&self, request: Request) -> Answer {
-        let shard = self.coordinator.shard(0).ok_or(reason(Unavailable::NotCoordinator))?;
-        // A producer that registers a known schema must start while the registry takes no records.
+        let shard =
+            self.coordinator.shard(0).ok_or(unavailable_message(Unavailable::NotCoordinator))?;
+        // While the topic takes no records, a producer must still be able to start, so a schema that is registered already is only looked up.
         if let Request::Register { subject, draft, .. } = &request
             && draft.definition.id == 0
             && !RegistryMachine::has_room(shard.partition(), None)
@@ -61,16 +65,16 @@ impl Schemas {
             let subject = subject.clone();
             let digest = draft.digest;
             let look_up = Request::LookUp { subject, digest, shown: registry::Shown::Live };
-            if let Ok(known) = self.coordinator.ask(&shard, look_up, None).await? {
-                return Ok(Ok(known));
+            if let Ok(existing) = self.coordinator.ask(&shard, look_up, None).await? {
+                return Ok(Ok(existing));
             }
         }
         self.coordinator.ask(&shard, request, None).await
     }
 }
 
-fn reason(why: Unavailable) -> &'static str {
-    match why {
+fn unavailable_message(cause: Unavailable) -> &'static str {
+    match cause {
         Unavailable::NotCoordinator => "The leader of __schemas is changing.",
         Unavailable::Loading => "A new leader is reading __schemas.",
         Unavailable::NotAvailable => {
@@ -80,15 +84,18 @@ fn reason(why: Unavailable) -> &'static str {
 }
 
 /// The prefix of the subjects that count towards the same per-user limit as `subject`. The ACLs of topics count for their subjects.
-fn scope_of(acls: &Acls, subject: &str) -> Option<String> {
+fn quota_scope(acls: &Acls, subject: &str) -> Option<String> {
     let name = format!("{SCHEMAS}{subject}");
-    let of_subject =
-        acls.scope(Resource::topic(&name)).map(|it| it.strip_prefix(SCHEMAS).unwrap_or(""));
+    let subject_scope =
+        acls.scope(Resource::topic(&name)).map(|prefix| prefix.strip_prefix(SCHEMAS).unwrap_or(""));
     let topic = subject.strip_suffix("-value").or_else(|| subject.strip_suffix("-key"));
-    of_subject.max(topic.and_then(|it| acls.scope(Resource::topic(it)))).map(str::to_owned)
+    subject_scope.max(topic.and_then(|topic| acls.scope(Resource::topic(topic)))).map(str::to_owned)
 }
 
-fn step(records: Vec<CoordinatorRecord>, replies: Vec<(Token, Answer)>) -> Step<RegistryMachine> {
+fn barrier_step(
+    records: Vec<CoordinatorRecord>,
+    replies: Vec<(Token, Answer)>,
+) -> Step<RegistryMachine> {
     Step { records, transaction: None, replies, barrier: true, tasks: Vec::new() }
 }
 
@@ -101,47 +108,54 @@ impl Machine for RegistryMachine {
     type Task = ();
 
     fn create(replicas: Arc<Replicas>) -> RegistryMachine {
-        RegistryMachine { replicas, registry: Registry::default(), unreadable: 0, damaged: 0 }
+        RegistryMachine {
+            replicas,
+            registry: Registry::default(),
+            unreadable_records: 0,
+            damaged_records: 0,
+        }
     }
 
     fn replay(&mut self, key: &[u8], value: Option<&[u8]>, _: Option<ProducerId>) {
         let is_readable = self.registry.replay(key, value);
         if !is_readable {
-            self.unreadable += 1;
+            self.unreadable_records += 1;
         }
     }
 
     fn skip(&mut self, records: i64) {
-        self.damaged = self.damaged.saturating_add(records);
+        self.damaged_records = self.damaged_records.saturating_add(records);
     }
 
+    /// Runs after a new leader has replayed the registry's topic. It tells the registry of records that may be lost, through damage, a restored backup or a recovery, so that no schema id is given out twice.
     fn begin(&mut self, _: Duration) {
         let node = &self.replicas.node;
         let now_ms = node.env.clock.wall_ms();
-        self.registry.begin(self.damaged, now_ms);
+        self.registry.begin(self.damaged_records, now_ms);
         if !self.registry.has_used_ids() && node.image().may_have_lost_topics() {
             // The first schema may have been registered after the backup.
             self.registry.restored(now_ms);
         } else if let Some(epoch) = fresh_recovery(&self.replicas, SCHEMAS_TOPIC, 0) {
             self.registry.recovered(epoch.0, now_ms);
         }
-        if self.unreadable > 0 {
+        if self.unreadable_records > 0 {
             tracing::error!(
                 topic = SCHEMAS_TOPIC,
-                count = self.unreadable,
+                count = self.unreadable_records,
                 "records of the schema registry cannot be read, and are left out"
             );
         }
     }
 
     fn take(&mut self, _: Duration, wall: Timestamp, token: Token, request: Request) -> Step<Self> {
-        let scope = |subject: &str| scope_of(self.replicas.node.image().policy().acls(), subject);
+        let scope =
+            |subject: &str| quota_scope(self.replicas.node.image().policy().acls(), subject);
         let (reply, records) = self.registry.take_in_scope(wall.0, request, scope);
         if let Err(Refusal { error_code: Code::TOO_LARGE, message }) = &reply {
             broker::refusals::note("http", message);
         }
         let records = records.into_iter().map(|(key, value)| CoordinatorRecord { key, value });
-        step(records.collect(), vec![(token, Ok(reply))])
+        barrier_step(records.collect(), vec![(token, Ok(reply))])
     }
 
     fn deadline(&self) -> Option<Duration> {
@@ -149,7 +163,7 @@ impl Machine for RegistryMachine {
     }
 
     fn run_timers(&mut self, _: Duration, _: Timestamp) -> Step<Self> {
-        step(Vec::new(), Vec::new())
+        barrier_step(Vec::new(), Vec::new())
     }
 
     fn end(&mut self, _: Unavailable) -> Vec<(Token, Answer)> {
@@ -163,18 +177,18 @@ impl Machine for RegistryMachine {
     fn has_room(partition: &Arc<Partition>, _: Option<&Request>) -> bool {
         let for_client = true;
         !partition.lacks_replicas()
-            && partition.log().is_ok_and(|it| it.has_room(STEP_BYTES, for_client))
+            && partition.log().is_ok_and(|log| log.has_room(STEP_BYTES, for_client))
     }
 
     fn belong_together(_: &[u8], _: &[u8]) -> bool {
         true
     }
 
-    fn refuse(_: &Request, why: Unavailable) -> Answer {
-        Err(reason(why))
+    fn refuse(_: &Request, cause: Unavailable) -> Answer {
+        Err(unavailable_message(cause))
     }
 
-    fn replace(_: Answer, why: Unavailable) -> Answer {
-        Err(reason(why))
+    fn replace(_: Answer, cause: Unavailable) -> Answer {
+        Err(unavailable_message(cause))
     }
 }

@@ -76,7 +76,7 @@ fn a_new_field_without_a_default_breaks_only_backward_compatibility() {
         let (old, _) = parse(order(&[ID])).unwrap();
         let bundle = Bundle { definition: old.definition, imports: Vec::new() };
         let stamp = Stamp { level, ids: vec![1], last_version: 1 };
-        breaks(&new, &Earlier { stamp, versions: vec![(1, bundle)] }).unwrap()
+        incompatibility_messages(&new, &Earlier { stamp, versions: vec![(1, bundle)] }).unwrap()
     };
 
     let backward = breaks_at(Level::Backward);

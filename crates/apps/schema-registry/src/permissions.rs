@@ -5,11 +5,11 @@ use broker::access::{Action, Resource, SCHEMAS};
 use registry::limits::SUBJECT_BYTES_MAX;
 use registry::{Code, Refusal};
 
-use crate::driver::client::refusal;
+use crate::driver::client::to_registry_error;
 
 impl RegistryAgent {
     /// Whether the caller may do `action` on a subject, by the subject's ACLs or else by those of its topic.
-    pub(crate) fn may_subject(&self, action: Action, subject: &str) -> bool {
+    pub(crate) fn is_allowed_on_subject(&self, action: Action, subject: &str) -> bool {
         let guard = self.gateway().guard();
         let caller = self.caller();
         guard
@@ -18,25 +18,25 @@ impl RegistryAgent {
 
     /// Fails unless the subject's name is valid and the caller may do `action` on it. A denial goes to the audit log.
     pub(crate) fn require_subject(&self, action: Action, subject: &str) -> Result<(), Refusal> {
-        let is_usable = (1..=SUBJECT_BYTES_MAX).contains(&subject.len())
+        let is_valid = (1..=SUBJECT_BYTES_MAX).contains(&subject.len())
             && !subject.contains(char::is_control)
             && !["*", "__GLOBAL", "__EMPTY", ".", ".."].contains(&subject)
             && !subject.starts_with(":.");
         Code::BAD_SUBJECT.unless(
-            is_usable,
+            is_valid,
             format_args!("A subject has 1 to {SUBJECT_BYTES_MAX} bytes without control characters, no context, and no reserved name."),
         )?;
-        if self.may_subject(action, subject) {
+        if self.is_allowed_on_subject(action, subject) {
             return Ok(());
         }
 
         let user = self.caller().principal();
         let action = action.name();
-        let what = format!("topic {SCHEMAS}{subject}");
+        let resource = format!("topic {SCHEMAS}{subject}");
         self.gateway().guard().denied(
             self.caller(),
             action,
-            &what,
+            &resource,
             "no rule allows it, or one denies it",
         );
         Err(Code::DENIED.because(format_args!(
@@ -44,8 +44,8 @@ impl RegistryAgent {
         )))
     }
 
-    pub(crate) fn require_subjects(&self, subjects: &[String]) -> Result<(), Refusal> {
-        subjects.iter().try_for_each(|it| self.require_subject(Action::Read, it))
+    pub(crate) fn require_read_on_all(&self, subjects: &[String]) -> Result<(), Refusal> {
+        subjects.iter().try_for_each(|subject| self.require_subject(Action::Read, subject))
     }
 
     /// Checks the permission to read or change a compatibility level or a mode. Anyone may read those of the whole registry, because
@@ -58,13 +58,13 @@ impl RegistryAgent {
         match subject {
             Some(subject) => self.require_subject(action, subject),
             None if action == Action::DescribeConfigs => Ok(()),
-            None => self.require(action, Resource::CLUSTER).map_err(refusal),
+            None => self.require(action, Resource::CLUSTER).map_err(to_registry_error),
         }
     }
 
     /// Checks the permission to import, which is one on the cluster. Ids belong to all subjects: one import with the highest id would
     /// leave none for the others.
     pub(crate) fn require_import(&self) -> Result<(), Refusal> {
-        self.require(Action::AlterConfigs, Resource::CLUSTER).map_err(refusal)
+        self.require(Action::AlterConfigs, Resource::CLUSTER).map_err(to_registry_error)
     }
 }
