@@ -4,29 +4,34 @@ use std::sync::Arc;
 
 use templates::{ConsentKind, Template};
 
-use crate::account::Stage;
-use crate::ledger::Outcome;
+use crate::ledger::LedgerResult;
 use crate::limits::{CHANGES_PER_MINUTE_MAX, CONSENTS_MAX, CREDITS_MAX, HISTORY_MAX};
 use crate::request::{Answers, Cancellation, Counts, Refusal, Reply};
 use crate::stored::{
-    Consent, ConsentAction, Ending, Entry, Message, Origin, Part, Progress, State, app_of, encode,
+    Consent, ConsentAction, Ending, Entry, Message, Origin, Progress, RecordKind, State, app_of,
+    encode,
 };
-use crate::visit::Visit;
+use crate::user_state::MessageStage;
+use crate::user_update::UserUpdate;
 
 impl Consent {
-    pub(crate) fn is_about(&self, template: u32, item: Option<&str>) -> bool {
+    pub(crate) fn is_for(&self, template: u32, item: Option<&str>) -> bool {
         self.template == template && self.item.as_deref() == item
     }
 }
 
-/// The reply to a request whose number is in the history already. `earlier` has the entries that it made then.
-fn repeated_answer(answers: &Answers, templates: &[&Arc<Template>], earlier: &[Entry]) -> Outcome {
+/// Handles a retry of a user's answers to a consent prompt. `earlier` has the history entries that the first try made, and they decide the reply. Fails if the idempotency key is being reused for other answers.
+fn reply_to_retry(
+    answers: &Answers,
+    templates: &[&Arc<Template>],
+    earlier: &[Entry],
+) -> LedgerResult {
     let was_accepted = |name| {
         earlier.iter().any(|entry| {
             entry.action == ConsentAction::Accept && entry.template.as_ref() == Some(name)
         })
     };
-    let accepted = Vec::from_iter(templates.iter().map(|it| was_accepted(&it.name)));
+    let accepted = Vec::from_iter(templates.iter().map(|template| was_accepted(&template.name)));
 
     let has_same_options =
         earlier.iter().all(|entry| entry.item == answers.item && entry.is_kept == answers.are_kept);
@@ -41,87 +46,98 @@ fn repeated_answer(answers: &Answers, templates: &[&Arc<Template>], earlier: &[E
     }
 }
 
-impl<'b> Visit<'_, 'b> {
+impl<'b> UserUpdate<'_, 'b> {
     pub fn template(&self, id: u32) -> Result<&'b Arc<Template>, Refusal> {
-        let catalog = self.turn.catalog;
+        let catalog = self.step.catalog;
         catalog.by_id(id).ok_or(if catalog.knows(id) { Refusal::Deleted } else { Refusal::Behind })
     }
 
-    /// Applies a user's answers to a prompt. The reply says for each template whether it is accepted.
-    pub fn answer(&mut self, answers: &Answers, number: u64) -> Outcome {
+    /// Applies a user's answers to a consent prompt for notifications. The reply says for each template whether it is accepted. `request_id` identifies a retry, which changes nothing more.
+    #[deprecated = "RN:pub:9072684:answer:record_answers"]
+    pub fn answer(&mut self, answers: &Answers, request_id: u64) -> LedgerResult {
         let templates = answers
             .templates
             .iter()
             .map(|(id, _)| self.template(*id))
             .collect::<Result<Vec<_>, _>>()?;
-        let earlier =
-            Vec::from_iter(self.account.history().into_iter().filter(|it| it.request == number));
+        let earlier = Vec::from_iter(
+            self.user_state.history().into_iter().filter(|entry| entry.request == request_id),
+        );
         if !earlier.is_empty() {
-            return repeated_answer(answers, &templates, &earlier);
+            return reply_to_retry(answers, &templates, &earlier);
         }
 
-        let is_barred = |id| !answers.are_kept && self.head.choices.contains(&(id, false));
+        // A remembered rejection stands until another remembered answer replaces it.
+        let has_saved_rejection =
+            |id| !answers.are_kept && self.profile.choices.contains(&(id, false));
         let accepted = Vec::from_iter(
-            answers.templates.iter().map(|(id, accepts)| *accepts && !is_barred(*id)),
+            answers.templates.iter().map(|(id, accepts)| *accepts && !has_saved_rejection(*id)),
         );
         let decisions = || templates.iter().copied().zip(accepted.iter().copied());
 
-        let pace = if answers.origin == Origin::User { self.require_pace() } else { Ok(()) };
+        let rate_check =
+            if answers.origin == Origin::User { self.check_change_rate() } else { Ok(()) };
         let accepted_ids =
             decisions().filter(|(_, accepts)| *accepts).map(|(template, _)| template.id);
-        let allowed =
-            pace.and_then(|()| self.require_consents(accepted_ids, answers.item.as_deref()));
-        let Err(refusal) = allowed else {
+        let allowed = rate_check
+            .and_then(|()| self.check_consent_limits(accepted_ids, answers.item.as_deref()));
+        let Err(error) = allowed else {
             let entries = decisions()
-                .map(|(template, accepts)| self.apply(template, accepts, answers, number))
+                .map(|(template, accepts)| {
+                    self.apply_answer(template, accepts, answers, request_id)
+                })
                 .collect();
-            self.note(entries);
+            self.append_history(entries);
             return Ok(Reply::Accepted(accepted));
         };
 
-        // No limit keeps a user from saying no, so apply the rejections. They are noted under another number, so that the request can be
-        // repeated.
-        if !self.account.is_empty() {
-            for (template, _) in decisions().filter(|(_, accepts)| !accepts) {
-                let accepts = false;
-                let other_number = !number;
-                self.note_if_changed(|visit| visit.apply(template, accepts, answers, other_number));
+        // No limit keeps a user from saying no, so apply the rejections. They are recorded under another request id, so that a retry of the request is not taken for a duplicate.
+        if !self.user_state.is_empty() {
+            for (template, accepts) in decisions().filter(|(_, accepts)| !accepts) {
+                let other_request_id = !request_id;
+                self.record_if_changed(|update| {
+                    update.apply_answer(template, accepts, answers, other_request_id)
+                });
             }
         }
-        if accepted.contains(&true) || self.account.is_empty() {
-            Err(refusal)
+        if accepted.contains(&true) || self.user_state.is_empty() {
+            Err(error)
         } else {
             Ok(Reply::Accepted(accepted))
         }
     }
 
-    /// Applies one answer to the user's consents and remembered choices. Returns its entry for the history.
-    fn apply(
+    /// Applies a user's acceptance or rejection of one notification template to the consents and the remembered answers. Returns the entry for the consent history.
+    fn apply_answer(
         &mut self,
         template: &Template,
         accepts: bool,
         answers: &Answers,
-        number: u64,
+        request_id: u64,
     ) -> Entry {
         let id = template.id;
         let item = answers.item.as_deref();
         match (accepts, template.latest.kind) {
-            (true, kind) => self.credit(id, item, kind, self.turn.now),
-            (false, _) if answers.are_kept => drop(self.withdraw(id, None, number)),
-            (false, ConsentKind::LongTerm) => drop(self.withdraw(id, item.or(Some("")), number)),
+            (true, kind) => self.add_credit(id, item, kind, self.step.now),
+            (false, _) if answers.are_kept => _ = self.withdraw_consents(id, None, request_id),
+            // The empty item selects the consent that has no item.
+            (false, ConsentKind::LongTerm) => {
+                _ = self.withdraw_consents(id, item.or(Some("")), request_id);
+            }
+            // Credits from earlier acceptances stay.
             (false, ConsentKind::OneTime) => {}
         }
 
         // Any rejection ends a remembered acceptance, or a page would subscribe again without asking.
-        self.head.choices.retain(|&(other, kept)| {
-            other != id || kept == accepts || (accepts && !answers.are_kept)
+        self.profile.choices.retain(|&(saved_id, saved_accepts)| {
+            saved_id != id || saved_accepts == accepts || (accepts && !answers.are_kept)
         });
-        if answers.are_kept && !self.head.choices.contains(&(id, accepts)) {
-            self.head.choices.push((id, accepts));
+        if answers.are_kept && !self.profile.choices.contains(&(id, accepts)) {
+            self.profile.choices.push((id, accepts));
         }
 
         let action = if accepts { ConsentAction::Accept } else { ConsentAction::Reject };
-        let entry = self.entry(action, Some(id), number);
+        let entry = self.history_entry(action, Some(id), request_id);
         Entry {
             item: answers.item.clone(),
             is_kept: answers.are_kept,
@@ -131,41 +147,44 @@ impl<'b> Visit<'_, 'b> {
     }
 
     /// Fails if the user has made `CHANGES_PER_MINUTE_MAX` changes of consent in the last minute.
-    fn require_pace(&self) -> Result<(), Refusal> {
-        let is_recent =
-            |it: &&Entry| it.origin == Origin::User && it.time.abs_diff(self.turn.now) < 60_000;
-        let recent = self.account.history().iter().filter(is_recent).count();
+    fn check_change_rate(&self) -> Result<(), Refusal> {
+        let is_recent = |entry: &&Entry| {
+            entry.origin == Origin::User && entry.time.abs_diff(self.step.now) < 60_000
+        };
+        let recent = self.user_state.history().iter().filter(is_recent).count();
         if recent < CHANGES_PER_MINUTE_MAX { Ok(()) } else { Err(Refusal::TooFast) }
     }
 
-    /// Fails unless the user can take a further consent to each of these templates.
-    fn require_consents(
+    /// Fails unless the user can add a consent to each of these templates: notifications must be switched on, and the ledger's memory and the user's limits on consents and credits must allow it.
+    fn check_consent_limits(
         &self,
         templates: impl Iterator<Item = u32>,
         item: Option<&str>,
     ) -> Result<(), Refusal> {
         let existing = Vec::from_iter(
-            templates.map(|id| self.head.consents.iter().find(|it| it.is_about(id, item))),
+            templates
+                .map(|id| self.profile.consents.iter().find(|consent| consent.is_for(id, item))),
         );
-        if self.head.is_off && !existing.is_empty() {
+        if self.profile.is_off && !existing.is_empty() {
             return Err(Refusal::SwitchedOff);
         }
 
-        self.require_room(!existing.is_empty())?;
-        let new = existing.iter().filter(|it| it.is_none()).count();
-        let has_many = existing.iter().flatten().any(|it| it.credits >= Some(CREDITS_MAX));
-        let is_over_limit = new > 0 && self.head.consents.len() + new > CONSENTS_MAX;
-        if has_many || is_over_limit { Err(Refusal::TooManyConsents) } else { Ok(()) }
+        if existing.is_empty() { self.check_memory_for_new_user() } else { self.require_room() }?;
+        let new_consents = existing.iter().filter(|consent| consent.is_none()).count();
+        let has_max_credits =
+            existing.iter().flatten().any(|consent| consent.credits >= Some(CREDITS_MAX));
+        let is_over_limit =
+            new_consents > 0 && self.profile.consents.len() + new_consents > CONSENTS_MAX;
+        if has_max_credits || is_over_limit { Err(Refusal::TooManyConsents) } else { Ok(()) }
     }
 
-    /// Adds a credit to the user's consent to a template and item, and creates the consent if it is missing. A long-term one has no
-    /// credits.
-    fn credit(&mut self, template: u32, item: Option<&str>, kind: ConsentKind, since: i64) {
-        match self.head.consents.iter_mut().find(|it| it.is_about(template, item)) {
-            Some(consent) => consent.credits = consent.credits.map(|it| it + 1),
+    /// Adds a credit, which allows one message, to the user's consent to a template and item. Creates the consent if it is missing. A long-term consent has no credits.
+    fn add_credit(&mut self, template: u32, item: Option<&str>, kind: ConsentKind, since: i64) {
+        match self.profile.consents.iter_mut().find(|consent| consent.is_for(template, item)) {
+            Some(consent) => consent.credits = consent.credits.map(|credits| credits + 1),
             None => {
                 let credits = (kind == ConsentKind::OneTime).then_some(1);
-                self.head.consents.push(Consent {
+                self.profile.consents.push(Consent {
                     template,
                     item: item.map(str::to_owned),
                     credits,
@@ -175,102 +194,118 @@ impl<'b> Visit<'_, 'b> {
         }
     }
 
-    /// The index of the consent that would pay for a message: the one to its item, or else the one to any item.
+    /// The index of the consent that allows this message: the one to its item, or else the one to any item.
+    #[deprecated = "RN:pub:8835907:payer:find_consent"]
     pub fn payer(&self, message: &Message) -> Result<usize, Refusal> {
-        let find =
-            |item| self.head.consents.iter().position(|it| it.is_about(message.template, item));
+        let find = |item| {
+            self.profile.consents.iter().position(|consent| consent.is_for(message.template, item))
+        };
         find(message.item.as_deref()).or_else(|| find(None)).ok_or(Refusal::NoConsent)
     }
 
-    /// Spends a credit of the consent at index `payer` on a message. A one-time consent ends with its last credit.
-    pub fn pay(&mut self, payer: usize, message: &mut Message) {
-        let consent = &mut self.head.consents[payer];
+    /// Spends a credit of the consent at `consent_index` on a message. A one-time consent ends with its last credit.
+    #[deprecated = "RN:pub:6698554:pay:spend_credit"]
+    pub fn pay(&mut self, consent_index: usize, message: &mut Message) {
+        let consent = &mut self.profile.consents[consent_index];
         message.is_paid_by_item = consent.item.is_some();
-        consent.credits = consent.credits.map(|it| it.saturating_sub(1));
+        consent.credits = consent.credits.map(|credits| credits.saturating_sub(1));
         if consent.credits == Some(0) {
-            self.head.consents.remove(payer);
+            self.profile.consents.remove(consent_index);
         }
     }
 
     /// Returns the credit of a message that is not sent.
+    #[deprecated = "RN:pub:3826034:refund:refund_credit"]
     pub fn refund(&mut self, message: &Message) {
-        if self.template(message.template).is_ok_and(|it| it.latest.kind == ConsentKind::OneTime) {
+        if self
+            .template(message.template)
+            .is_ok_and(|template| template.latest.kind == ConsentKind::OneTime)
+        {
             let item = if message.is_paid_by_item { message.item.as_deref() } else { None };
-            self.credit(message.template, item, ConsentKind::OneTime, message.created);
+            self.add_credit(message.template, item, ConsentKind::OneTime, message.created);
         }
     }
 
-    /// Withdraws consents to a template, and adds that to the history if it changes anything. Returns the counts of affected messages.
+    /// Withdraws a user's consents to a notification template, and adds that to the consent history if it changes anything. Returns the counts of cancelled and already sent messages.
     ///
     /// `item` selects the consent to that item, the one without an item if it is empty, or all if it is `None`.
+    #[deprecated = "RN:pub:5751204:withdraw_and_note:withdraw_and_record"]
     pub fn withdraw_and_note(
         &mut self,
         template: u32,
         item: Option<&str>,
         origin: Origin,
-        number: u64,
+        request_id: u64,
     ) -> Counts {
         let mut counts = Counts::default();
-        let named = item.filter(|it| !it.is_empty());
-        self.note_if_changed(|visit| {
-            counts = visit.withdraw(template, item, number);
+        let specific_item = item.filter(|item| !item.is_empty());
+        self.record_if_changed(|update| {
+            counts = update.withdraw_consents(template, item, request_id);
             // Forget a remembered acceptance, so that a page has to ask again.
-            visit.head.choices.retain(|it| named.is_some() || *it != (template, true));
+            update
+                .profile
+                .choices
+                .retain(|choice| specific_item.is_some() || *choice != (template, true));
             Entry {
-                item: named.map(str::to_owned),
+                item: specific_item.map(str::to_owned),
                 origin,
-                ..visit.entry(ConsentAction::Withdraw, Some(template), number)
+                ..update.history_entry(ConsentAction::Withdraw, Some(template), request_id)
             }
         });
         counts
     }
 
-    /// Removes all consents to a template, because WeChat knows of none. Waiting messages stay, because they also go to the inbox and to
-    /// other channels.
-    pub fn void_consents(&mut self, template: u32, number: u64) {
-        self.note_if_changed(|visit| {
-            visit.head.consents.retain(|it| it.template != template);
+    /// Removes all of a user's consents to a template, after WeChat has reported that it has no consent of this user. Waiting messages stay, because they also go to the inbox and to other channels.
+    #[deprecated = "RN:pub:8448381:void_consents:revoke_for_wechat"]
+    pub fn void_consents(&mut self, template: u32, request_id: u64) {
+        self.record_if_changed(|update| {
+            update.profile.consents.retain(|consent| consent.template != template);
             Entry {
                 origin: Origin::WeChat,
-                ..visit.entry(ConsentAction::Withdraw, Some(template), number)
+                ..update.history_entry(ConsentAction::Withdraw, Some(template), request_id)
             }
         });
     }
 
-    /// Runs `change`, and adds the entry that it returns to the history if it has changed the head or written a record.
-    fn note_if_changed(&mut self, change: impl FnOnce(&mut Self) -> Entry) {
-        let head = self.head.clone();
-        let records = self.turn.records.len();
+    /// Runs `change`, and adds the entry that it returns to the consent history if it has changed the user's profile or written a record.
+    fn record_if_changed(&mut self, change: impl FnOnce(&mut Self) -> Entry) {
+        let old_profile = self.profile.clone();
+        let old_record_count = self.step.records.len();
         let entry = change(self);
-        if head != self.head || records != self.turn.records.len() {
-            self.note(vec![entry]);
+        if old_profile != self.profile || old_record_count != self.step.records.len() {
+            self.append_history(vec![entry]);
         }
     }
 
-    /// Removes the consents to a template that `item` selects, and cancels their waiting messages and deliveries.
-    fn withdraw(&mut self, template: u32, item: Option<&str>, number: u64) -> Counts {
-        let which = Cancellation { template, item: item.map(str::to_owned) };
-        let (counts, _) = self.cancel(&which, Ending::Withdrawn(number));
+    /// Removes a user's consents to a template, and cancels their waiting messages and deliveries. Returns the counts of cancelled and already sent messages.
+    ///
+    /// `item` selects the consent to that item, the one without an item if it is empty, or all if it is `None`.
+    fn withdraw_consents(&mut self, template: u32, item: Option<&str>, request_id: u64) -> Counts {
+        let cancellation = Cancellation { template, item: item.map(str::to_owned) };
+        let (counts, _) = self.cancel(&cancellation, Ending::Withdrawn(request_id));
         // Remove the consents after the refunds, so that a credit that is refunded to a withdrawn consent goes with it.
-        self.head.consents.retain(|it| {
-            it.template != template
-                || item.is_some_and(|item| it.item.as_deref().unwrap_or_default() != item)
+        self.profile.consents.retain(|consent| {
+            consent.template != template
+                || item.is_some_and(|item| consent.item.as_deref().unwrap_or_default() != item)
         });
 
-        let unfinished = self.select(|it| {
-            it.template == template
-                && it.stage != Stage::Unsent
-                && it.open_count + it.given_up_count > 0
+        // Mark the messages that are already in the inbox, so that no channel retries or resends them.
+        let unfinished = self.select(|stored_message| {
+            stored_message.template == template
+                && stored_message.stage != MessageStage::Unsent
+                && stored_message.open_count + stored_message.given_up_count > 0
         });
 
-        for (id, mut message) in unfinished.into_iter().filter(|it| which.covers(&it.1)) {
+        for (id, mut message) in
+            unfinished.into_iter().filter(|(_, message)| cancellation.matches(message))
+        {
             if let State::Sent { is_withdrawn, .. } = &mut message.state {
                 *is_withdrawn = true;
             }
             for delivery in message
                 .deliveries
                 .iter_mut()
-                .filter(|it| matches!(it.progress, Progress::Waiting(_)))
+                .filter(|delivery| matches!(delivery.progress, Progress::Waiting(_)))
             {
                 delivery.progress = Progress::Cancelled;
             }
@@ -279,35 +314,49 @@ impl<'b> Visit<'_, 'b> {
         counts
     }
 
-    /// Forgets the user's remembered answer to a template.
-    pub fn forget(&mut self, template: u32, number: u64) -> Outcome {
-        if let Some(at) = self.head.choices.iter().position(|it| it.0 == template) {
-            self.require_pace()?;
-            self.head.choices.remove(at);
-            self.note(vec![self.entry(ConsentAction::Forget, Some(template), number)]);
-        }
-        Ok(Reply::Done)
-    }
-
-    /// Turns the user's master switch on or off, and notes a change in the history.
-    pub fn switch(&mut self, is_on: bool, number: u64) -> Outcome {
-        if self.head.is_off == is_on {
-            if is_on { self.require_pace() } else { self.require_room(false) }?;
-            self.head.is_off = !is_on;
-            self.note(vec![self.entry(
-                if is_on { ConsentAction::SwitchOn } else { ConsentAction::SwitchOff },
-                None,
-                number,
+    /// Deletes the answer that the user has saved for later consent prompts about a template.
+    #[deprecated = "RN:pub:681183:forget:forget_saved_answer"]
+    pub fn forget(&mut self, template: u32, request_id: u64) -> LedgerResult {
+        if let Some(index) = self.profile.choices.iter().position(|&(id, _)| id == template) {
+            self.check_change_rate()?;
+            self.profile.choices.remove(index);
+            self.append_history(vec![self.history_entry(
+                ConsentAction::Forget,
+                Some(template),
+                request_id,
             )]);
         }
         Ok(Reply::Done)
     }
 
-    fn entry(&self, action: ConsentAction, template: Option<u32>, request: u64) -> Entry {
-        let template = template.and_then(|it| self.template(it).ok()).map(|it| it.name.clone());
+    /// Turns all of the user's notifications on or off, and records a change in the consent history.
+    #[deprecated = "RN:pub:9240617:switch:set_enabled"]
+    pub fn switch(&mut self, is_on: bool, request_id: u64) -> LedgerResult {
+        if self.profile.is_off == is_on {
+            // No rate limit keeps a user from switching off.
+            if is_on { self.check_change_rate() } else { self.check_memory_for_new_user() }?;
+            self.profile.is_off = !is_on;
+            self.append_history(vec![self.history_entry(
+                if is_on { ConsentAction::SwitchOn } else { ConsentAction::SwitchOff },
+                None,
+                request_id,
+            )]);
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Builds a consent history entry for an action that the user takes now. It stores the template's name, which outlasts the template.
+    fn history_entry(
+        &self,
+        action: ConsentAction,
+        template: Option<u32>,
+        request_id: u64,
+    ) -> Entry {
+        let template =
+            template.and_then(|id| self.template(id).ok()).map(|template| template.name.clone());
         Entry {
-            time: self.turn.now,
-            request,
+            time: self.step.now,
+            request: request_id,
             action,
             template,
             item: None,
@@ -316,8 +365,8 @@ impl<'b> Visit<'_, 'b> {
         }
     }
 
-    /// Whether the first of these entries is the last acceptance of a consent that still stands.
-    fn is_proof(&self, entries: &[Entry]) -> bool {
+    /// Whether the first of these history entries is the latest acceptance of a consent that the user still has. Such an entry is kept as evidence of the consent.
+    fn proves_current_consent(&self, entries: &[Entry]) -> bool {
         let Some((
             first @ Entry { action: ConsentAction::Accept, template: Some(name), item, .. },
             later,
@@ -325,25 +374,27 @@ impl<'b> Visit<'_, 'b> {
         else {
             return false;
         };
-        let template = self.turn.catalog.template(app_of(&self.key), name);
+        let template = self.step.catalog.template(app_of(&self.key), name);
         template.is_some_and(|template| {
-            self.head.consents.iter().any(|it| it.is_about(template.id, item.as_deref()))
-        }) && !later
-            .iter()
-            .any(|it| (it.action, &it.template, &it.item) == (first.action, &first.template, item))
+            self.profile.consents.iter().any(|consent| consent.is_for(template.id, item.as_deref()))
+        }) && !later.iter().any(|entry| {
+            (entry.action, &entry.template, &entry.item) == (first.action, &first.template, item)
+        })
     }
 
-    /// Appends entries to the user's history, and stores it. Beyond `HISTORY_MAX`, it drops the oldest ones that prove no present
-    /// consent.
-    fn note(&mut self, entries: Vec<Entry>) {
-        let mut history = self.account.history();
+    /// Appends entries to the user's consent history, and stores it. Beyond `HISTORY_MAX`, it drops the oldest entries that are not the evidence of a current consent.
+    fn append_history(&mut self, entries: Vec<Entry>) {
+        let mut history = self.user_state.history();
         history.extend(entries);
         while history.len() > HISTORY_MAX {
-            history
-                .remove((0..history.len()).find(|at| !self.is_proof(&history[*at..])).unwrap_or(0));
+            history.remove(
+                (0..history.len())
+                    .find(|index| !self.proves_current_consent(&history[*index..]))
+                    .unwrap_or(0),
+            );
         }
         let bytes = encode(&history);
-        self.account.history = bytes.as_slice().into();
-        self.write(Part::History, Some(bytes));
+        self.user_state.history = bytes.as_slice().into();
+        self.write(RecordKind::History, Some(bytes));
     }
 }

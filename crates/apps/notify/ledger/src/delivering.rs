@@ -3,32 +3,32 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use crate::ledger::{Ledger, Outcome, Turn};
+use crate::ledger::{Ledger, LedgerResult, Turn};
 use crate::limits::{LOG_MAX, RESEND_MS, STEP_SLOTS_MAX};
 use crate::request::{AttemptOptions, DeliveryAttempt, Refusal, Reply, Report, Verdict};
 use crate::stored::{Delivery, Ending, Id, Progress};
-use crate::visit::Visit;
+use crate::user_update::UserUpdate;
 
-const LOST: &str = "The outcome is lost: the node stopped, or lost its partition.";
+const OUTCOME_LOST: &str = "The outcome is lost: the node stopped, or lost its partition.";
 
 impl Delivery {
-    fn note(&mut self, now: i64, result: String) {
+    fn log_attempt(&mut self, now: i64, result: String) {
         self.log.drain(..(self.log.len() + 1).saturating_sub(LOG_MAX));
         self.log.push((now, result));
     }
 
     /// Counts a running attempt as failed, because its outcome is lost. The delivery is due again at once, unless it must not be
     /// repeated.
-    fn lose(&mut self, now: i64) {
+    fn mark_attempt_lost(&mut self, now: i64) {
         if let Progress::Trying { is_once, .. } = self.progress {
-            self.note(now, LOST.to_owned());
+            self.log_attempt(now, OUTCOME_LOST.to_owned());
             self.failures += 1;
             self.progress = if is_once { Progress::Unknown } else { Progress::Waiting(now) };
         }
     }
 
     pub(crate) fn expire(&mut self, now: i64) {
-        self.lose(now);
+        self.mark_attempt_lost(now);
         if self.progress.next().is_some() {
             self.progress = Progress::Expired;
         }
@@ -36,29 +36,32 @@ impl Delivery {
 }
 
 impl Ledger {
-    /// Records the start of up to `options.count` due attempts of a channel, and returns them for the sender to make.
+    /// Records the start of up to `options.count` due delivery attempts through one channel, such as a webhook, and returns them for the sender to make. They are recorded first, so that a later leader knows that they may have happened.
     pub(crate) fn begin_attempts(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Turn<'_>,
         options: &AttemptOptions,
     ) -> Vec<DeliveryAttempt> {
         let mut attempts = Vec::new();
-        let mut busy = BTreeSet::new();
+        let mut busy_users = BTreeSet::new();
         let mut after = Bound::Unbounded;
-        while attempts.len() < options.count && !turn.is_spent() {
+        while attempts.len() < options.count && !step.is_exhausted() {
             let due = self
-                .queues
+                .delivery_queues
                 .get(&options.channel)
                 .into_iter()
-                .flat_map(|it| it.range((after.clone(), Bound::Unbounded)));
-            let mut due = due.take_while(|it| it.0 <= turn.now).take(STEP_SLOTS_MAX);
-            let Some(entry) = due.find(|it| !busy.contains(&it.1)).cloned() else { break };
+                .flat_map(|queue| queue.range((after.clone(), Bound::Unbounded)));
+            let mut due = due.take_while(|(due_ms, ..)| *due_ms <= step.now).take(STEP_SLOTS_MAX);
+            let Some(entry) = due.find(|(_, key, _)| !busy_users.contains(key)).cloned() else {
+                break;
+            };
             let (_, key, id) = &entry;
-            self.visit(turn, key, |visit| {
-                if options.is_once && visit.is_trying(&options.channel) {
-                    busy.insert(key.clone());
+            self.update_user(step, key, |update| {
+                // An at-most-once channel runs one attempt at a time for each user.
+                if options.is_once && update.has_running_attempt(&options.channel) {
+                    busy_users.insert(key.clone());
                 } else {
-                    attempts.extend(visit.begin_attempt(*id, options));
+                    attempts.extend(update.begin_attempt(*id, options));
                 }
             });
             after = Bound::Excluded(entry);
@@ -67,12 +70,15 @@ impl Ledger {
     }
 }
 
-impl Visit<'_, '_> {
-    fn is_trying(&self, channel: &str) -> bool {
-        let runs = |it: &Delivery| {
-            it.channel == channel && it.progress.attempt_end() > Some(self.turn.now)
+impl UserUpdate<'_, '_> {
+    fn has_running_attempt(&self, channel: &str) -> bool {
+        let is_running = |delivery: &Delivery| {
+            delivery.channel == channel
+                && delivery.progress.attempt_deadline() > Some(self.step.now)
         };
-        self.account.slots.iter().any(|it| it.is_trying && it.message().deliveries.iter().any(runs))
+        self.user_state.slots.iter().any(|stored_message| {
+            stored_message.is_trying && stored_message.message().deliveries.iter().any(is_running)
+        })
     }
 
     /// Records the start of an attempt for a message's due delivery, and returns the attempt.
@@ -80,17 +86,19 @@ impl Visit<'_, '_> {
     /// Returns `None` if the delivery is not due, or ends instead: as cancelled, expired, failed or unknown.
     fn begin_attempt(&mut self, id: Id, options: &AttemptOptions) -> Option<DeliveryAttempt> {
         let mut message = self.message(id)?;
-        let now = self.turn.now;
-        let is_barred = self.obstacle(&message).is_some();
+        let now = self.step.now;
+        let is_blocked = self.obstacle(&message).is_some();
         let has_expired = now >= message.expires;
-        let is_due = |it: &&mut Delivery| {
-            it.channel == options.channel && it.progress.next().is_some_and(|it| it <= now)
+        let is_due = |delivery: &&mut Delivery| {
+            delivery.channel == options.channel
+                && delivery.progress.next().is_some_and(|due_ms| due_ms <= now)
         };
         let delivery = message.deliveries.iter_mut().find(is_due)?;
-        delivery.lose(now);
+        // If an attempt is still recorded as running, its lease has ended.
+        delivery.mark_attempt_lost(now);
         delivery.progress = match delivery.progress {
             Progress::Unknown => Progress::Unknown,
-            _ if is_barred => Progress::Cancelled,
+            _ if is_blocked => Progress::Cancelled,
             _ if has_expired => Progress::Expired,
             // A lost attempt gets one more, even if it was the last: it may never have begun.
             _ if delivery.failures as usize > options.retries + 1 => Progress::Failed,
@@ -107,7 +115,7 @@ impl Visit<'_, '_> {
         }
 
         self.put(id, &message);
-        let contact = (self.head.email.clone(), self.head.openid.clone());
+        let contact = (self.profile.email.clone(), self.profile.openid.clone());
         begins.then(|| DeliveryAttempt {
             app: self.app(),
             key: self.key.to_string(),
@@ -117,17 +125,18 @@ impl Visit<'_, '_> {
         })
     }
 
-    /// Records the outcome of an attempt. It ignores a report that comes twice, or after a later attempt has begun.
+    /// Records the outcome of a delivery attempt, and schedules a retry if one follows. It ignores a report that comes twice, or after a later attempt has begun: only the latest attempt's ticket matches.
+    #[deprecated = "RN:pub:6956916:report:record_attempt_result"]
     pub fn report(
         &mut self,
         Report { id, channel, ticket, verdict, result }: Report,
-        number: u64,
+        request_id: u64,
     ) -> Reply {
         let Some(mut message) = self.message(id) else { return Reply::Done };
-        let now = self.turn.now;
+        let now = self.step.now;
         let is_withdrawn = matches!(self.obstacle(&message), Some(Ending::Withdrawn(_)));
-        let is_awaited = |it: &&mut Delivery| match it.progress {
-            _ if it.channel != channel || it.ticket != ticket => false,
+        let is_awaited = |delivery: &&mut Delivery| match delivery.progress {
+            _ if delivery.channel != channel || delivery.ticket != ticket => false,
             // An attempt that counted as lost may still report late.
             Progress::Trying { .. } | Progress::Unknown => true,
             _ => verdict == Verdict::Delivered,
@@ -137,12 +146,14 @@ impl Visit<'_, '_> {
         };
 
         delivery.ticket = 0;
-        delivery.failures -=
-            u32::from(delivery.progress == Progress::Unknown).min(delivery.failures);
+        if delivery.progress == Progress::Unknown {
+            // The attempt was counted as a failure when it was presumed lost.
+            delivery.failures = delivery.failures.saturating_sub(1);
+        }
         if verdict == Verdict::Untried {
             delivery.attempts = delivery.attempts.saturating_sub(1);
         } else {
-            delivery.note(now, result);
+            delivery.log_attempt(now, result);
             delivery.failures += u32::from(verdict != Verdict::Delivered);
         }
 
@@ -156,16 +167,16 @@ impl Visit<'_, '_> {
         };
         self.put(id, &message);
         if verdict == Verdict::NoConsent {
-            self.void_consents(message.template, number);
+            self.void_consents(message.template, request_id);
         }
         Reply::Done
     }
 
     /// Reopens a message's delivery through `channel` after it has failed, expired or ended as unknown, and extends the message's
     /// expiry.
-    pub fn resend(&mut self, id: Id, channel: &str) -> Outcome {
+    pub fn resend(&mut self, id: Id, channel: &str) -> LedgerResult {
         let mut message = self.message(id).ok_or(Refusal::NoMessage)?;
-        let now = self.turn.now;
+        let now = self.step.now;
         match self.obstacle(&message) {
             Some(Ending::SwitchedOff) => return Err(Refusal::SwitchedOff),
             Some(Ending::Banned) => return Err(Refusal::Banned),
@@ -176,11 +187,11 @@ impl Visit<'_, '_> {
         let delivery = message
             .deliveries
             .iter_mut()
-            .find(|it| it.channel == channel && it.progress.is_given_up());
+            .find(|delivery| delivery.channel == channel && delivery.progress.is_given_up());
         let delivery = delivery.ok_or(Refusal::NotGivenUp)?;
         delivery.progress = Progress::Waiting(now);
         delivery.failures = 0;
-        message.expires = message.expires.max(now + self.turn.doubt_ms + RESEND_MS);
+        message.expires = message.expires.max(now + self.step.doubt_ms + RESEND_MS);
         self.put(id, &message);
         Ok(Reply::Message(id, Box::new(message), false))
     }

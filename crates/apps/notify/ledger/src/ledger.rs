@@ -7,34 +7,40 @@ use std::sync::Arc;
 
 use templates::Catalog;
 
-use crate::account::{Account, Figures, Slot};
 use crate::limits::{CHANGES_MAX, STEP_BYTES_MAX, STEP_MAX, STEP_SLOTS_MAX, TICK_MS_MAX};
 use crate::request::{Ask, ChangeCursor, Refusal, Reply, Request, Scan};
-use crate::stored::{Consent, Entry, Head, Id, Message, Part, app_of, decode, digest, tag_of};
+use crate::stored::{
+    Consent, Entry, Head, Id, Message, RecordKind, app_of, decode, digest, tag_of,
+};
+use crate::user_state::{Figures, StoredMessage, UserState};
 
-pub(crate) type Outcome = Result<Reply, Refusal>;
+pub(crate) type LedgerResult = Result<Reply, Refusal>;
 
 /// What a step needs from outside, and the records that it makes.
 #[derive(Debug)]
+#[deprecated = "RN:pub:6181981:Turn:StepContext"]
 pub struct Turn<'a> {
     /// The wall clock, in milliseconds.
     pub now: i64,
     /// The time may turn out to be later by so much, because the nodes' clocks disagree. Messages last that much longer.
+    #[deprecated = "RN:pub:9138937:doubt_ms:clock_skew_ms"]
     pub doubt_ms: i64,
     /// The templates, as this node knows them.
     pub catalog: &'a Catalog,
     /// The memory of this ledger, beyond which it takes no consents and no messages.
     pub bytes_max: usize,
     /// Whether the broker has logins. If so, no application may take all of `bytes_max`.
+    #[deprecated = "RN:pub:2647714:has_logins:has_authentication"]
     pub has_logins: bool,
     /// Keys and values to append, in order. `None` deletes.
     pub records: Vec<(Vec<u8>, Option<Vec<u8>>)>,
     /// An inbox has changed, or a delivery has opened.
+    #[deprecated = "RN:pub:4488828:has_news:wakes_watchers"]
     pub has_news: bool,
-    pub(crate) visits: usize,
-    pub(crate) bytes: usize,
+    pub(crate) users_visited: usize,
+    pub(crate) bytes_written: usize,
     /// The messages of the visited users.
-    pub(crate) slots: usize,
+    pub(crate) messages_scanned: usize,
 }
 
 impl Turn<'_> {
@@ -49,17 +55,17 @@ impl Turn<'_> {
             has_logins: false,
             records: Vec::new(),
             has_news: false,
-            visits: 0,
-            bytes: 0,
-            slots: 0,
+            users_visited: 0,
+            bytes_written: 0,
+            messages_scanned: 0,
         }
     }
 
     /// Whether the step has reached a limit on its work, so that the rest has to wait for the next one.
-    pub(crate) fn is_spent(&self) -> bool {
-        self.visits.max(self.records.len()) >= STEP_MAX
-            || self.bytes >= STEP_BYTES_MAX
-            || self.slots >= STEP_SLOTS_MAX
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.users_visited.max(self.records.len()) >= STEP_MAX
+            || self.bytes_written >= STEP_BYTES_MAX
+            || self.messages_scanned >= STEP_SLOTS_MAX
     }
 }
 
@@ -76,101 +82,113 @@ pub(crate) struct UserRange<'a> {
 #[derive(Debug, Default)]
 pub struct Ledger {
     pub(crate) retention_ms: i64,
-    pub(crate) users: BTreeMap<Arc<str>, Account>,
+    pub(crate) users: BTreeMap<Arc<str>, UserState>,
     /// One entry for each user with messages.
     pub(crate) timers: Deadlines<i64, Arc<str>>,
-    /// The users with a consent, each after the [`audience_of`] hash of its template and item.
-    pub(crate) audiences: BTreeSet<(u64, Arc<str>)>,
+    /// The users with a consent, each after the [`consent_hash`] hash of its template and item.
+    pub(crate) users_by_consent: BTreeSet<(u64, Arc<str>)>,
     /// The open deliveries of each channel, by their next time.
-    pub(crate) queues: BTreeMap<String, BTreeSet<(i64, Arc<str>, Id)>>,
-    pub(crate) by_app: BTreeMap<String, Figures>,
-    pub(crate) total: Figures,
+    pub(crate) delivery_queues: BTreeMap<String, BTreeSet<(i64, Arc<str>, Id)>>,
+    pub(crate) stats_by_app: BTreeMap<String, Figures>,
+    pub(crate) total_stats: Figures,
     /// How many of the catalogue's deletions have been applied to all users.
-    pub(crate) swept: usize,
+    pub(crate) applied_deletions: usize,
     /// The running sweep: the count of deletions that it applies, and the last user that it has reached.
-    sweep: Option<(usize, Arc<str>)>,
+    deletion_sweep: Option<(usize, Arc<str>)>,
     /// The tags of the last changed inboxes. `None` until a stream asks for them.
-    changes: Option<VecDeque<u64>>,
-    mark: (u64, u64),
+    changed_inboxes: Option<VecDeque<u64>>,
+    /// Tells this instance from earlier ledgers of the partition.
+    instance_id: u64,
+    /// How many inbox changes this instance has recorded.
+    change_count: u64,
 }
 
 /// A hash of a template and an item, under which the index lists the users with a consent to them.
-pub(crate) fn audience_of(template: u32, item: Option<&str>) -> u64 {
+pub(crate) fn consent_hash(template: u32, item: Option<&str>) -> u64 {
     u64::from_be_bytes(digest(&[&template.to_be_bytes(), item.unwrap_or_default().as_bytes()]))
 }
 
 impl Consent {
-    pub(crate) fn audience(&self) -> u64 {
-        audience_of(self.template, self.item.as_deref())
+    pub(crate) fn index_hash(&self) -> u64 {
+        consent_hash(self.template, self.item.as_deref())
     }
 }
 
 impl Ledger {
-    /// An empty ledger. `life` must differ from that of every earlier ledger of the partition.
+    /// An empty ledger. `instance_id` must differ from that of every earlier ledger of the partition.
     #[must_use]
-    pub fn new(retention_ms: i64, life: u64) -> Ledger {
-        Ledger { retention_ms, mark: (life, 0), ..Ledger::default() }
+    pub fn new(retention_ms: i64, instance_id: u64) -> Ledger {
+        Ledger { retention_ms, instance_id, ..Ledger::default() }
     }
 
-    /// Applies the next record of the log. Returns false if it cannot be read.
+    /// Applies the next record of the partition's log to the state of the user in its key. `None` is a tombstone. Returns false if the record cannot be decoded.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) -> bool {
-        let Some((part, Ok(user))) = Part::of(key).map(|(part, user)| (part, str::from_utf8(user)))
+        let Some((part, Ok(user))) =
+            RecordKind::of(key).map(|(part, user)| (part, str::from_utf8(user)))
         else {
             return false;
         };
 
-        let account = match self.users.get_mut(user) {
-            Some(account) => account,
+        let user_state = match self.users.get_mut(user) {
+            Some(user_state) => user_state,
             None => self.users.entry(user.into()).or_default(),
         };
         match (part, value) {
-            (Part::Head, None) => account.head = Box::default(),
-            (Part::History, None) => account.history = Box::default(),
-            (Part::Message(id), None) => account.slots.retain(|it| it.id != id),
-            (Part::Head, Some(bytes)) if decode::<Head>(bytes).is_some() => {
-                account.head = bytes.into();
+            (RecordKind::Head, None) => user_state.head = Box::default(),
+            (RecordKind::History, None) => user_state.history = Box::default(),
+            (RecordKind::Message(id), None) => {
+                user_state.slots.retain(|stored_message| stored_message.id != id);
             }
-            (Part::History, Some(bytes)) if decode::<Vec<Entry>>(bytes).is_some() => {
-                account.history = bytes.into();
+            (RecordKind::Head, Some(bytes)) if decode::<Head>(bytes).is_some() => {
+                user_state.head = bytes.into();
             }
-            (Part::Message(id), Some(bytes)) if let Some(message) = decode::<Message>(bytes) => {
-                account.set(Slot::new(id, &message, bytes));
+            (RecordKind::History, Some(bytes)) if decode::<Vec<Entry>>(bytes).is_some() => {
+                user_state.history = bytes.into();
+            }
+            (RecordKind::Message(id), Some(bytes))
+                if let Some(message) = decode::<Message>(bytes) =>
+            {
+                user_state.set(StoredMessage::new(id, &message, bytes));
             }
             _ => return false,
         }
 
-        if account.is_empty() {
+        if user_state.is_empty() {
             self.users.remove(user);
         }
         true
     }
 
-    /// Ends the replay, and builds the indexes.
+    /// Ends the replay of the log, and builds the indexes over all users: timers, consents, delivery queues and stats.
+    #[deprecated = "RN:pub:9965907:begin:finish_replay"]
     pub fn begin(&mut self) {
         let mut users = std::mem::take(&mut self.users);
-        users.retain(|_, it| !it.is_empty());
-        for (key, account) in &mut users {
-            let consents = account.head().consents;
-            account.slots.shrink_to_fit();
-            account.consent_count = consents.len() as u32;
-            account.wake = account.next_wake(self.retention_ms);
-            self.timers.change(key, None, account.wake);
-            self.audiences.extend(consents.iter().map(|it| (it.audience(), key.clone())));
-            for slot in &account.slots {
-                let adds = true;
-                self.enqueue(key, slot, adds);
+        users.retain(|_, user_state| !user_state.is_empty());
+        for (key, user_state) in &mut users {
+            let consents = user_state.head().consents;
+            user_state.slots.shrink_to_fit();
+            user_state.consent_count = consents.len() as u32;
+            user_state.wake = user_state.next_wake(self.retention_ms);
+            self.timers.change(key, None, user_state.wake);
+            self.users_by_consent
+                .extend(consents.iter().map(|consent| (consent.index_hash(), key.clone())));
+            for stored_message in &user_state.slots {
+                self.enqueue(key, stored_message);
             }
-            self.count(key, Figures::default(), account.figures(key));
+            self.update_stats(key, Figures::default(), user_state.figures(key));
         }
         self.users = users;
     }
 
-    /// Carries out a request.
-    pub fn take(&mut self, turn: &mut Turn<'_>, request: Request) -> Result<Reply, Refusal> {
-        let check = |name: &str, id: u32| {
-            if turn.catalog.has_deleted_app(name, id) {
+    /// Handles one request to this partition's notification state. The records to append go into `step`.
+    ///
+    /// Fails if the application was deleted, or if this node's metadata does not have it yet.
+    #[deprecated = "RN:pub:166047:take:handle"]
+    pub fn take(&mut self, step: &mut Turn<'_>, request: Request) -> Result<Reply, Refusal> {
+        let check_app = |name: &str, id: u32| {
+            if step.catalog.has_deleted_app(name, id) {
                 Err(Refusal::Deleted)
-            } else if turn.catalog.knows(id) {
+            } else if step.catalog.knows(id) {
                 Ok(())
             } else {
                 Err(Refusal::Behind)
@@ -178,91 +196,99 @@ impl Ledger {
         };
 
         match request {
-            Request::User { app, key, number, ask } => {
-                check(app_of(&key), app)?;
+            Request::User { app, key, number: request_id, ask } => {
+                check_app(app_of(&key), app)?;
                 match ask {
-                    Ask::Read(reading) => self.read(turn.catalog, &key, reading),
-                    ask => self.visit(turn, &key, |visit| visit.carry_out(ask, number)),
+                    Ask::Read(reading) => self.read_user(step.catalog, &key, reading),
+                    ask => self.update_user(step, &key, |update| update.carry_out(ask, request_id)),
                 }
             }
             Request::Scan { app: (id, name), from, scan } => {
-                check(&name, id)?;
+                check_app(&name, id)?;
                 let range = UserRange { app: &name, from: &from };
                 match scan {
-                    Scan::Broadcast(draft) => self.broadcast(turn, range, &draft),
-                    Scan::Cancel(which, number) => Ok(self.cancel_all(turn, range, &which, number)),
-                    Scan::Users(limit) => Ok(self.list_users(turn.catalog, range, limit)),
+                    Scan::Broadcast(draft) => self.broadcast(step, range, &draft),
+                    Scan::Cancel(cancellation, request_id) => {
+                        Ok(self.cancel_all(step, range, &cancellation, request_id))
+                    }
+                    Scan::Users(limit) => Ok(self.list_users(step.catalog, range, limit)),
                     Scan::Messages { filter, skip, limit } => {
                         Ok(self.list_messages(range, filter, skip, limit))
                     }
                 }
             }
-            Request::Figures => Ok(Reply::Figures(self.by_app.clone().into_iter().collect())),
+            Request::Figures => Ok(Reply::Figures(self.stats_by_app.clone().into_iter().collect())),
             Request::Changes(since) => Ok(self.changes_since(since)),
-            Request::Take(terms) => Ok(Reply::Parcels(self.begin_attempts(turn, &terms))),
+            Request::Take(options) => Ok(Reply::Parcels(self.begin_attempts(step, &options))),
         }
     }
 
-    /// Sends, expires and removes what is due, and clears away what belongs to deleted templates.
-    pub fn tick(&mut self, turn: &mut Turn<'_>) {
-        while !turn.is_spent() {
-            let Some(key) = self.timers.due(turn.now).next().cloned() else { break };
-            self.visit(turn, &key, |_| ());
+    /// Sends, expires and removes the messages that are due. Then it goes through all users to remove the data of deleted templates and applications. It stops at the step's work limit, and the next tick goes on.
+    pub fn tick(&mut self, step: &mut Turn<'_>) {
+        while !step.is_exhausted() {
+            let Some(key) = self.timers.due(step.now).next().cloned() else { break };
+            // Every update also processes the user's due messages, so it needs no change of its own.
+            self.update_user(step, &key, |_| ());
         }
-        while self.swept != turn.catalog.deletions() && !turn.is_spent() {
-            let (deletions, last) =
-                self.sweep.take().unwrap_or((turn.catalog.deletions(), "".into()));
+        while self.applied_deletions != step.catalog.deletions() && !step.is_exhausted() {
+            let (deletions, last_key) =
+                self.deletion_sweep.take().unwrap_or((step.catalog.deletions(), "".into()));
             match self
                 .users
-                .range::<str, _>((Bound::Excluded(&*last), Bound::Unbounded))
+                .range::<str, _>((Bound::Excluded(&*last_key), Bound::Unbounded))
                 .next()
-                .map(|it| it.0.clone())
+                .map(|(key, _)| key.clone())
             {
                 Some(key) => {
-                    self.visit(turn, &key, |_| ());
-                    self.sweep = Some((deletions, key));
+                    // Every update first removes the user's data of deleted templates.
+                    self.update_user(step, &key, |_| ());
+                    self.deletion_sweep = Some((deletions, key));
                 }
-                None => self.swept = deletions,
+                None => self.applied_deletions = deletions,
             }
         }
     }
 
-    /// The milliseconds until the next [`Ledger::tick`]. At least one, so that requests get their turn.
+    /// The milliseconds until the next [`Ledger::tick`]: at least one, so that requests are not starved. `None` without users.
     #[must_use]
-    pub fn next_tick(&self, turn: &Turn<'_>) -> Option<i64> {
+    #[deprecated = "RN:pub:645153:next_tick:next_tick_delay_ms"]
+    pub fn next_tick(&self, step: &Turn<'_>) -> Option<i64> {
         let wait = match self.timers.first() {
             _ if self.users.is_empty() => return None,
-            _ if self.swept != turn.catalog.deletions() => 0,
-            first => first.map_or(i64::MAX, |it| it.0.saturating_sub(turn.now)),
+            // The data of a deleted template still has to be removed.
+            _ if self.applied_deletions != step.catalog.deletions() => 0,
+            first => first.map_or(i64::MAX, |(due_ms, _)| due_ms.saturating_sub(step.now)),
         };
         Some(wait.clamp(1, TICK_MS_MAX))
     }
 
-    /// What all users hold.
+    /// The counts and memory use of all users.
     #[must_use]
+    #[deprecated = "RN:pub:8642854:total:total_stats"]
     pub fn total(&self) -> Figures {
-        self.total
+        self.total_stats
     }
 
     /// The channels with open deliveries, and how many each has.
     pub fn backlogs(&self) -> impl Iterator<Item = (&str, usize)> {
-        self.queues
+        self.delivery_queues
             .iter()
             .map(|(channel, queue)| (channel.as_str(), queue.len()))
-            .filter(|it| it.1 > 0)
+            .filter(|&(_, count)| count > 0)
     }
 
     /// When a channel has its next attempt.
     #[must_use]
+    #[deprecated = "RN:pub:6222134:next_attempt:next_attempt_ms"]
     pub fn next_attempt(&self, channel: &str) -> Option<i64> {
-        Some(self.queues.get(channel)?.first()?.0)
+        Some(self.delivery_queues.get(channel)?.first()?.0)
     }
 
     /// The users of an application, from a key on.
     pub(crate) fn users_of(
         &self,
         range: UserRange<'_>,
-    ) -> impl Iterator<Item = (&Arc<str>, &Account)> {
+    ) -> impl Iterator<Item = (&Arc<str>, &UserState)> {
         let UserRange { app, from } = range;
         let prefix = format!("{app}/");
         self.users
@@ -270,65 +296,70 @@ impl Ledger {
             .take_while(move |(key, _)| key.starts_with(&prefix))
     }
 
-    /// Adds the open deliveries of a message to their channels' queues, or removes them.
-    pub(crate) fn enqueue(&mut self, key: &Arc<str>, slot: &Slot, adds: bool) {
-        if slot.open_count == 0 {
-            return;
-        }
-        for delivery in slot.message().deliveries {
-            let Some(entry) = delivery.progress.next().map(|it| (it, key.clone(), slot.id)) else {
-                continue;
-            };
-            let queue = self.queues.entry(delivery.channel).or_default();
-            if adds {
-                queue.insert(entry)
-            } else {
-                queue.remove(&entry)
-            };
+    /// Adds the open deliveries of a message to their channels' queues.
+    pub(crate) fn enqueue(&mut self, key: &Arc<str>, stored_message: &StoredMessage) {
+        for (channel, due_ms) in stored_message.due_times() {
+            self.delivery_queues.entry(channel).or_default().insert((
+                due_ms,
+                key.clone(),
+                stored_message.id,
+            ));
         }
     }
 
-    /// Updates the total and the application's figures after those of the user `key` have changed from `before` to `after`.
-    pub(crate) fn count(&mut self, key: &str, before: Figures, after: Figures) {
+    /// Removes the open deliveries of a message from their channels' queues.
+    pub(crate) fn dequeue(&mut self, key: &Arc<str>, stored_message: &StoredMessage) {
+        for (channel, due_ms) in stored_message.due_times() {
+            self.delivery_queues.entry(channel).or_default().remove(&(
+                due_ms,
+                key.clone(),
+                stored_message.id,
+            ));
+        }
+    }
+
+    /// Updates the total and the application's stats after those of the user `key` have changed from `before` to `after`.
+    pub(crate) fn update_stats(&mut self, key: &str, before: Figures, after: Figures) {
         if before == after {
             return;
         }
 
         let app = app_of(key);
-        let of_app = match self.by_app.get_mut(app) {
-            Some(figures) => figures,
-            None => self.by_app.entry(app.to_owned()).or_default(),
+        let app_stats = match self.stats_by_app.get_mut(app) {
+            Some(stats) => stats,
+            None => self.stats_by_app.entry(app.to_owned()).or_default(),
         };
-        for figures in [&mut *of_app, &mut self.total] {
-            *figures += after;
-            *figures -= before;
+        for stats in [&mut *app_stats, &mut self.total_stats] {
+            *stats += after;
+            *stats -= before;
         }
 
-        if of_app.users == 0 {
-            self.by_app.remove(app);
+        if app_stats.users == 0 {
+            self.stats_by_app.remove(app);
         }
     }
 
-    pub(crate) fn note_change(&mut self, key: &str) {
-        let Some(changes) = &mut self.changes else { return };
+    /// Remembers that a user's inbox has changed, so that its live streams get woken. Nothing is kept until a stream has asked for changes.
+    pub(crate) fn record_inbox_change(&mut self, key: &str) {
+        let Some(changes) = &mut self.changed_inboxes else { return };
         if changes.len() == CHANGES_MAX {
             changes.pop_front();
         }
         changes.push_back(tag_of(key));
-        self.mark.1 += 1;
+        self.change_count += 1;
     }
 
-    /// Replies with the tags of the inboxes that have changed since a mark. They are `None` if the mark is too old or of another ledger.
+    /// Replies with the next cursor, and the hashes of the users whose inboxes have changed since the cursor `since`. The hashes are `None` if that cursor is too old or from another instance of the ledger, and then any inbox may have changed.
     fn changes_since(&mut self, since: Option<ChangeCursor>) -> Reply {
-        let changes = self.changes.get_or_insert_default();
-        let (life, end) = self.mark;
-        let count = since
-            .filter(|it| it.0 == life)
-            .and_then(|it| usize::try_from(end.checked_sub(it.1)?).ok());
-        let first = count.and_then(|it| changes.len().checked_sub(it));
+        let changes = self.changed_inboxes.get_or_insert_default();
+        let count =
+            since.filter(|&ChangeCursor(instance_id, _)| instance_id == self.instance_id).and_then(
+                |ChangeCursor(_, seen)| usize::try_from(self.change_count.checked_sub(seen)?).ok(),
+            );
+        let first = count.and_then(|count| changes.len().checked_sub(count));
         Reply::Changes(
-            ChangeCursor(life, end),
-            first.map(|it| changes.range(it..).copied().collect()),
+            ChangeCursor(self.instance_id, self.change_count),
+            first.map(|start| changes.range(start..).copied().collect()),
         )
     }
 }

@@ -8,7 +8,6 @@
 //! - A message leaves the state `Waiting` once.
 //! - Every request may be repeated after a change of leader, and then changes nothing more.
 
-mod account;
 mod consenting;
 mod delivering;
 mod ledger;
@@ -19,9 +18,9 @@ mod sending;
 mod stored;
 #[cfg(test)]
 mod tests;
-mod visit;
+mod user_state;
+mod user_update;
 
-pub use account::Figures;
 pub use ledger::{Ledger, Turn};
 pub use request::{
     Answers, Ask, AttemptOptions, Cancellation, ChangeCursor, Counts, DeliveryAttempt, Draft,
@@ -31,3 +30,4 @@ pub use stored::{
     Consent, ConsentAction, Delivery, Ending, Entry, Head, Id, Message, Origin, Progress, State,
     digest, key_of, tag_of, user_of,
 };
+pub use user_state::Figures;

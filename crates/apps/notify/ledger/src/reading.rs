@@ -2,35 +2,40 @@
 
 use templates::Catalog;
 
-use crate::account::{Account, Slot, Stage};
-use crate::ledger::{Ledger, Outcome, UserRange};
+use crate::ledger::{Ledger, LedgerResult, UserRange};
 use crate::limits::{PAGE_BYTES_MAX, STEP_MESSAGES_MAX};
 use crate::request::{Filter, Reading, Refusal, Reply, Summary};
 use crate::stored::{Ending, Head, Message, State, app_of};
+use crate::user_state::{MessageStage, StoredMessage, UserState};
 
-impl Account {
-    pub(crate) fn unread(&self, catalog: &Catalog) -> usize {
+impl UserState {
+    pub(crate) fn unread_count(&self, catalog: &Catalog) -> usize {
         self.slots
             .iter()
-            .filter(|it| it.stage == Stage::Unread && !catalog.has_deleted(it.template))
+            .filter(|stored_message| {
+                stored_message.stage == MessageStage::Unread
+                    && !catalog.has_deleted(stored_message.template)
+            })
             .count()
     }
 
     /// `None` if the user belongs to a deleted application of the same name.
-    fn current_head(&self, catalog: &Catalog, key: &str) -> Option<Head> {
-        Some(self.head()).filter(|it| it.app == 0 || !catalog.has_deleted_app(app_of(key), it.app))
+    fn current_profile(&self, catalog: &Catalog, key: &str) -> Option<Head> {
+        Some(self.head()).filter(|profile| {
+            profile.app == 0 || !catalog.has_deleted_app(app_of(key), profile.app)
+        })
     }
 }
 
-impl Slot {
+impl StoredMessage {
     /// Whether a list with this filter shows the message.
-    fn passes(&self, filter: Filter) -> bool {
-        let ending = || match self.stage == Stage::Unsent {
+    fn matches_filter(&self, filter: Filter) -> bool {
+        let ending = || match self.stage == MessageStage::Unsent {
             true if let State::Unsent(_, ending) = self.message().state => Some(ending),
             _ => None,
         };
         match filter {
-            Filter::Waiting => self.stage == Stage::Waiting,
+            Filter::Waiting => self.stage == MessageStage::Waiting,
             Filter::Sent => self.is_in_inbox(),
             Filter::Cancelled => {
                 matches!(ending(), Some(Ending::Cancelled(_) | Ending::Withdrawn(_)))
@@ -44,54 +49,83 @@ impl Slot {
 }
 
 impl Ledger {
-    /// Reads the parts of one user that `reading` selects. A user who does not exist reads as empty.
-    pub(crate) fn read(&self, catalog: &Catalog, key: &str, reading: Reading) -> Outcome {
-        let nobody = Account::default();
-        let found = self.users.get(key).and_then(|it| Some((it, it.current_head(catalog, key)?)));
-        let (account, head) =
-            found.map_or((&nobody, None), |(account, head)| (account, Some(Box::new(head))));
-        let mut slots = Vec::from_iter(account.slots.iter().filter(|it| match reading {
-            _ if catalog.has_deleted(it.template) => false,
-            Reading::All => true,
-            Reading::Head => false,
-            Reading::Standing => it.stage == Stage::Waiting,
-            Reading::One(id) => it.id == id,
-            Reading::Before(position, _) => it.is_in_inbox() && it.time < position,
-            Reading::After(position, _) => it.is_in_inbox() && it.time > position,
-        }));
+    /// Reads the parts of one user's notification state that `selection` asks for: the profile, the consent history, messages or a page of the inbox. A user who does not exist reads as empty.
+    pub(crate) fn read_user(
+        &self,
+        catalog: &Catalog,
+        key: &str,
+        selection: Reading,
+    ) -> LedgerResult {
+        let empty_user = UserState::default();
+        let existing = self
+            .users
+            .get(key)
+            .and_then(|user_state| Some((user_state, user_state.current_profile(catalog, key)?)));
+        let (user_state, profile) = existing
+            .map_or((&empty_user, None), |(user_state, profile)| {
+                (user_state, Some(Box::new(profile)))
+            });
+        let mut selected =
+            Vec::from_iter(user_state.slots.iter().filter(|stored_message| match selection {
+                _ if catalog.has_deleted(stored_message.template) => false,
+                Reading::All => true,
+                Reading::Head => false,
+                Reading::Standing => stored_message.stage == MessageStage::Waiting,
+                Reading::One(id) => stored_message.id == id,
+                Reading::Before(position, _) => {
+                    stored_message.is_in_inbox() && stored_message.time < position
+                }
+                Reading::After(position, _) => {
+                    stored_message.is_in_inbox() && stored_message.time > position
+                }
+            }));
 
-        slots.sort_by_key(|it| it.time);
-        let count = slots.len();
-        let (head, history) = match reading {
-            Reading::All => (head, account.history()),
-            Reading::Standing | Reading::Head => (head, Vec::new()),
+        selected.sort_by_key(|stored_message| stored_message.time);
+        let count = selected.len();
+        let (profile, history) = match selection {
+            Reading::All => (profile, user_state.history()),
+            Reading::Standing | Reading::Head => (profile, Vec::new()),
             Reading::One(id) => {
-                return slots
+                return selected
                     .first()
-                    .map(|it| Reply::Message(id, Box::new(it.message()), false))
+                    .map(|stored_message| {
+                        Reply::Message(id, Box::new(stored_message.message()), false)
+                    })
                     .ok_or(Refusal::NoMessage);
             }
             Reading::Before(_, limit) | Reading::After(_, limit) => {
-                if matches!(reading, Reading::Before(..)) {
-                    slots.reverse();
+                if matches!(selection, Reading::Before(..)) {
+                    selected.reverse();
                 }
-                let sizes = slots
-                    .iter()
-                    .scan(0, |sum, it| Some(std::mem::replace(sum, *sum + it.bytes.len())));
-                slots.truncate(
-                    sizes.take_while(|before| *before < PAGE_BYTES_MAX).count().min(limit),
+                // The page ends with the message that takes it past the size limit.
+                let start_offsets = selected.iter().scan(0, |sum, stored_message| {
+                    Some(std::mem::replace(sum, *sum + stored_message.bytes.len()))
+                });
+                selected.truncate(
+                    start_offsets.take_while(|offset| *offset < PAGE_BYTES_MAX).count().min(limit),
                 );
                 (None, Vec::new())
             }
         };
 
-        let shown = |slot: &Slot| match reading {
-            Reading::Standing => Message { values: Vec::new(), page: None, ..slot.message() },
-            _ => slot.message(),
+        let to_reply_message = |stored_message: &StoredMessage| match selection {
+            Reading::Standing => {
+                Message { values: Vec::new(), page: None, ..stored_message.message() }
+            }
+            _ => stored_message.message(),
         };
-        let has_more = slots.len() < count;
-        let messages = slots.into_iter().map(|it| (it.id, shown(it))).collect();
-        Ok(Reply::Account { head, history, messages, unread: account.unread(catalog), has_more })
+        let has_more = selected.len() < count;
+        let messages = selected
+            .into_iter()
+            .map(|stored_message| (stored_message.id, to_reply_message(stored_message)))
+            .collect();
+        Ok(Reply::Account {
+            head: profile,
+            history,
+            messages,
+            unread: user_state.unread_count(catalog),
+            has_more,
+        })
     }
 
     /// Lists up to `limit` users of an application, with the key at which the list goes on.
@@ -102,21 +136,20 @@ impl Ledger {
         limit: usize,
     ) -> Reply {
         let mut users = self.users_of(range);
-        let page = users.by_ref().take(limit).filter_map(|(key, account)| {
-            let head = account.current_head(catalog, key)?;
+        let page = users.by_ref().take(limit).filter_map(|(key, user_state)| {
+            let profile = user_state.current_profile(catalog, key)?;
             Some(Summary {
                 user: key.split_once('/')?.1.to_owned(),
-                enabled: !head.is_off,
-                consents: head.consents.len(),
-                waiting: account.figures(key).waiting,
-                unread: account.unread(catalog),
+                enabled: !profile.is_off,
+                consents: profile.consents.len(),
+                waiting: user_state.figures(key).waiting,
+                unread: user_state.unread_count(catalog),
             })
         });
-        Reply::Users(page.collect(), users.next().map(|it| it.0.to_string()))
+        Reply::Users(page.collect(), users.next().map(|(key, _)| key.to_string()))
     }
 
-    /// Lists up to `limit` messages that pass `filter`, after the first `skip` slots of the first user. The reply says where the list
-    /// goes on.
+    /// Lists up to `limit` messages of an application's users that match `filter`, after the first `skip` messages of the first user. The reply has the user key and the offset for the next page, unless the list is complete.
     pub(crate) fn list_messages(
         &self,
         range: UserRange<'_>,
@@ -124,37 +157,36 @@ impl Ledger {
         skip: usize,
         limit: usize,
     ) -> Reply {
-        let mut found = Vec::new();
+        let mut page = Vec::new();
         let mut examined = 0;
-        let figures = self.by_app.get(range.app).copied().unwrap_or_default();
-        let count = match filter {
-            None => figures.waiting + figures.ended,
-            Some(Filter::Waiting) => figures.waiting,
-            Some(Filter::Failed) => figures.failed_deliveries,
-            Some(Filter::Retrying) => figures.open_deliveries,
-            Some(_) => figures.ended,
+        let stats = self.stats_by_app.get(range.app).copied().unwrap_or_default();
+        let candidate_count = match filter {
+            None => stats.waiting + stats.ended,
+            Some(Filter::Waiting) => stats.waiting,
+            Some(Filter::Failed) => stats.failed_deliveries,
+            Some(Filter::Retrying) => stats.open_deliveries,
+            Some(_) => stats.ended,
         };
 
-        for (key, account) in self.users_of(range).take_while(|_| count > 0) {
+        // Skip the scan if the stats show that nothing can match.
+        for (key, user_state) in self.users_of(range).take_while(|_| candidate_count > 0) {
             let skip = if **key == *range.from { skip } else { 0 };
             if examined >= STEP_MESSAGES_MAX {
-                return Reply::Messages(found, Some((key.to_string(), skip)));
+                return Reply::Messages(page, Some((key.to_string(), skip)));
             }
 
-            examined += 1 + account.slots.len();
-            for (at, slot) in account
-                .slots
-                .iter()
-                .enumerate()
-                .skip(skip)
-                .filter(|it| filter.is_none_or(|filter| it.1.passes(filter)))
+            examined += 1 + user_state.slots.len();
+            for (index, stored_message) in
+                user_state.slots.iter().enumerate().skip(skip).filter(|(_, stored_message)| {
+                    filter.is_none_or(|filter| stored_message.matches_filter(filter))
+                })
             {
-                if found.len() == limit {
-                    return Reply::Messages(found, Some((key.to_string(), at)));
+                if page.len() == limit {
+                    return Reply::Messages(page, Some((key.to_string(), index)));
                 }
-                found.push((key.to_string(), slot.id, slot.message()));
+                page.push((key.to_string(), stored_message.id, stored_message.message()));
             }
         }
-        Reply::Messages(found, None)
+        Reply::Messages(page, None)
     }
 }

@@ -1,11 +1,11 @@
-//! What a ledger is asked, and what it answers. Both travel between nodes by position, so new variants go to the end.
+//! The requests to a ledger, and its replies. Both travel between nodes by position, so new variants go to the end.
 
 use serde::{Deserialize, Serialize};
 
-use crate::account::Figures;
 use crate::stored::{Entry, Head, Id, Message, Origin};
+use crate::user_state::Figures;
 
-/// A request. The caller's rights and the input are checked before it exists.
+/// A request. The caller's permissions and the input are checked before it exists.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
     /// About one user.
@@ -15,8 +15,10 @@ pub enum Request {
         /// The user's key.
         key: String,
         /// Identifies the request: each repetition has this number, and no other request has.
+        #[deprecated = "RN:pub:7119343:number:request_id"]
         number: u64,
         /// What to do.
+        #[deprecated = "RN:pub:985844:ask:operation"]
         ask: Ask,
     },
     /// One step through the users of an application, in the order of their keys.
@@ -28,26 +30,34 @@ pub enum Request {
         /// What to do for each user.
         scan: Scan,
     },
-    /// The figures of each application.
+    /// The stats of each application.
+    #[deprecated = "RN:pub:6135362:Figures:Stats"]
     Figures,
-    /// The inboxes that have changed since a mark.
+    /// The inboxes that have changed since a cursor.
+    #[deprecated = "RN:pub:9495437:Changes:InboxChanges"]
     Changes(Option<ChangeCursor>),
     /// Begins attempts that are due.
+    #[deprecated = "RN:pub:1483994:Take:BeginAttempts"]
     Take(AttemptOptions),
 }
 
 /// What to do for one user.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[deprecated = "RN:pub:7709311:Ask:UserOperation"]
 pub enum Ask {
     /// Records the answers to a prompt.
+    #[deprecated = "RN:pub:4974349:Answer:RecordAnswers"]
     Answer(Answers),
     /// Withdraws the consents to a template: that to an item, that without one if the item is empty, or all.
     Withdraw(u32, Option<String>, Origin),
     /// Forgets the remembered answer to a template.
+    #[deprecated = "RN:pub:4188445:Forget:ForgetAnswer"]
     Forget(u32),
     /// Turns the master switch on or off.
+    #[deprecated = "RN:pub:5948002:Switch:SetEnabled"]
     Switch(bool),
     /// Sets the address for mail, and the id at WeChat.
+    #[deprecated = "RN:pub:7950828:Contact:SetContact"]
     Contact(Option<String>, Option<String>),
     /// Submits a message.
     Send(Draft),
@@ -69,18 +79,24 @@ pub enum Ask {
 
 /// What to read of one user.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[deprecated = "RN:pub:9247238:Reading:ReadSelection"]
 pub enum Reading {
     /// Everything.
     All,
-    /// The head, and the waiting messages without their values.
+    /// The profile, and the waiting messages without their values.
+    #[deprecated = "RN:pub:6021451:Standing:ProfileAndWaiting"]
     Standing,
-    /// The head.
+    /// The profile.
+    #[deprecated = "RN:pub:7619631:Head:Profile"]
     Head,
     /// One message.
+    #[deprecated = "RN:pub:4586366:One:Message"]
     One(Id),
     /// So many notices before a position, the newest first.
+    #[deprecated = "RN:pub:7043455:Before:InboxBefore"]
     Before(i64, usize),
     /// So many notices after a position, the oldest first.
+    #[deprecated = "RN:pub:6078750:After:InboxAfter"]
     After(i64, usize),
 }
 
@@ -89,7 +105,7 @@ pub enum Reading {
 pub enum Scan {
     /// Submits a message for each who has a consent to its template and its item.
     Broadcast(Draft),
-    /// Cancels waiting messages, under the number of a request.
+    /// Cancels waiting messages, under the id of a request.
     Cancel(Cancellation, u64),
     /// Lists so many users.
     Users(usize),
@@ -130,6 +146,7 @@ pub struct Answers {
     /// What the user subscribes to.
     pub item: Option<String>,
     /// Whether the answers are remembered for later prompts.
+    #[deprecated = "RN:pub:5662950:are_kept:are_saved"]
     pub are_kept: bool,
     /// Who reports them.
     pub origin: Origin,
@@ -137,8 +154,10 @@ pub struct Answers {
 
 /// A message to submit.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[deprecated = "RN:pub:479047:Draft:NewMessage"]
 pub struct Draft {
     /// Its idempotency key.
+    #[deprecated = "RN:pub:5816851:key:idempotency_key"]
     pub key: Vec<u8>,
     /// The message, in the state `Waiting`.
     pub message: Message,
@@ -165,6 +184,7 @@ pub struct AttemptOptions {
     /// How often a delivery may fail and go on.
     pub retries: usize,
     /// An attempt without an outcome is not repeated, and each user gets one attempt at a time.
+    #[deprecated = "RN:pub:5810812:is_once:is_at_most_once"]
     pub is_once: bool,
     /// A number that no other request has, and not 0. Two leaders can both begin a first attempt, of which one is lost with its log.
     pub ticket: u64,
@@ -187,6 +207,7 @@ pub struct DeliveryAttempt {
 
 /// The outcome of an attempt.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[deprecated = "RN:pub:8369528:Report:AttemptReport"]
 pub struct Report {
     /// The message.
     pub id: Id,
@@ -223,12 +244,16 @@ pub struct ChangeCursor(pub u64, pub u64);
 
 /// What a step has done to messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:3398188:Counts:MessageCounts"]
 pub struct Counts {
     /// Submitted, or cancelled.
+    #[deprecated = "RN:pub:6467847:done:applied"]
     pub done: u64,
     /// Submitted before, or already sent.
+    #[deprecated = "RN:pub:2766969:before:already_sent"]
     pub before: u64,
-    /// Refused.
+    /// Rejected.
+    #[deprecated = "RN:pub:9573552:refused:rejected"]
     pub refused: u64,
 }
 
@@ -268,8 +293,10 @@ pub enum Reply {
     /// What a step has done, and the key at which a scan goes on.
     Counts(Counts, Option<String>),
     /// What was asked for of a user.
+    #[deprecated = "RN:pub:930664:Account:User"]
     Account {
         /// `None` if nothing is stored.
+        #[deprecated = "RN:pub:7036826:head:profile"]
         head: Option<Box<Head>>,
         /// The changes of consent, the oldest first.
         history: Vec<Entry>,
@@ -284,18 +311,23 @@ pub enum Reply {
     Users(Vec<Summary>, Option<String>),
     /// Some messages with their users' keys, and the key and the count of its messages at which the list goes on.
     Messages(Vec<(String, Id, Message)>, Option<(String, usize)>),
-    /// The figures of each application.
+    /// The stats of each application.
+    #[deprecated = "RN:pub:8833283:Figures:Stats"]
     Figures(Vec<(String, Figures)>),
-    /// The next mark, and the tags of changed inboxes. `None` means that any may have changed.
+    /// The next cursor, and the hashes of the users with changed inboxes. `None` means that any may have changed.
+    #[deprecated = "RN:pub:4863043:Changes:InboxChanges"]
     Changes(ChangeCursor, Option<Vec<u64>>),
     /// Attempts to make.
+    #[deprecated = "RN:pub:2630754:Parcels:Attempts"]
     Parcels(Vec<DeliveryAttempt>),
     /// Attempts not to make, because their records may be lost. In case they are not, each needs its report.
+    #[deprecated = "RN:pub:5882225:Unconfirmed:UncommittedAttempts"]
     Unconfirmed(Vec<DeliveryAttempt>),
 }
 
 /// Why a request has failed. Only the rejections in a prompt, and the earlier steps of a scan, count nevertheless.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:8146771:Refusal:LedgerError"]
 pub enum Refusal {
     /// The user has no credit and no long-term consent.
     NoConsent,
@@ -306,27 +338,32 @@ pub enum Refusal {
     /// The message was sent.
     TooLate,
     /// Another request has used the idempotency key.
+    #[deprecated = "RN:pub:3271514:KeyUsed:IdempotencyKeyReused"]
     KeyUsed,
     /// The application or the template was deleted.
     Deleted,
     /// There is no such message.
     NoMessage,
     /// The message has no such delivery that was given up.
+    #[deprecated = "RN:pub:1011107:NotGivenUp:NoFailedDelivery"]
     NotGivenUp,
     /// The user has too many consents or credits.
     TooManyConsents,
     /// The user has too many messages.
     TooManyMessages,
     /// The ledger's memory is used up.
+    #[deprecated = "RN:pub:9001953:Full:MemoryFull"]
     Full,
     /// This node has not heard of the application or the template yet.
+    #[deprecated = "RN:pub:6310821:Behind:StaleMetadata"]
     Behind,
     /// The user changes consents too often.
+    #[deprecated = "RN:pub:1798896:TooFast:RateLimited"]
     TooFast,
 }
 
 impl Request {
-    /// Whether it may make records.
+    /// Whether the request may append records.
     #[must_use]
     pub fn may_write(&self) -> bool {
         !matches!(

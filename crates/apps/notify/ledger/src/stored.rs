@@ -12,14 +12,17 @@ const VERSION: u8 = 1;
 
 /// The id of a message. It follows from the user and the idempotency key, so a repeated request finds its message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[deprecated = "RN:pub:1814005:Id:MessageId"]
 pub struct Id(pub [u8; 12]);
 
-/// What a user has agreed to, and where channels reach the user.
+/// What a user has agreed to, and where channels reach the user. docs/format/notify.md calls this record the head.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:8461585:Head:UserProfile"]
 pub struct Head {
     /// The id of the application.
     pub app: u32,
     /// The master switch is off.
+    #[deprecated = "RN:pub:4987623:is_off:is_disabled"]
     pub is_off: bool,
     /// The email address.
     pub email: Option<String>,
@@ -28,6 +31,7 @@ pub struct Head {
     /// Long-term consents, and one-time ones with a free credit.
     pub consents: Vec<Consent>,
     /// The remembered answers: a template's id, and whether it is accepted.
+    #[deprecated = "RN:pub:962184:choices:saved_answers"]
     pub choices: Vec<(u32, bool)>,
 }
 
@@ -46,10 +50,12 @@ pub struct Consent {
 
 /// A change of consent in a user's history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:4368493:Entry:HistoryEntry"]
 pub struct Entry {
     /// When it happened.
     pub time: i64,
-    /// The number of its request, by which a repetition is recognized.
+    /// The id of its request, by which a retry is recognized.
+    #[deprecated = "RN:pub:8350994:request:request_id"]
     pub request: u64,
     /// What happened.
     pub action: ConsentAction,
@@ -58,6 +64,7 @@ pub struct Entry {
     /// The item.
     pub item: Option<String>,
     /// Whether the answer is remembered for later prompts.
+    #[deprecated = "RN:pub:297732:is_kept:is_saved"]
     pub is_kept: bool,
     /// Where it came from.
     pub origin: Origin,
@@ -108,6 +115,7 @@ pub struct Message {
     /// From then on, it is not sent and no attempt begins.
     pub expires: i64,
     /// The consent to its item pays for it, not the one to any item.
+    #[deprecated = "RN:pub:4835895:is_paid_by_item:uses_item_consent"]
     pub is_paid_by_item: bool,
     /// What a tap opens.
     pub page: Option<String>,
@@ -139,6 +147,7 @@ pub enum State {
 
 /// Why a message was not sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:2721263:Ending:UnsentReason"]
 pub enum Ending {
     /// The request with this number cancelled it.
     Cancelled(u64),
@@ -171,6 +180,7 @@ pub struct Delivery {
 
 /// How far a delivery has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:9839489:Progress:DeliveryProgress"]
 pub enum Progress {
     /// Its message is not sent yet.
     Pending,
@@ -181,6 +191,7 @@ pub enum Progress {
         /// After this time, its outcome counts as lost.
         until: i64,
         /// It must not be repeated then.
+        #[deprecated = "RN:pub:5828866:is_once:is_at_most_once"]
         is_once: bool,
     },
     /// The other side has taken it.
@@ -198,6 +209,7 @@ pub enum Progress {
 impl Progress {
     /// When a sender has to look at an open delivery.
     #[must_use]
+    #[deprecated = "RN:pub:7009703:next:due_ms"]
     pub fn next(self) -> Option<i64> {
         match self {
             Progress::Waiting(time) | Progress::Trying { until: time, .. } => Some(time),
@@ -206,7 +218,7 @@ impl Progress {
     }
 
     /// When the outcome of a running attempt counts as lost.
-    pub(crate) fn attempt_end(self) -> Option<i64> {
+    pub(crate) fn attempt_deadline(self) -> Option<i64> {
         if matches!(self, Progress::Trying { .. }) { self.next() } else { None }
     }
 
@@ -220,6 +232,7 @@ impl Progress {
 impl Delivery {
     /// A delivery of a message that waits.
     #[must_use]
+    #[deprecated = "RN:pub:1029557:to:pending"]
     pub fn to(channel: String) -> Delivery {
         Delivery {
             channel,
@@ -235,6 +248,7 @@ impl Delivery {
 impl Id {
     /// The id of the message that a user gets for an idempotency key.
     #[must_use]
+    #[deprecated = "RN:pub:9595340:of:from_idempotency_key"]
     pub fn of(app: u32, user_key: &str, idempotency_key: &[u8]) -> Id {
         Id(digest(&[&app.to_be_bytes(), user_key.as_bytes(), idempotency_key]))
     }
@@ -242,7 +256,7 @@ impl Id {
 
 impl fmt::Display for Id {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|it| write!(f, "{it:02x}"))
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
 }
 
@@ -251,7 +265,7 @@ impl FromStr for Id {
 
     /// Parses an id from exactly 24 hexadecimal digits.
     fn from_str(text: &str) -> Result<Id, ()> {
-        let is_well_formed = text.len() == 24 && text.bytes().all(|it| it.is_ascii_hexdigit());
+        let is_well_formed = text.len() == 24 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         if !is_well_formed {
             return Err(());
         }
@@ -270,11 +284,12 @@ pub fn digest<const N: usize>(parts: &[&[u8]]) -> [u8; N] {
         hash.update(part);
     }
     let hash = hash.finish();
-    std::array::from_fn(|at| hash.as_ref()[at])
+    std::array::from_fn(|index| hash.as_ref()[index])
 }
 
 /// The key of a user. The name of an application has no slash.
 #[must_use]
+#[deprecated = "RN:pub:8627691:key_of:user_key"]
 pub fn key_of(app: &str, user: &str) -> String {
     format!("{app}/{user}")
 }
@@ -285,32 +300,37 @@ pub(crate) fn app_of(user_key: &str) -> &str {
 
 /// The hash that stands for a user in the list of changed inboxes.
 #[must_use]
+#[deprecated = "RN:pub:7557604:tag_of:user_hash"]
 pub fn tag_of(user_key: &str) -> u64 {
     u64::from_be_bytes(digest(&[user_key.as_bytes()]))
 }
 
 /// Which part of a user a record holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Part {
+pub(crate) enum RecordKind {
     Head,
     History,
     Message(Id),
 }
 
-impl Part {
+impl RecordKind {
+    #[deprecated = "RN:pub:1455858:key:record_key"]
     pub fn key(self, user_key: &str) -> Vec<u8> {
         match self {
-            Part::Head => [&[1], user_key.as_bytes()].concat(),
-            Part::History => [&[2], user_key.as_bytes()].concat(),
-            Part::Message(id) => [&[3], &id.0[..], user_key.as_bytes()].concat(),
+            RecordKind::Head => [&[1], user_key.as_bytes()].concat(),
+            RecordKind::History => [&[2], user_key.as_bytes()].concat(),
+            RecordKind::Message(id) => [&[3], &id.0[..], user_key.as_bytes()].concat(),
         }
     }
 
-    pub fn of(key: &[u8]) -> Option<(Part, &[u8])> {
+    #[deprecated = "RN:pub:3682214:of:parse_key"]
+    pub fn of(key: &[u8]) -> Option<(RecordKind, &[u8])> {
         match key.split_first()? {
-            (1, user) => Some((Part::Head, user)),
-            (2, user) => Some((Part::History, user)),
-            (3, rest) => rest.split_first_chunk().map(|(id, user)| (Part::Message(Id(*id)), user)),
+            (1, user) => Some((RecordKind::Head, user)),
+            (2, user) => Some((RecordKind::History, user)),
+            (3, rest) => {
+                rest.split_first_chunk().map(|(id, user)| (RecordKind::Message(Id(*id)), user))
+            }
             _ => None,
         }
     }
@@ -318,8 +338,9 @@ impl Part {
 
 /// The user whom a record belongs to, given its key.
 #[must_use]
+#[deprecated = "RN:pub:8316430:user_of:user_of_record"]
 pub fn user_of(key: &[u8]) -> Option<&[u8]> {
-    Some(Part::of(key)?.1)
+    Some(RecordKind::of(key)?.1)
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {

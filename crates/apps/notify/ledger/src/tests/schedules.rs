@@ -101,8 +101,14 @@ fn run(events: &[Event], parts_users: bool) -> Result<(), TestCaseError> {
     }
 
     let indexes = |it: &Ledger| {
-        let queues = Vec::from_iter(it.queues.values().flatten().cloned());
-        (it.timers.clone(), it.audiences.clone(), queues, it.by_app.clone(), it.total)
+        let queues = Vec::from_iter(it.delivery_queues.values().flatten().cloned());
+        (
+            it.timers.clone(),
+            it.users_by_consent.clone(),
+            queues,
+            it.stats_by_app.clone(),
+            it.total_stats,
+        )
     };
     let kept = indexes(&bench.ledger);
     bench.restart();

@@ -12,38 +12,45 @@ const USER_BYTES: usize = 216;
 const INDEX_BYTES: usize = 64;
 
 #[derive(Debug, Default)]
-pub(crate) struct Account {
+pub(crate) struct UserState {
+    #[deprecated = "RN:pub:6891463:head:profile"]
     pub head: Box<[u8]>,
     pub history: Box<[u8]>,
     /// The user's messages, in the order in which they were submitted. A replay after compaction keeps that order only among those that
     /// wait.
-    pub slots: Vec<Slot>,
-    /// Its time in the ledger's timers.
+    #[deprecated = "RN:pub:5349978:slots:messages"]
+    pub slots: Vec<StoredMessage>,
+    /// When the user is next due in the ledger's timers.
+    #[deprecated = "RN:pub:372005:wake:timer_ms"]
     pub wake: Option<i64>,
     pub consent_count: u32,
 }
 
 /// A message, with what lists and timers need of it.
 #[derive(Debug)]
-pub(crate) struct Slot {
+pub(crate) struct StoredMessage {
     pub id: Id,
     pub template: u32,
     /// When the message is due if it waits, its inbox position if it is sent, or else when it ended.
+    #[deprecated = "RN:pub:4359692:time:time_ms"]
     pub time: i64,
-    pub stage: Stage,
+    pub stage: MessageStage,
+    #[deprecated = "RN:pub:2739791:open_count:open_deliveries"]
     pub open_count: u8,
+    #[deprecated = "RN:pub:1073090:given_up_count:failed_deliveries"]
     pub given_up_count: u8,
     /// An attempt of some channel runs.
+    #[deprecated = "RN:pub:6382062:is_trying:has_running_attempt"]
     pub is_trying: bool,
     /// So many seconds after `time`, its open deliveries have expired and their attempts have ended.
     open_secs: u32,
     pub bytes: Box<[u8]>,
 }
 
-const _: () = assert!(size_of::<Slot>() == 48);
+const _: () = assert!(size_of::<StoredMessage>() == 48);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stage {
+pub(crate) enum MessageStage {
     Waiting,
     Unread,
     Read,
@@ -53,6 +60,7 @@ pub(crate) enum Stage {
 /// The counts and memory use of a set of users.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(schemars::JsonSchema))]
+#[deprecated = "RN:pub:8259365:Figures:NotifyStats"]
 pub struct Figures {
     /// Users.
     pub users: usize,
@@ -69,14 +77,14 @@ pub struct Figures {
 }
 
 impl Figures {
-    fn combine(&mut self, other: Figures, with: fn(usize, usize) -> usize) {
+    fn combine(&mut self, other: Figures, operation: fn(usize, usize) -> usize) {
         *self = Figures {
-            users: with(self.users, other.users),
-            waiting: with(self.waiting, other.waiting),
-            ended: with(self.ended, other.ended),
-            open_deliveries: with(self.open_deliveries, other.open_deliveries),
-            failed_deliveries: with(self.failed_deliveries, other.failed_deliveries),
-            bytes: with(self.bytes, other.bytes),
+            users: operation(self.users, other.users),
+            waiting: operation(self.waiting, other.waiting),
+            ended: operation(self.ended, other.ended),
+            open_deliveries: operation(self.open_deliveries, other.open_deliveries),
+            failed_deliveries: operation(self.failed_deliveries, other.failed_deliveries),
+            bytes: operation(self.bytes, other.bytes),
         };
     }
 }
@@ -93,27 +101,30 @@ impl SubAssign for Figures {
     }
 }
 
-impl Slot {
+impl StoredMessage {
     /// Stores `bytes`, the encoding of `message`, with a summary of its state and deliveries that can be read without decoding.
-    pub fn new(id: Id, message: &Message, bytes: &[u8]) -> Slot {
+    pub fn new(id: Id, message: &Message, bytes: &[u8]) -> StoredMessage {
         let (time, stage) = match message.state {
-            State::Waiting => (message.due, Stage::Waiting),
+            State::Waiting => (message.due, MessageStage::Waiting),
             State::Sent { position, is_read, .. } => {
-                (position, if is_read { Stage::Read } else { Stage::Unread })
+                (position, if is_read { MessageStage::Read } else { MessageStage::Unread })
             }
-            State::Unsent(time, _) => (time, Stage::Unsent),
+            State::Unsent(time, _) => (time, MessageStage::Unsent),
         };
 
-        let count = |test: fn(Progress) -> bool| {
-            message.deliveries.iter().filter(|it| test(it.progress)).count() as u8
+        let count_deliveries = |predicate: fn(Progress) -> bool| {
+            message.deliveries.iter().filter(|delivery| predicate(delivery.progress)).count() as u8
         };
-        let open_count = count(|it| it.next().is_some());
-        let given_up_count = count(Progress::is_given_up);
-        let attempts = || message.deliveries.iter().filter_map(|it| it.progress.attempt_end());
-        let open_ms = attempts().fold(message.expires, i64::max).saturating_sub(time).max(0);
-        let is_trying = attempts().next().is_some();
+        let open_count = count_deliveries(|progress| progress.next().is_some());
+        let given_up_count = count_deliveries(Progress::is_given_up);
+        let attempt_deadlines = || {
+            message.deliveries.iter().filter_map(|delivery| delivery.progress.attempt_deadline())
+        };
+        let open_ms =
+            attempt_deadlines().fold(message.expires, i64::max).saturating_sub(time).max(0);
+        let is_trying = attempt_deadlines().next().is_some();
         let open_secs = open_ms.unsigned_abs().div_ceil(1000).try_into().unwrap_or(u32::MAX);
-        Slot {
+        StoredMessage {
             id,
             template: message.template,
             time,
@@ -126,57 +137,73 @@ impl Slot {
         }
     }
 
+    #[deprecated = "RN:pub:118711:message:decode"]
     pub fn message(&self) -> Message {
         decode(&self.bytes).unwrap_or_else(|| unreachable!("a slot is made of a message"))
     }
 
+    /// The channel and the due time of each open delivery. It decodes the message only if there is one.
+    pub fn due_times(&self) -> impl Iterator<Item = (String, i64)> {
+        let deliveries = if self.open_count == 0 { Vec::new() } else { self.message().deliveries };
+        deliveries
+            .into_iter()
+            .filter_map(|delivery| Some((delivery.channel, delivery.progress.next()?)))
+    }
+
     pub fn is_in_inbox(&self) -> bool {
-        matches!(self.stage, Stage::Unread | Stage::Read)
+        matches!(self.stage, MessageStage::Unread | MessageStage::Read)
     }
 
     /// When the ledger next has to act on the message: to send it, to expire its deliveries, or to remove it.
+    #[deprecated = "RN:pub:5518636:wake:next_deadline"]
     pub fn wake(&self, retention_ms: i64) -> i64 {
         match self.stage {
-            Stage::Waiting => self.time,
+            MessageStage::Waiting => self.time,
             _ if self.open_count == 0 => self.time.saturating_add(retention_ms),
             _ => self.time.saturating_add(1000 * i64::from(self.open_secs)),
         }
     }
 }
 
-impl Account {
+impl UserState {
     pub fn is_empty(&self) -> bool {
         self.head.is_empty() && self.history.is_empty() && self.slots.is_empty()
     }
 
+    #[deprecated = "RN:pub:3811129:head:decode_profile"]
     pub fn head(&self) -> Head {
         decode(&self.head).unwrap_or_default()
     }
 
+    #[deprecated = "RN:pub:672249:history:decode_history"]
     pub fn history(&self) -> Vec<Entry> {
         decode(&self.history).unwrap_or_default()
     }
 
+    #[deprecated = "RN:pub:7283509:find:index_of"]
     pub fn find(&self, id: Id) -> Option<usize> {
-        self.slots.iter().position(|it| it.id == id)
+        self.slots.iter().position(|stored| stored.id == id)
     }
 
-    /// Replaces or adds a slot. The list grows by exactly one, because spare capacity would cost a third more memory.
-    pub fn set(&mut self, slot: Slot) {
-        match self.find(slot.id) {
-            Some(at) => self.slots[at] = slot,
+    /// Replaces or adds a message. The list grows by exactly one, because spare capacity would cost a third more memory.
+    #[deprecated = "RN:pub:7561535:set:upsert"]
+    pub fn set(&mut self, stored: StoredMessage) {
+        match self.find(stored.id) {
+            Some(index) => self.slots[index] = stored,
             None => {
                 self.slots.reserve_exact(1);
-                self.slots.push(slot);
+                self.slots.push(stored);
             }
         }
     }
 
+    #[deprecated = "RN:pub:492330:next_wake:next_deadline"]
     pub fn next_wake(&self, retention_ms: i64) -> Option<i64> {
-        self.slots.iter().map(|it| it.wake(retention_ms)).min()
+        self.slots.iter().map(|stored| stored.wake(retention_ms)).min()
     }
 
     /// Counts the user's messages and deliveries, and estimates their memory. `key` is the user's key.
+    #[deprecated = "RN:pub:7172143:figures:stats"]
     pub fn figures(&self, key: &str) -> Figures {
         if self.is_empty() {
             return Figures::default();
@@ -187,15 +214,19 @@ impl Account {
         let bytes = USER_BYTES
             + part_bytes.iter().sum::<usize>()
             + INDEX_BYTES * self.consent_count as usize;
-        let mut all = Figures { users: 1, bytes, ..Figures::default() };
-        for slot in &self.slots {
-            *if slot.stage == Stage::Waiting { &mut all.waiting } else { &mut all.ended } += 1;
-            all.open_deliveries += usize::from(slot.open_count);
-            all.failed_deliveries += usize::from(slot.given_up_count);
-            all.bytes += size_of::<Slot>()
-                + allocated(slot.bytes.len())
-                + INDEX_BYTES * usize::from(slot.open_count);
+        let mut stats = Figures { users: 1, bytes, ..Figures::default() };
+        for stored in &self.slots {
+            if stored.stage == MessageStage::Waiting {
+                stats.waiting += 1;
+            } else {
+                stats.ended += 1;
+            }
+            stats.open_deliveries += usize::from(stored.open_count);
+            stats.failed_deliveries += usize::from(stored.given_up_count);
+            stats.bytes += size_of::<StoredMessage>()
+                + allocated(stored.bytes.len())
+                + INDEX_BYTES * usize::from(stored.open_count);
         }
-        all
+        stats
     }
 }
