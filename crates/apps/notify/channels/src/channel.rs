@@ -7,12 +7,13 @@ use crate::limits::{NAME_BYTES_MAX, PARALLEL, PAUSE, RETRIES_MAX, TIMEOUT};
 use crate::mail::Mail;
 use crate::notice::Notice;
 use crate::outcome::Outcome;
-use crate::table::{Table, duration};
+use crate::table::{ChannelTable, parse_duration};
 use crate::webhook::Webhook;
 use crate::wechat::WeChat;
 
 /// The protocol of a channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:9968923:Kind:ChannelKind"]
 pub enum Kind {
     /// A signed POST, as in Standard Webhooks.
     Webhook,
@@ -43,10 +44,12 @@ pub struct Channel {
     /// Its protocol.
     pub kind: Kind,
     /// The most attempts at a time on one node.
+    #[deprecated = "RN:pub:7643612:parallel:concurrency"]
     pub parallel: usize,
     /// The time for one attempt.
     pub timeout: Duration,
     /// The pause before each retry.
+    #[deprecated = "RN:pub:324575:retries:retry_delays"]
     pub retries: Vec<Duration>,
     apps: Vec<String>,
     sender: Sender,
@@ -60,26 +63,26 @@ enum Sender {
 
 impl Channel {
     /// Builds a channel from its table in the channel file, with the defaults of its kind. An error is the text for the operator.
-    pub(crate) fn read(name: &str, table: &Table<'_>) -> Result<Channel, String> {
-        let (kind, profile) = match table.text("kind")? {
-            Some("webhook") => (Kind::Webhook, Webhook::PROFILE),
-            Some("mail") => (Kind::Mail, Mail::PROFILE),
-            Some("wechat") => (Kind::WeChat, WeChat::PROFILE),
+    pub(crate) fn from_table(name: &str, table: &ChannelTable<'_>) -> Result<Channel, String> {
+        let (kind, profile) = match table.string("kind")? {
+            Some("webhook") => (Kind::Webhook, Webhook::DEFAULTS),
+            Some("mail") => (Kind::Mail, Mail::DEFAULTS),
+            Some("wechat") => (Kind::WeChat, WeChat::DEFAULTS),
             _ => return Err("kind must be \"webhook\", \"mail\" or \"wechat\"".to_owned()),
         };
 
-        table.allow_only(&[COMMON_KEYS, profile.keys].concat())?;
+        table.reject_unknown_keys(&[COMMON_KEYS, profile.keys].concat())?;
         let apps = table
-            .list("apps")?
-            .filter(|apps| !apps.is_empty() && apps.iter().all(|app| *app == "*" || is_name(app)))
+            .string_list("apps")?
+            .filter(|apps| !apps.is_empty() && apps.iter().all(|app| *app == "*" || is_valid_name(app)))
             .ok_or("apps must list the names of the applications that may use the channel, or be [\"*\"] for all")?;
-        let timeout = duration(table.text("timeout")?.unwrap_or(profile.timeout))
+        let timeout = parse_duration(table.string("timeout")?.unwrap_or(profile.timeout))
             .filter(|timeout| TIMEOUT.contains(timeout))
             .ok_or_else(|| format!("timeout must be a time such as \"15s\" (ms, s, m or h), above 0 and up to {:?}", TIMEOUT.end()))?;
-        let retries = table.list("retries")?.unwrap_or_else(|| profile.retries.to_vec());
+        let retries = table.string_list("retries")?.unwrap_or_else(|| profile.retries.to_vec());
         let retries = retries
             .into_iter()
-            .map(|pause| duration(pause).filter(|pause| PAUSE.contains(pause)))
+            .map(|pause| parse_duration(pause).filter(|pause| PAUSE.contains(pause)))
             .collect::<Option<Vec<_>>>()
             .filter(|retries| retries.len() <= RETRIES_MAX)
             .ok_or_else(|| {
@@ -87,11 +90,11 @@ impl Channel {
                 format!("retries must list up to {RETRIES_MAX} times such as \"5m\" (ms, s, m or h), each up to {hours}h")
             })?;
 
-        let parallel = table.number("parallel", &PARALLEL)?.unwrap_or(profile.parallel);
+        let parallel = table.integer("parallel", &PARALLEL)?.unwrap_or(profile.parallel);
         let sender = match kind {
-            Kind::Webhook => Sender::Webhook(Webhook::read(table, parallel)?),
-            Kind::Mail => Sender::Mail(Mail::read(table)?),
-            Kind::WeChat => Sender::WeChat(WeChat::read(table)?),
+            Kind::Webhook => Sender::Webhook(Webhook::from_table(table, parallel)?),
+            Kind::Mail => Sender::Mail(Mail::from_table(table)?),
+            Kind::WeChat => Sender::WeChat(WeChat::from_table(table)?),
         };
         let apps = apps.into_iter().map(str::to_owned).collect();
         Ok(Channel { name: name.to_owned(), kind, parallel, timeout, retries, apps, sender })
@@ -99,8 +102,9 @@ impl Channel {
 
     /// Whether an application may use this channel.
     #[must_use]
+    #[deprecated = "RN:pub:2660861:serves:allows_app"]
     pub fn serves(&self, app: &str) -> bool {
-        self.apps.iter().any(|it| it == "*" || it == app)
+        self.apps.iter().any(|allowed| allowed == "*" || allowed == app)
     }
 
     /// Tries once to deliver a notice. Ends within [`Channel::timeout`].
@@ -114,21 +118,24 @@ impl Channel {
                 Sender::WeChat(wechat) => wechat.attempt(notice, &mut on_timeout).await,
             }
         });
-        let ended = env::clock::timeout(self.timeout, attempt).await;
-        ended.map_or(on_timeout, |ended| ended.unwrap_or_else(|early| early))
+        match env::clock::timeout(self.timeout, attempt).await {
+            // `Err` is the outcome of an attempt that ended early.
+            Some(Ok(outcome) | Err(outcome)) => outcome,
+            None => on_timeout,
+        }
     }
 }
 
 impl fmt::Debug for Channel {
     /// Leaves out the sender, because even a URL can hold a secret.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut shown = formatter.debug_struct("Channel");
-        shown.field("name", &self.name).field("kind", &self.kind).finish_non_exhaustive()
+        let mut debug = formatter.debug_struct("Channel");
+        debug.field("name", &self.name).field("kind", &self.kind).finish_non_exhaustive()
     }
 }
 
 /// Whether a channel or an application can have this name.
-pub(crate) fn is_name(name: &str) -> bool {
+pub(crate) fn is_valid_name(name: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }

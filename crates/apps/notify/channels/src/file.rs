@@ -8,9 +8,9 @@ use env::{Env, Net};
 use forms::text::harmless;
 use toml::de::{DeTable, DeValue};
 
-use crate::channel::{Channel, is_name};
+use crate::channel::{Channel, is_valid_name};
 use crate::limits::{CHANNELS_MAX, FILE_BYTES_MAX, NAME_BYTES_MAX};
-use crate::table::Table;
+use crate::table::ChannelTable;
 
 /// All channels of a node. The default has none.
 #[derive(Debug, Default)]
@@ -19,7 +19,7 @@ pub struct Channels {
 }
 
 impl Channels {
-    /// Reads and checks the file. Connects nowhere.
+    /// Reads and checks the TOML file that defines the delivery channels. It opens no connection. An error is a text for the operator.
     pub fn load(env: &Env, path: &Path) -> Result<Channels, String> {
         let load = || {
             let bytes = env.disk.read(path, FILE_BYTES_MAX);
@@ -30,8 +30,8 @@ impl Channels {
         load().map_err(|error| format!("{}: {}", path.display(), harmless(&error)))
     }
 
-    /// Parses and checks the text of a channel file. Relative paths in it begin at `folder`.
-    pub(crate) fn parse(env: &Env, folder: &Path, text: &str) -> Result<Channels, String> {
+    /// Parses and checks the TOML text that defines the delivery channels, one table for each. Relative paths in it begin at `directory`.
+    pub(crate) fn parse(env: &Env, directory: &Path, text: &str) -> Result<Channels, String> {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let document = DeTable::parse(text).map_err(|error| {
             let before = text.bytes().take(error.span().map_or(0, |span| span.start));
@@ -59,13 +59,15 @@ impl Channels {
 
             let channel = match name {
                 "inbox" => Err("this name is reserved; choose another".to_owned()),
-                _ if !is_name(name) => Err(format!(
+                _ if !is_valid_name(name) => Err(format!(
                     "a name has 1 to {NAME_BYTES_MAX} ASCII letters, digits, '.', '_' and '-'"
                 )),
-                _ if !values.is_empty() && values.values().all(|it| it.get_ref().is_table()) => {
+                _ if !values.is_empty()
+                    && values.values().all(|value| value.get_ref().is_table()) =>
+                {
                     Err("a name with a dot needs quotes, as in [\"school.hook\"]".to_owned())
                 }
-                _ => Channel::read(name, &Table { env: &env, folder, values }),
+                _ => Channel::from_table(name, &ChannelTable { env: &env, directory, values }),
             };
             let channel = channel.map_err(|error| format!("channel '{name}': {error}"))?;
             by_name.insert(name.to_owned(), Arc::new(channel));

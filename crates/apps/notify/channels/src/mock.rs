@@ -28,7 +28,7 @@ pub(crate) const HANG: &str = "hang";
 pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
-pub(crate) fn machine() -> Env {
+pub(crate) fn test_env() -> Env {
     Env { disk: Arc::new(env::sim::SimDisk::new()), ..Env::system() }
 }
 
@@ -63,7 +63,7 @@ pub(crate) fn notice() -> Notice {
 }
 
 /// The server's side of TLS for 127.0.0.1. Its new authority goes into `/ca.pem`.
-pub(crate) fn tls(env: &Env) -> TlsAcceptor {
+pub(crate) fn tls_acceptor(env: &Env) -> TlsAcceptor {
     let authority = Authority::create(env).unwrap();
     env.disk.replace(Path::new("/ca.pem"), authority.certificate_pem().as_bytes()).unwrap();
     let pem = authority.issue_for_node(env, &["127.0.0.1".to_owned()]).unwrap();
@@ -98,31 +98,31 @@ impl Request {
     }
 }
 
-/// An HTTP answer. `status` may have header lines after it.
-pub(crate) fn answer(status: &str, body: &str) -> String {
+/// An HTTP response. `status` may have header lines after it.
+pub(crate) fn http_response(status: &str, body: &str) -> String {
     format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}", body.len())
 }
 
-/// Starts an HTTP server that gives these answers in order. It stops listening once it has read the last request.
-pub(crate) async fn http(
+/// Starts an HTTP server for tests that sends the responses in `script` in order. Returns its address and the requests that it receives. It stops listening once it has read the last request.
+pub(crate) async fn start_http_server(
     script: Vec<String>,
     tls: Option<TlsAcceptor>,
 ) -> (String, Arc<Mutex<Vec<Request>>>) {
     let (mut listener, address) = listen().await;
     let requests = Arc::new(Mutex::new(Vec::new()));
-    let seen = requests.clone();
+    let received = requests.clone();
     let script = Arc::new(script);
-    let (last, mut ended) = tokio::sync::mpsc::unbounded_channel();
+    let (stop_sender, mut stop_receiver) = tokio::sync::mpsc::unbounded_channel();
     env::spawn(async move {
         for connection in 0.. {
             let stream = tokio::select! {
                 accepted = listener.accept() => accepted.unwrap().0,
-                _ = ended.recv() => return,
+                _ = stop_receiver.recv() => return,
             };
-            let seen = seen.clone();
+            let received = received.clone();
             let script = script.clone();
             let tls = tls.clone();
-            let last = last.clone();
+            let stop_sender = stop_sender.clone();
             env::spawn(async move {
                 let mut stream = BufStream::<Box<dyn Io>>::new(match tls {
                     Some(tls) => Box::new(tls.accept(stream).await.ok()?),
@@ -137,16 +137,16 @@ pub(crate) async fn http(
 
                     let len = request.header("content-length").parse().unwrap();
                     (&mut stream).take(len).read_to_string(&mut request.body).await.ok()?;
-                    seen.lock().push(request);
-                    let count = seen.lock().len();
+                    received.lock().push(request);
+                    let count = received.lock().len();
                     if count == script.len() {
-                        _ = last.send(());
+                        _ = stop_sender.send(());
                     }
 
                     match script.get(count - 1)?.as_str() {
                         CLOSE => return Some(()),
                         HANG => std::future::pending().await,
-                        answer => stream.write_all(answer.as_bytes()).await.ok()?,
+                        response => stream.write_all(response.as_bytes()).await.ok()?,
                     }
                     stream.flush().await.ok()?;
                 }

@@ -7,6 +7,7 @@ use crate::limits::RESULT_BYTES_MAX;
 
 /// The end of one attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:8527686:Outcome:AttemptOutcome"]
 pub struct Outcome {
     /// What becomes of the delivery.
     pub verdict: Verdict,
@@ -50,7 +51,7 @@ impl Outcome {
 }
 
 /// A server's words on one line, without URLs and without the `secrets` that it may echo.
-pub(crate) fn quote(text: &str, secrets: &[&str]) -> String {
+pub(crate) fn redact(text: &str, secrets: &[&str]) -> String {
     let secrets = secrets.iter().filter(|secret| !secret.is_empty());
     let text = secrets.fold(text.to_owned(), |text, secret| text.replace(secret, "[hidden]"));
     let words =
@@ -59,7 +60,7 @@ pub(crate) fn quote(text: &str, secrets: &[&str]) -> String {
 }
 
 /// The innermost cause of an error, which says the most.
-pub(crate) fn cause(mut error: &dyn Error) -> String {
+pub(crate) fn root_cause(mut error: &dyn Error) -> String {
     while let Some(source) = error.source() {
         error = source;
     }

@@ -11,22 +11,22 @@ use toml::de::{DeTable, DeValue};
 use crate::limits::BASE_URL_BYTES_MAX;
 
 /// The schemes of HTTP.
-pub(crate) const WEB: [&str; 2] = ["https", "http"];
+pub(crate) const HTTP_SCHEMES: [&str; 2] = ["https", "http"];
 
-pub(crate) struct Table<'a> {
+pub(crate) struct ChannelTable<'a> {
     /// The machine, without TLS on its connections.
     pub(crate) env: &'a Env,
     /// The directory of the channel file, where relative paths begin.
-    pub(crate) folder: &'a Path,
+    pub(crate) directory: &'a Path,
     pub(crate) values: &'a DeTable<'a>,
 }
 
-impl<'a> Table<'a> {
+impl<'a> ChannelTable<'a> {
     fn get(&self, key: &str) -> Option<&'a DeValue<'a>> {
         self.values.get(key).map(|value| value.get_ref())
     }
 
-    pub(crate) fn allow_only(&self, keys: &[&str]) -> Result<(), String> {
+    pub(crate) fn reject_unknown_keys(&self, keys: &[&str]) -> Result<(), String> {
         match self.values.keys().map(|key| &**key.get_ref()).find(|key| !keys.contains(key)) {
             Some(key) => {
                 Err(format!("{key} is not a key of this kind; its keys are {}", keys.join(", ")))
@@ -35,7 +35,7 @@ impl<'a> Table<'a> {
         }
     }
 
-    pub(crate) fn text(&self, key: &str) -> Result<Option<&'a str>, String> {
+    pub(crate) fn string(&self, key: &str) -> Result<Option<&'a str>, String> {
         let text = |value: &'a DeValue<'a>| {
             let text = value.as_str().filter(|text| !text.is_empty());
             text.ok_or_else(|| format!("{key} must be a text in quotes, and not empty"))
@@ -44,10 +44,11 @@ impl<'a> Table<'a> {
     }
 
     /// The text of a key that must be set. `meaning` tells the operator what to write if it is missing.
-    pub(crate) fn required(&self, key: &str, meaning: &str) -> Result<&'a str, String> {
-        self.text(key)?.ok_or_else(|| format!("{key} is missing; set it to {meaning}"))
+    pub(crate) fn required_string(&self, key: &str, meaning: &str) -> Result<&'a str, String> {
+        self.string(key)?.ok_or_else(|| format!("{key} is missing; set it to {meaning}"))
     }
 
+    /// Reads an optional setting, which has to be one of `choices`.
     pub(crate) fn choice(
         &self,
         key: &str,
@@ -57,21 +58,21 @@ impl<'a> Table<'a> {
             let choice = choices.iter().copied().find(|choice| *choice == text);
             choice.ok_or_else(|| format!("{key} must be one of {choices:?}"))
         };
-        self.text(key)?.map(choose).transpose()
+        self.string(key)?.map(choose).transpose()
     }
 
-    pub(crate) fn list(&self, key: &str) -> Result<Option<Vec<&'a str>>, String> {
+    pub(crate) fn string_list(&self, key: &str) -> Result<Option<Vec<&'a str>>, String> {
         let list = |value: &'a DeValue<'a>| {
             let texts = value
                 .as_array()
-                .and_then(|items| items.iter().map(|it| it.get_ref().as_str()).collect());
+                .and_then(|items| items.iter().map(|item| item.get_ref().as_str()).collect());
             texts.ok_or_else(|| format!("{key} must be a list of texts, as in {key} = [\"...\"]"))
         };
         self.get(key).map(list).transpose()
     }
 
     /// Reads an optional integer setting, which has to lie in `range`.
-    pub(crate) fn number(
+    pub(crate) fn integer(
         &self,
         key: &str,
         range: &RangeInclusive<usize>,
@@ -79,7 +80,7 @@ impl<'a> Table<'a> {
         let number = |value: &DeValue<'_>| {
             let number = value
                 .as_integer()
-                .and_then(|it| usize::from_str_radix(it.as_str(), it.radix()).ok());
+                .and_then(|integer| usize::from_str_radix(integer.as_str(), integer.radix()).ok());
             number.filter(|number| range.contains(number)).ok_or_else(|| {
                 format!("{key} must be a number from {} to {}", range.start(), range.end())
             })
@@ -87,9 +88,9 @@ impl<'a> Table<'a> {
         self.get(key).map(number).transpose()
     }
 
-    /// A required URL with a host, and with one of two schemes.
+    /// Reads a required URL setting with a host, one of two `schemes` and no credentials. `meaning` tells the operator what to write if it is missing.
     pub(crate) fn url(&self, key: &str, schemes: [&str; 2], meaning: &str) -> Result<Uri, String> {
-        let text = self.required(key, meaning)?;
+        let text = self.required_string(key, meaning)?;
         let is_plain = text.bytes().all(|byte| byte.is_ascii_graphic() && !b"#<>".contains(&byte));
         let url = text.parse::<Uri>().ok().filter(|url| {
             is_plain
@@ -100,7 +101,7 @@ impl<'a> Table<'a> {
         let url = url.ok_or_else(|| {
             format!("{key} must begin with {first}:// or {second}:// and a host, and be ASCII without spaces or '#'")
         })?;
-        let authority = url.authority().map_or("", |it| it.as_str());
+        let authority = url.authority().map_or("", |authority| authority.as_str());
         if authority.contains('@') {
             return Err(format!("{key} cannot hold credentials; remove the part before '@'"));
         }
@@ -112,7 +113,7 @@ impl<'a> Table<'a> {
 
     /// A required URL to which paths are appended. The result does not end with a slash.
     pub(crate) fn base_url(&self, key: &str, meaning: &str) -> Result<String, String> {
-        let url = self.url(key, WEB, meaning)?.to_string();
+        let url = self.url(key, HTTP_SCHEMES, meaning)?.to_string();
         if url.contains('?') || url.len() > BASE_URL_BYTES_MAX {
             return Err(format!(
                 "{key} is the start of other URLs; give it no '?', and at most {BASE_URL_BYTES_MAX} bytes"
@@ -121,9 +122,9 @@ impl<'a> Table<'a> {
         Ok(url.trim_end_matches('/').to_owned())
     }
 
-    /// The environment for connections to the channel's server. With TLS, it trusts the authorities of `ca_file`.
-    pub(crate) fn dialer(&self, has_tls: bool) -> Result<Env, String> {
-        let authorities = self.text("ca_file")?.map(|path| self.folder.join(path));
+    /// The I/O environment for connections to the channel's server. With TLS, it trusts the certificate authorities of the setting `ca_file`.
+    pub(crate) fn client_env(&self, has_tls: bool) -> Result<Env, String> {
+        let authorities = self.string("ca_file")?.map(|path| self.directory.join(path));
         match (has_tls, authorities) {
             (true, path) => security::dial_trusting(self.env, path.as_deref())
                 .map_err(|error| format!("ca_file: {error}")),
@@ -137,6 +138,6 @@ impl<'a> Table<'a> {
 }
 
 /// Parses a duration such as `250ms` or `2h`.
-pub(crate) fn duration(text: &str) -> Option<Duration> {
+pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
     text.parse::<jiff::SignedDuration>().ok()?.try_into().ok()
 }

@@ -20,9 +20,9 @@ use serde_json::{Map, Value, json};
 
 use crate::limits::{ANSWER_BYTES_MAX, IDLE_MAX, KEY_BYTES, KEYS_MAX, LINGER, RETRY_AFTER_MAX};
 use crate::notice::Notice;
-use crate::outcome::{Outcome, Verdict, cause};
-use crate::profile::Profile;
-use crate::table::{Table, WEB};
+use crate::outcome::{Outcome, Verdict, root_cause};
+use crate::profile::KindDefaults;
+use crate::table::{ChannelTable, HTTP_SCHEMES};
 
 pub(crate) struct Webhook {
     env: Env,
@@ -34,7 +34,7 @@ pub(crate) struct Webhook {
 }
 
 impl Webhook {
-    pub(crate) const PROFILE: Profile = Profile {
+    pub(crate) const DEFAULTS: KindDefaults = KindDefaults {
         keys: &["secrets"],
         parallel: 16,
         timeout: "15s",
@@ -42,10 +42,11 @@ impl Webhook {
     };
 
     /// Builds a webhook channel from its settings: the URL and the signing secrets. It keeps up to `parallel` idle connections.
-    pub(crate) fn read(table: &Table<'_>, parallel: usize) -> Result<Webhook, String> {
-        let url = table.url("url", WEB, "the URL that receives the notices")?;
-        let secrets = table.list("secrets")?.filter(|it| (1..=KEYS_MAX).contains(&it.len()));
-        let keys = secrets.and_then(|it| it.into_iter().map(key).collect()).ok_or_else(|| {
+    pub(crate) fn from_table(table: &ChannelTable<'_>, parallel: usize) -> Result<Webhook, String> {
+        let url = table.url("url", HTTP_SCHEMES, "the URL that receives the notices")?;
+        let secrets =
+            table.string_list("secrets")?.filter(|secrets| (1..=KEYS_MAX).contains(&secrets.len()));
+        let keys = secrets.and_then(|secrets| secrets.into_iter().map(parse_secret).collect()).ok_or_else(|| {
             format!(
                 "secrets must list one or two texts, each whsec_ and the base64 of {} to {} bytes; \
                  `openssl rand -base64 32` makes the second part",
@@ -53,18 +54,18 @@ impl Webhook {
                 KEY_BYTES.end()
             )
         })?;
-        let env = table.dialer(url.scheme_str() == Some("https"))?;
+        let env = table.client_env(url.scheme_str() == Some("https"))?;
         Ok(Webhook { env, url, keys, idle: Mutex::default(), idle_max: parallel })
     }
 
-    /// Posts a notice once. `Err` is an attempt that ended before an answer. Once the status has arrived, `on_timeout` has its outcome.
+    /// Posts a notice once. `Err` is an attempt that ended before a response. Once the status has arrived, its outcome is stored in `on_timeout`, which the caller uses if the rest takes too long.
     pub(crate) async fn attempt(
         &self,
         notice: &Notice,
         on_timeout: &mut Outcome,
     ) -> Result<Outcome, Outcome> {
         let (connection, response) = self.post(notice).await?;
-        let outcome = self.judge(&response);
+        let outcome = self.classify_response(&response);
         // The status decides. The body is read only to free the connection.
         on_timeout.clone_from(&outcome);
         if let Some(Ok(_)) =
@@ -78,11 +79,11 @@ impl Webhook {
         Ok(outcome)
     }
 
-    /// Signs and posts a notice, on an idle connection if one works, or else on a new one.
+    /// Signs and posts a notice as Standard Webhooks describes it, on an idle connection if one works, or else on a new one. Posting twice is safe, because the receiver sees the same id.
     async fn post(&self, notice: &Notice) -> Result<(Connection, Response<Incoming>), Outcome> {
         let id = format!("msg_{}", notice.id);
         let timestamp = (self.env.clock.wall_ms() / 1_000).to_string();
-        let body = body(notice);
+        let body = json_body(notice);
         let signatures = sign(&self.keys, &id, &timestamp, &body);
         let headers = [
             ("content-type", "application/json"),
@@ -101,10 +102,10 @@ impl Webhook {
 
         let connection = Connection::open(&self.env, &self.url).await;
         let mut connection = connection
-            .map_err(|error| Outcome::retry(format!("cannot connect: {}", cause(&*error))))?;
+            .map_err(|error| Outcome::retry(format!("cannot connect: {}", root_cause(&*error))))?;
         let response = connection.send(Method::POST, &self.url, &headers, body).await;
-        let response =
-            response.map_err(|error| Outcome::retry(format!("no answer: {}", cause(&*error))))?;
+        let response = response
+            .map_err(|error| Outcome::retry(format!("no answer: {}", root_cause(&*error))))?;
         Ok((connection, response))
     }
 
@@ -116,14 +117,16 @@ impl Webhook {
     }
 
     /// The outcome for a response: 2xx is delivered, 410 has failed for good, and any other status is retried.
-    fn judge(&self, response: &Response<Incoming>) -> Outcome {
+    fn classify_response(&self, response: &Response<Incoming>) -> Outcome {
         let verdict = match response.status() {
             status if status.is_success() => Verdict::Delivered,
             StatusCode::GONE => Verdict::Failed,
             _ => {
-                let asked = response.headers().get("retry-after").and_then(|it| it.to_str().ok());
+                let retry_header =
+                    response.headers().get("retry-after").and_then(|header| header.to_str().ok());
                 Verdict::Retry {
-                    not_before: asked.and_then(|it| retry_after(it, self.env.clock.wall_ms())),
+                    not_before: retry_header
+                        .and_then(|value| parse_retry_after(value, self.env.clock.wall_ms())),
                 }
             }
         };
@@ -131,7 +134,7 @@ impl Webhook {
     }
 }
 
-fn key(secret: &str) -> Option<hmac::Key> {
+fn parse_secret(secret: &str) -> Option<hmac::Key> {
     let bytes =
         STANDARD_NO_PAD.decode(secret.strip_prefix("whsec_")?.trim_end_matches('=')).ok()?;
     KEY_BYTES.contains(&bytes.len()).then(|| hmac::Key::new(hmac::HMAC_SHA256, &bytes))
@@ -145,7 +148,7 @@ fn sign(keys: &[hmac::Key], id: &str, timestamp: &str, body: &str) -> String {
 }
 
 /// The JSON body for a notice. Every attempt sends the same one.
-fn body(notice: &Notice) -> String {
+fn json_body(notice: &Notice) -> String {
     let fields: Map<String, Value> =
         notice.data.iter().map(|(name, value)| (name.clone(), json!(value))).collect();
     let body = json!({
@@ -168,7 +171,7 @@ fn body(notice: &Notice) -> String {
 }
 
 /// The pause that a `Retry-After` header asks for, in seconds or as a date.
-fn retry_after(value: &str, now_ms: i64) -> Option<Duration> {
+fn parse_retry_after(value: &str, now_ms: i64) -> Option<Duration> {
     let pause = if !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_digit()) {
         Duration::from_secs(value.parse().unwrap_or(u64::MAX))
     } else {

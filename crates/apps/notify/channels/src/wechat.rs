@@ -14,9 +14,9 @@ use serde_json::{Map, Value, json};
 
 use crate::limits::{ANSWER_BYTES_MAX, TOKEN_LIFE_MAX, TOKEN_MARGIN};
 use crate::notice::{Notice, is_url};
-use crate::outcome::{Outcome, Verdict, cause, quote};
-use crate::profile::Profile;
-use crate::table::Table;
+use crate::outcome::{Outcome, Verdict, redact, root_cause};
+use crate::profile::KindDefaults;
+use crate::table::ChannelTable;
 
 /// The codes of a token that is wrong or has ended.
 const TOKEN_ERRORS: [i64; 3] = [40001, 40014, 42001];
@@ -42,7 +42,7 @@ struct Token {
 }
 
 impl WeChat {
-    pub(crate) const PROFILE: Profile = Profile {
+    pub(crate) const DEFAULTS: KindDefaults = KindDefaults {
         keys: &["app_id", "secret", "state", "lang"],
         parallel: 16,
         timeout: "15s",
@@ -50,41 +50,40 @@ impl WeChat {
     };
 
     /// Builds a WeChat channel from its settings. An error is a text for the operator.
-    pub(crate) fn read(table: &Table<'_>) -> Result<WeChat, String> {
+    pub(crate) fn from_table(table: &ChannelTable<'_>) -> Result<WeChat, String> {
         let base_url = table.base_url(
             "url",
             "the URL of WeChat's API, which docs/guide/notify-channels.md names",
         )?;
         Ok(WeChat {
-            app_id: table.required("app_id", "the mini program's AppID")?.to_owned(),
-            secret: table.required("secret", "the mini program's AppSecret")?.to_owned(),
+            app_id: table.required_string("app_id", "the mini program's AppID")?.to_owned(),
+            secret: table.required_string("secret", "the mini program's AppSecret")?.to_owned(),
             state: table.choice("state", &["formal", "trial", "developer"])?.unwrap_or("formal"),
             lang: table.choice("lang", &["zh_CN", "zh_HK", "zh_TW", "en_US"])?.unwrap_or("zh_CN"),
-            env: table.dialer(base_url.starts_with("https:"))?,
+            env: table.client_env(base_url.starts_with("https:"))?,
             base_url,
             token: None.into(),
         })
     }
 
-    /// Sends a notice, and once more with a new access token if WeChat rejects the first. `Err` is an attempt that ended without a code
-    /// from WeChat.
+    /// Sends a notice, and once more with a new access token if WeChat rejects the first. `Err` is an attempt that ended without an error code from WeChat. `on_timeout` is kept at the outcome that the caller uses if time runs out.
     pub(crate) async fn attempt(
         &self,
         notice: &Notice,
         on_timeout: &mut Outcome,
     ) -> Result<Outcome, Outcome> {
-        let body = self.body(notice)?;
-        let token = self.token(None).await?;
+        let body = self.json_body(notice)?;
+        let token = self.access_token(None).await?;
         let (code, outcome) = self.send(&token, body.clone(), on_timeout).await?;
         if !TOKEN_ERRORS.contains(&code) {
             return Ok(outcome);
         }
-        let token = self.token(Some(&token)).await?;
+        let token = self.access_token(Some(&token)).await?;
         Ok(self.send(&token, body, on_timeout).await?.1)
     }
 
     /// The JSON of the subscription message for a notice. Fails if its template has no id at WeChat.
-    fn body(&self, notice: &Notice) -> Result<Bytes, Outcome> {
+    fn json_body(&self, notice: &Notice) -> Result<Bytes, Outcome> {
         let template = notice.wechat_id.as_ref();
         let template = template
             .ok_or_else(|| Outcome::new(Verdict::Failed, "the template has no wechat_id"))?;
@@ -119,23 +118,24 @@ impl WeChat {
         body: Bytes,
         on_timeout: &mut Outcome,
     ) -> Result<(i64, Outcome), Outcome> {
-        let in_url = percent_encoded(token);
-        let path = format!("/cgi-bin/message/subscribe/send?access_token={in_url}");
+        let encoded_token = percent_encoded(token);
+        let path = format!("/cgi-bin/message/subscribe/send?access_token={encoded_token}");
         let (connection, url) = self.connect(&path).await.map_err(Outcome::retry)?;
-        let unknown = |why: &str| {
-            Outcome::new(Verdict::Unknown, format!("WeChat may have the message: {why}"))
+        let unknown = |reason: &str| {
+            Outcome::new(Verdict::Unknown, format!("WeChat may have the message: {reason}"))
         };
-        let before = std::mem::replace(on_timeout, unknown("no answer in time"));
-        let answer = post(connection, &url, body).await.map_err(|why| unknown(&why))?;
+        let previous_on_timeout = std::mem::replace(on_timeout, unknown("no answer in time"));
+        let response =
+            post_json(connection, &url, body).await.map_err(|reason| unknown(&reason))?;
         let code =
-            answer["errcode"].as_i64().ok_or_else(|| unknown("the answer has no errcode"))?;
-        *on_timeout = before;
-        let result = describe(&answer, &[token, &in_url, &self.secret]);
-        Ok((code, Outcome::new(verdict(code, self.env.clock.wall_ms()), result)))
+            response["errcode"].as_i64().ok_or_else(|| unknown("the answer has no errcode"))?;
+        *on_timeout = previous_on_timeout;
+        let result = describe_response(&response, &[token, &encoded_token, &self.secret]);
+        Ok((code, Outcome::new(verdict_for_errcode(code, self.env.clock.wall_ms()), result)))
     }
 
-    /// The cached token, or a new one if that is old or is the `rejected` one.
-    async fn token(&self, rejected: Option<&str>) -> Result<String, Outcome> {
+    /// The cached WeChat access token, or a new one if that is about to expire or is the `rejected` one. The lock stays held, so that only one attempt fetches a token.
+    async fn access_token(&self, rejected: Option<&str>) -> Result<String, Outcome> {
         let mut cached = self.token.lock().await;
         let now = self.env.clock.monotonic();
         cached.take_if(|token| now >= token.replace_at || Some(&*token.text) == rejected);
@@ -146,50 +146,54 @@ impl WeChat {
         let token = self
             .fetch_token(now)
             .await
-            .map_err(|why| Outcome::retry(format!("no token: {why}")))?;
+            .map_err(|reason| Outcome::retry(format!("no token: {reason}")))?;
         Ok(cached.insert(token).text.clone())
     }
 
+    /// Fetches an access token from WeChat's API, and sets the time at which to replace it, shortly before it expires.
     async fn fetch_token(&self, now: Duration) -> Result<Token, String> {
         // `force_refresh` would end the tokens of the other nodes.
         let body =
             json!({"grant_type": "client_credential", "appid": self.app_id, "secret": self.secret});
         let (connection, url) = self.connect("/cgi-bin/stable_token").await?;
-        let answer = post(connection, &url, body.to_string().into()).await?;
-        let text = answer["access_token"].as_str().filter(|text| !text.is_empty());
-        let text = text.ok_or_else(|| describe(&answer, &[&self.secret]))?.to_owned();
-        let life = Duration::from_secs(answer["expires_in"].as_u64().unwrap_or(0));
-        Ok(Token { text, replace_at: now + life.min(TOKEN_LIFE_MAX).saturating_sub(TOKEN_MARGIN) })
+        let response = post_json(connection, &url, body.to_string().into()).await?;
+        let text = response["access_token"].as_str().filter(|text| !text.is_empty());
+        let text = text.ok_or_else(|| describe_response(&response, &[&self.secret]))?.to_owned();
+        let ttl = Duration::from_secs(response["expires_in"].as_u64().unwrap_or(0));
+        Ok(Token { text, replace_at: now + ttl.min(TOKEN_LIFE_MAX).saturating_sub(TOKEN_MARGIN) })
     }
 
     async fn connect(&self, path: &str) -> Result<(Connection, Uri), String> {
         let url =
             format!("{}{path}", self.base_url).parse().map_err(|_| "the token is too long")?;
         let connection = Connection::open(&self.env, &url).await;
-        Ok((connection.map_err(|error| format!("cannot connect: {}", cause(&*error)))?, url))
+        Ok((connection.map_err(|error| format!("cannot connect: {}", root_cause(&*error)))?, url))
     }
 }
 
-async fn post(mut connection: Connection, url: &Uri, body: Bytes) -> Result<Value, String> {
+async fn post_json(mut connection: Connection, url: &Uri, body: Bytes) -> Result<Value, String> {
     let headers = [("content-type", "application/json")];
     let response = connection.send(Method::POST, url, &headers, body).await;
-    let response = response.map_err(|error| cause(&*error))?;
+    let response = response.map_err(|error| root_cause(&*error))?;
     if !response.status().is_success() {
         return Err(format!("HTTP {}", response.status().as_u16()));
     }
-    let body = web::body(response, ANSWER_BYTES_MAX).await.map_err(|error| cause(&*error))?;
+    let body = web::body(response, ANSWER_BYTES_MAX).await.map_err(|error| root_cause(&*error))?;
     serde_json::from_slice(&body).map_err(|_| "the answer is not JSON".to_owned())
 }
 
 /// What an `errcode` of WeChat means for the delivery.
-fn verdict(code: i64, now_ms: i64) -> Verdict {
+fn verdict_for_errcode(code: i64, now_ms: i64) -> Verdict {
     match code {
         0 => Verdict::Delivered,
         43101 => Verdict::NoConsent,
         // The quota of a day. It starts anew at midnight in China.
         45009 => {
-            let left = DAY_MS - now_ms.saturating_add(CHINA_OFFSET_MS).rem_euclid(DAY_MS);
-            Verdict::Retry { not_before: Some(Duration::from_millis(left.unsigned_abs())) }
+            let until_midnight_ms =
+                DAY_MS - now_ms.saturating_add(CHINA_OFFSET_MS).rem_euclid(DAY_MS);
+            Verdict::Retry {
+                not_before: Some(Duration::from_millis(until_midnight_ms.unsigned_abs())),
+            }
         }
         // Busy; a parallel send to the same user; the quota of a minute.
         -1 | 43108 | 45011 => Verdict::RETRY,
@@ -198,9 +202,9 @@ fn verdict(code: i64, now_ms: i64) -> Verdict {
     }
 }
 
-fn describe(answer: &Value, secrets: &[&str]) -> String {
-    let message = quote(answer["errmsg"].as_str().unwrap_or_default(), secrets);
-    match answer["errcode"].as_i64() {
+fn describe_response(response: &Value, secrets: &[&str]) -> String {
+    let message = redact(response["errmsg"].as_str().unwrap_or_default(), secrets);
+    match response["errcode"].as_i64() {
         Some(code) => format!("errcode {code} {message}"),
         None => "the answer has no errcode".to_owned(),
     }

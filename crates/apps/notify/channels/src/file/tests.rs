@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::Kind;
-use crate::mock::{SECRET, load, machine};
+use crate::mock::{SECRET, load, test_env};
 
 fn file() -> String {
     format!(
@@ -17,7 +17,7 @@ fn file() -> String {
 
 #[test]
 fn a_file_from_windows_gives_its_values_and_the_defaults() {
-    let channels = load(&machine(), &format!("\u{feff}{}", file().replace('\n', "\r\n"))).unwrap();
+    let channels = load(&test_env(), &format!("\u{feff}{}", file().replace('\n', "\r\n"))).unwrap();
     let found: Vec<_> = channels
         .iter()
         .map(|it| {
@@ -74,7 +74,7 @@ fn an_error_names_the_place_and_no_secret() {
         ("250ms", "0s", "channel 'we.chat': timeout must be"),
         ("2h", "9999999999999999h", "channel 'we.chat': retries must list"),
     ] {
-        let error = load(&machine(), &file().replace(good, bad)).unwrap_err();
+        let error = load(&test_env(), &file().replace(good, bad)).unwrap_err();
         assert!(error.starts_with(&format!("/channels.toml: {expected}")), "{bad}: {error}");
         assert!(!error.contains("hunter2") && !error.contains(&SECRET[6..]), "{error}");
     }
@@ -87,7 +87,7 @@ fn a_file_has_at_most_64_channels() {
             "[c{number}]\nkind='webhook'\napps=['*']\nurl='http://localhost:9'\nsecrets=['{SECRET}']\n"
         )
     };
-    let with = |count| load(&machine(), &(0..count).map(one).collect::<String>());
+    let with = |count| load(&test_env(), &(0..count).map(one).collect::<String>());
     assert_eq!(with(64).unwrap().iter().count(), 64);
     assert!(with(65).unwrap_err().contains("more than 64 channels"));
 }

@@ -20,30 +20,31 @@ use lettre::transport::smtp::extension::{ClientId, Extension};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::outcome::{cause, quote};
-use crate::table::Table;
+use crate::outcome::{redact, root_cause};
+use crate::table::ChannelTable;
 
 pub(super) struct Relay {
-    plain: Env,
+    plain_env: Env,
     /// Its handshake is TLS, unless `tls` is [`Tls::None`].
-    secure: Env,
+    tls_env: Env,
     /// `host:port`.
     address: String,
     pub(super) tls: Tls,
     /// The user and the password.
-    login: Option<(String, String)>,
+    credentials: Option<(String, String)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Tls {
     None,
-    Start,
+    /// STARTTLS on a plain connection.
+    Upgrade,
     Implicit,
 }
 
 impl Relay {
-    /// Reads the relay's address, TLS mode and login from a channel's table. Only a relay on loopback goes without TLS by default.
-    pub(super) fn read(table: &Table<'_>) -> Result<Relay, String> {
+    /// Reads the SMTP relay's address, TLS mode and credentials from a channel's table. Only a relay on loopback goes without TLS by default.
+    pub(super) fn from_table(table: &ChannelTable<'_>) -> Result<Relay, String> {
         let url = table.url(
             "url",
             ["smtps", "smtp"],
@@ -60,54 +61,56 @@ impl Relay {
             (Some("smtps"), None) => Tls::Implicit,
             (Some("smtps"), Some(_)) => return Err("tls is only for smtp://; remove it".to_owned()),
             (_, Some("none")) => Tls::None,
-            (_, None) if is_loopback && table.text("ca_file")?.is_none() => Tls::None,
-            _ => Tls::Start,
+            (_, None) if is_loopback && table.string("ca_file")?.is_none() => Tls::None,
+            _ => Tls::Upgrade,
         };
 
-        let login = match (table.text("user")?, table.text("password")?) {
+        let credentials = match (table.string("user")?, table.string("password")?) {
             (Some(user), Some(password)) => Some((user.to_owned(), password.to_owned())),
             (None, None) => None,
             _ => return Err("user and password belong together; set both or neither".to_owned()),
         };
         let port = url.port_u16().unwrap_or(if tls == Tls::Implicit { 465 } else { 587 });
-        let plain = table.env.clone();
-        let secure = table.dialer(tls != Tls::None)?;
-        Ok(Relay { plain, secure, address: format!("{host}:{port}"), tls, login })
+        let plain_env = table.env.clone();
+        let tls_env = table.client_env(tls != Tls::None)?;
+        Ok(Relay { plain_env, tls_env, address: format!("{host}:{port}"), tls, credentials })
     }
 
     /// Empty without a login.
     pub(super) fn password(&self) -> &str {
-        self.login.as_ref().map_or("", |(_, password)| password)
+        self.credentials.as_ref().map_or("", |(_, password)| password)
     }
 
-    /// Opens a session in which the client calls itself `domain`.
+    /// Opens an SMTP session with the relay, with TLS and authentication as configured. The client calls itself `domain` in EHLO.
     pub(super) async fn connect(&self, domain: &str) -> Result<AsyncSmtpConnection, String> {
         let name = ClientId::Domain(domain.to_owned());
-        let env = if self.tls == Tls::Implicit { &self.secure } else { &self.plain };
+        let env = if self.tls == Tls::Implicit { &self.tls_env } else { &self.plain_env };
         let stream = security::connect(env, &self.address).await;
         let stream = stream.map_err(|error| format!("cannot connect: {error}"))?;
-        let (mut smtp, shared) = begin(stream, b"", &name).await?;
+        let (mut smtp, shared) = start_session(stream, b"", &name).await?;
 
-        if self.tls == Tls::Start {
+        if self.tls == Tls::Upgrade {
             if !smtp.server_info().supports_feature(Extension::StartTls) {
                 return Err(
                     "the relay offers no STARTTLS; use smtps, or set tls = \"none\"".to_owned()
                 );
             }
 
-            smtp.command(Starttls).await.map_err(|error| describe("STARTTLS", &error, &[]))?;
+            smtp.command(Starttls)
+                .await
+                .map_err(|error| describe_error("STARTTLS", &error, &[]))?;
             let stream = shared.lock().take().ok_or("STARTTLS: the connection is closed")?;
-            let stream = self.secure.net.shake_hands(stream, &self.address).await;
+            let stream = self.tls_env.net.shake_hands(stream, &self.address).await;
             let stream = stream.map_err(|error| format!("STARTTLS: {error}"))?;
             // A server does not greet again after the handshake, but lettre waits for a greeting.
-            smtp = begin(stream, b"220 ready\r\n", &name).await?.0;
+            smtp = start_session(stream, b"220 ready\r\n", &name).await?.0;
         }
 
-        if let Some((user, password)) = &self.login {
+        if let Some((user, password)) = &self.credentials {
             let credentials = Credentials::new(user.clone(), password.clone());
-            let answer = smtp.auth(&[Mechanism::Plain, Mechanism::Login], &credentials).await;
+            let reply = smtp.auth(&[Mechanism::Plain, Mechanism::Login], &credentials).await;
             // The relay's words are left out, because they could echo the encoded password.
-            answer.map_err(|error| match error.status() {
+            reply.map_err(|error| match error.status() {
                 Some(code) => format!("authentication: SMTP {code}"),
                 None if error.is_client() => {
                     "authentication: the relay offers neither PLAIN nor LOGIN".to_owned()
@@ -127,7 +130,7 @@ type SharedStream = Arc<Mutex<Option<Stream>>>;
 ///
 /// `injected_greeting` is read as if the server had sent it first. It is empty on a new connection. After STARTTLS, it replaces the
 /// greeting that the SMTP library waits for, but that a server does not repeat.
-async fn begin(
+async fn start_session(
     stream: Stream,
     injected_greeting: &'static [u8],
     name: &ClientId,
@@ -135,7 +138,7 @@ async fn begin(
     let shared = Arc::new(Mutex::new(Some(stream)));
     let transport = Box::new(Transport { greeting: injected_greeting, stream: shared.clone() });
     let smtp = AsyncSmtpConnection::connect_with_transport(transport, name).await;
-    Ok((smtp.map_err(|error| describe("greeting", &error, &[]))?, shared))
+    Ok((smtp.map_err(|error| describe_error("greeting", &error, &[]))?, shared))
 }
 
 #[derive(Debug)]
@@ -195,8 +198,8 @@ impl AsyncWrite for Transport {
     }
 }
 
-pub(super) fn describe(step: &str, error: &Error, secrets: &[&str]) -> String {
-    let text = quote(&cause(error), secrets);
+pub(super) fn describe_error(step: &str, error: &Error, secrets: &[&str]) -> String {
+    let text = redact(&root_cause(error), secrets);
     match error.status() {
         Some(code) => format!("{step}: SMTP {code} {text}"),
         None => format!("{step}: {text}"),

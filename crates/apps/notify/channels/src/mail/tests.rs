@@ -9,15 +9,15 @@ use toml::de::DeTable;
 
 use super::relay::Tls;
 use super::*;
-use crate::mock::{self, CLOSE, HANG, Io, machine, notice};
+use crate::mock::{self, CLOSE, HANG, Io, notice, test_env};
 
 const KEYS: &str = "kind = 'mail'\nfrom = 'School <no-reply@school.example>'\nuser = 'u'\npassword = 'hunter2'\n\
     public_url = 'https://school.example/'\npage_url = 'https://www.school.example'\ntimeout = '2s'\n";
 
 /// Makes an attempt at a relay that answers the command `odd.0` with `odd.1`. Returns what the relay has read too.
 async fn submit(notice: &Notice, tls: Tls, odd: (&'static str, &'static str)) -> (Outcome, String) {
-    let env = machine();
-    let acceptor = mock::tls(&env);
+    let env = test_env();
+    let acceptor = mock::tls_acceptor(&env);
     let (mut listener, address) = mock::listen().await;
     let transcript = Arc::new(Mutex::new(String::new()));
     let read = transcript.clone();
@@ -33,7 +33,7 @@ async fn submit(notice: &Notice, tls: Tls, odd: (&'static str, &'static str)) ->
             let reply = match command.as_str() {
                 command if command == odd.0 => odd.1,
                 "greeting" | "STARTTLS" => "220 go",
-                "EHLO" if tls == Tls::Start && is_plain => "250-relay\r\n250 STARTTLS",
+                "EHLO" if tls == Tls::Upgrade && is_plain => "250-relay\r\n250 STARTTLS",
                 "EHLO" => "250-relay\r\n250 AUTH PLAIN",
                 "AUTH" => "235 ok",
                 "DATA" => "354 go",
@@ -65,7 +65,7 @@ async fn submit(notice: &Notice, tls: Tls, odd: (&'static str, &'static str)) ->
 
     let url = match tls {
         Tls::None => format!("url = 'smtp://{address}'"),
-        Tls::Start => format!("url = 'smtp://{address}'\nca_file = 'ca.pem'"),
+        Tls::Upgrade => format!("url = 'smtp://{address}'\nca_file = 'ca.pem'"),
         Tls::Implicit => format!("url = 'smtps://{address}'\nca_file = 'ca.pem'"),
     };
     let outcome = mock::channel(&env, &format!("{KEYS}{url}")).attempt(notice).await;
@@ -85,7 +85,7 @@ async fn a_mail_arrives_with_each_kind_of_tls() {
         Course: Algebra\n..\nRoom: 7\n\nhttps://www.school.example/courses/algebra\n\n\
         -- \nUnsubscribe: https://school.example/api/v1/notify/unsubscribe/t0ken\n.\nQUIT\n";
     for (tls, before) in
-        [(Tls::None, ""), (Tls::Implicit, ""), (Tls::Start, "EHLO school.example\nSTARTTLS\n")]
+        [(Tls::None, ""), (Tls::Implicit, ""), (Tls::Upgrade, "EHLO school.example\nSTARTTLS\n")]
     {
         let (outcome, transcript) = submit(&notice(), tls, ("", "")).await;
         assert_eq!(outcome, Outcome::new(Verdict::Delivered, "SMTP 250"), "{tls:?}");
@@ -149,7 +149,7 @@ async fn the_step_and_the_code_decide() {
 #[tokio::test]
 async fn a_relay_without_starttls_sees_no_password() {
     for odd in [("EHLO", "250-relay\r\n250 AUTH PLAIN"), ("STARTTLS", "454 no")] {
-        let (outcome, transcript) = submit(&notice(), Tls::Start, odd).await;
+        let (outcome, transcript) = submit(&notice(), Tls::Upgrade, odd).await;
         assert_eq!(outcome.verdict, Verdict::RETRY);
         assert!(outcome.result.contains("STARTTLS") && !transcript.contains("AUTH"), "{outcome:?}");
     }
@@ -158,15 +158,16 @@ async fn a_relay_without_starttls_sees_no_password() {
 #[test]
 fn only_loopback_has_no_tls_by_default() {
     for (keys, expected) in [
-        ("url = 'smtp://mail.example'", Tls::Start),
-        ("url = 'smtp://127.0.0.1.example'", Tls::Start),
+        ("url = 'smtp://mail.example'", Tls::Upgrade),
+        ("url = 'smtp://127.0.0.1.example'", Tls::Upgrade),
         ("url = 'smtp://mail.example'\ntls = 'none'", Tls::None),
         ("url = 'smtp://[::1]:25'", Tls::None),
-        ("url = 'smtp://localhost'\ntls = 'starttls'", Tls::Start),
+        ("url = 'smtp://localhost'\ntls = 'starttls'", Tls::Upgrade),
     ] {
         let values = DeTable::parse(keys).unwrap();
-        let table = Table { env: &machine(), folder: Path::new("/"), values: values.get_ref() };
-        assert_eq!(Relay::read(&table).unwrap().tls, expected, "{keys}");
+        let table =
+            ChannelTable { env: &test_env(), directory: Path::new("/"), values: values.get_ref() };
+        assert_eq!(Relay::from_table(&table).unwrap().tls, expected, "{keys}");
     }
 }
 

@@ -6,20 +6,20 @@ use parking_lot::Mutex;
 
 use super::*;
 use crate::Channel;
-use crate::mock::{self, CLOSE, HANG, Request, answer, machine, notice};
+use crate::mock::{self, CLOSE, HANG, Request, http_response, notice, test_env};
 
 fn token(text: &str) -> String {
-    answer("200 OK", &json!({"access_token": text, "expires_in": 7200}).to_string())
+    http_response("200 OK", &json!({"access_token": text, "expires_in": 7200}).to_string())
 }
 
 fn code(code: i64) -> String {
     let message =
         format!("for TOKEN1 and hunter2\nsee https://wechat.example/a \u{1b}{}", "字".repeat(99));
-    answer("200 OK", &json!({"errcode": code, "errmsg": message}).to_string())
+    http_response("200 OK", &json!({"errcode": code, "errmsg": message}).to_string())
 }
 
 async fn start(env: &Env, script: Vec<String>) -> (Arc<Channel>, Arc<Mutex<Vec<Request>>>) {
-    let (address, requests) = mock::http(script, None).await;
+    let (address, requests) = mock::start_http_server(script, None).await;
     let keys = format!(
         "kind = 'wechat'\nurl = 'http://{address}/'\napp_id = 'wx'\nsecret = 'hunter2'\ntimeout = '2s'"
     );
@@ -29,7 +29,7 @@ async fn start(env: &Env, script: Vec<String>) -> (Arc<Channel>, Arc<Mutex<Vec<R
 /// Checks that one attempt uses up the script, and ends with this verdict.
 async fn check(script: Vec<String>, expected: Verdict) -> Vec<Request> {
     let count = script.len();
-    let (channel, requests) = start(&machine(), script).await;
+    let (channel, requests) = start(&test_env(), script).await;
     let Outcome { verdict, result } = channel.attempt(&notice()).await;
     assert_eq!((verdict, requests.lock().len()), (expected, count), "{result}");
     assert!(result.len() <= 200 && !result.contains(char::is_control), "{result}");
@@ -70,7 +70,7 @@ async fn the_code_decides() {
 #[test]
 fn a_spent_daily_quota_waits_for_midnight_in_china() {
     let not_before = Some(std::time::Duration::from_hours(16));
-    assert_eq!(super::verdict(45009, 86_400_000), Verdict::Retry { not_before });
+    assert_eq!(super::verdict_for_errcode(45009, 86_400_000), Verdict::Retry { not_before });
 }
 
 #[tokio::test]
@@ -87,7 +87,12 @@ async fn a_rejected_token_is_replaced_once() {
 
 #[tokio::test]
 async fn only_a_send_without_an_answer_is_unknown() {
-    for lost in [CLOSE.to_owned(), HANG.to_owned(), answer("502 Bad", ""), answer("200 OK", "{}")] {
+    for lost in [
+        CLOSE.to_owned(),
+        HANG.to_owned(),
+        http_response("502 Bad", ""),
+        http_response("200 OK", "{}"),
+    ] {
         check(vec![token("TOKEN1"), lost.clone()], Verdict::Unknown).await;
         check(vec![lost], Verdict::RETRY).await;
     }
@@ -100,7 +105,7 @@ async fn only_a_send_without_an_answer_is_unknown() {
 #[tokio::test]
 async fn attempts_share_a_token_until_it_is_old() {
     let clock = env::sim::Sim::new(1).clock;
-    let env = Env { clock: clock.clone(), ..machine() };
+    let env = Env { clock: clock.clone(), ..test_env() };
     let (channel, requests) =
         start(&env, vec![token("A"), code(0), code(0), token("B"), code(0)]).await;
     let notice = Notice {

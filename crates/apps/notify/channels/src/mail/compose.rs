@@ -9,7 +9,7 @@ use lettre::{Address, Message};
 
 use crate::limits::ADDRESS_BYTES_MAX;
 use crate::notice::{Notice, is_url};
-use crate::table::Table;
+use crate::table::ChannelTable;
 
 /// What all mails of a channel share.
 pub(super) struct MailSettings {
@@ -20,9 +20,9 @@ pub(super) struct MailSettings {
 
 impl MailSettings {
     /// Reads the sender and the base URLs of links from a mail channel's settings. An error is a text for the operator.
-    pub(super) fn read(table: &Table<'_>) -> Result<MailSettings, String> {
+    pub(super) fn from_table(table: &ChannelTable<'_>) -> Result<MailSettings, String> {
         const SENDER: &str = "the sender, as in \"School <no-reply@school.example>\"";
-        let from = Some(table.required("from", SENDER)?)
+        let from = Some(table.required_string("from", SENDER)?)
             .filter(|from| !from.contains(char::is_control))
             .and_then(|from| from.parse::<Mailbox>().ok())
             .filter(|from| check_address(from.email.as_ref()).is_ok())
@@ -33,24 +33,24 @@ impl MailSettings {
         let public_url =
             table.base_url("public_url", "the URL at which users reach the HTTP port")?;
         let page_url =
-            table.text("page_url")?.map(|_| table.base_url("page_url", "the base of pages"));
+            table.string("page_url")?.map(|_| table.base_url("page_url", "the base of pages"));
         Ok(MailSettings { from, public_url, page_url: page_url.transpose()? })
     }
 
-    /// Returns the recipient and the whole mail.
-    pub(super) fn write(&self, notice: &Notice) -> Result<(Address, Vec<u8>), String> {
-        let to = address(notice.email.as_deref().ok_or("the user has no mail address")?)?;
+    /// Composes the mail for a notice, with a one-click unsubscribe link. Returns the recipient and the mail's bytes, which are the same in every attempt.
+    pub(super) fn compose(&self, notice: &Notice) -> Result<(Address, Vec<u8>), String> {
+        let to = parse_address(notice.email.as_deref().ok_or("the user has no mail address")?)?;
         let unsubscribe =
             format!("{}/api/v1/notify/unsubscribe/{}", self.public_url, notice.unsubscribe_token);
-        let page = self.page(notice).map(|page| format!("\n\n{page}")).unwrap_or_default();
+        let page = self.page_link(notice).map(|page| format!("\n\n{page}")).unwrap_or_default();
         let text = format!("{}{page}\n\n-- \nUnsubscribe: {unsubscribe}\n", notice.text.trim_end());
         let header = |name, value: &str| {
             HeaderValue::new(HeaderName::new_from_ascii_str(name), value.to_owned())
         };
-        let unwritable = |error| format!("cannot write the mail: {error}");
+        let build_error = |error| format!("cannot write the mail: {error}");
         let envelope = Envelope::new(Some(self.from.email.clone()), vec![to.clone()]);
         let mail = Message::builder()
-            .envelope(envelope.map_err(unwritable)?)
+            .envelope(envelope.map_err(build_error)?)
             .from(self.from.clone())
             .to(to.clone().into())
             .subject(notice.title.replace(char::is_control, " "))
@@ -62,11 +62,11 @@ impl MailSettings {
             .raw_header(header("Auto-Submitted", "auto-generated"))
             .header(ContentType::TEXT_PLAIN)
             .body(text.replace("\r\n", "\n").replace('\r', "\n"));
-        Ok((to, mail.map_err(unwritable)?.formatted()))
+        Ok((to, mail.map_err(build_error)?.formatted()))
     }
 
     /// The URL of the notice's page. `None` if it has no page, or only a path while `page_url` is not set.
-    fn page(&self, notice: &Notice) -> Option<String> {
+    fn page_link(&self, notice: &Notice) -> Option<String> {
         match notice.page.as_deref()? {
             url if is_url(url) => Some(url.to_owned()),
             path => Some(format!("{}/{}", self.page_url.as_ref()?, path.trim_start_matches('/'))),
@@ -76,11 +76,11 @@ impl MailSettings {
 
 /// Checks that `email` is one plain address in ASCII, without a name, quotes or comments.
 pub fn check_address(email: &str) -> Result<(), String> {
-    address(email).map(drop)
+    parse_address(email).map(drop)
 }
 
 /// Parses one plain mail address in ASCII, without a name, quotes or comments.
-fn address(email: &str) -> Result<Address, String> {
+fn parse_address(email: &str) -> Result<Address, String> {
     let is_dotted = |text: &str, symbols: &[u8]| {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || symbols.contains(&byte);
         text.split('.').all(|part| !part.is_empty() && part.bytes().all(is_allowed))
