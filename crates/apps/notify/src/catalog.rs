@@ -11,9 +11,9 @@ use ledger::{Figures, Reply, Request};
 use templates::limits::{ALL_VERSIONS_MAX, APPS_MAX};
 use templates::{CatalogRequest, ConsentKind, Definition, Rendering, Secret, check_name};
 
-use crate::driver::client::{LedgerClient, unexpected};
-use crate::failure::{Outcome, invalid, missing};
-use crate::input::{Data, texts};
+use crate::driver::client::{LedgerClient, unexpected_reply};
+use crate::failure::{Outcome, invalid, not_found};
+use crate::input::{Data, values_as_text};
 use crate::views::{App, Channel, Template};
 
 impl LedgerClient {
@@ -26,7 +26,7 @@ impl LedgerClient {
         template: &Definition,
     ) -> Outcome<()> {
         names.iter().try_for_each(|name| {
-            match self.channels.get(name).filter(|it| it.serves(app)) {
+            match self.channels.get(name).filter(|channel| channel.serves(app)) {
                 None => Err(invalid(format_args!(
                     "The application has no channel '{name}' in this node's notify.channels.file."
                 ))),
@@ -54,84 +54,99 @@ impl NotifyAgent {
         Ok(self.require_service()?)
     }
 
-    pub(crate) fn may_on_app(&self, action: Action, app: &str) -> bool {
+    pub(crate) fn is_allowed_on_app(&self, action: Action, app: &str) -> bool {
         self.may(action, Resource::topic(&format!("{APPS}{app}")))
     }
 
     /// An application, if the caller has a permission on it.
-    pub(crate) fn app(&self, action: Action, name: &str) -> Outcome<Arc<templates::App>> {
+    pub(crate) fn authorized_app(
+        &self,
+        action: Action,
+        name: &str,
+    ) -> Outcome<Arc<templates::App>> {
         self.require_on_app(action, name)?;
-        self.ledgers().catalog().app(name).cloned().ok_or_else(|| missing("application", name))
+        self.ledgers().catalog().app(name).cloned().ok_or_else(|| not_found("application", name))
     }
 
-    /// Lists the applications that the caller may describe.
+    /// Lists the notification applications that the caller may describe, with their stats summed over all partitions.
     pub async fn notify_apps(&self) -> Outcome<Vec<App>> {
         let ledgers = self.ledgers();
-        let mut figures = BTreeMap::<String, Figures>::new();
+        let mut stats_by_app = BTreeMap::<String, Figures>::new();
         let catalog = ledgers.catalog();
-        let visible =
-            Vec::from_iter(catalog.apps().filter(|it| self.may_on_app(Action::Describe, &it.name)));
+        let visible = Vec::from_iter(
+            catalog.apps().filter(|app| self.is_allowed_on_app(Action::Describe, &app.name)),
+        );
         if visible.is_empty() {
             return Ok(Vec::new());
         }
 
-        let asking = ledgers.partitions().map(|it| ledgers.at(it, Request::Figures));
-        for reply in futures_util::future::try_join_all(Vec::from_iter(asking)).await? {
-            let Reply::Figures(of_apps) = reply else { return Err(unexpected()) };
-            for (app, more) in of_apps {
-                *figures.entry(app).or_default() += more;
+        let requests = ledgers
+            .partitions()
+            .map(|partition| ledgers.call_partition(partition, Request::Figures));
+        for reply in futures_util::future::try_join_all(Vec::from_iter(requests)).await? {
+            let Reply::Figures(partition_stats) = reply else { return Err(unexpected_reply()) };
+            for (app, stats) in partition_stats {
+                *stats_by_app.entry(app).or_default() += stats;
             }
         }
 
-        let show = |app: &Arc<templates::App>| App {
+        let to_view = |app: &Arc<templates::App>| App {
             name: app.name.clone(),
             templates: catalog.templates(&app.name).count(),
-            figures: figures.remove(&app.name).unwrap_or_default(),
+            figures: stats_by_app.remove(&app.name).unwrap_or_default(),
         };
-        Ok(visible.into_iter().map(show).collect())
+        Ok(visible.into_iter().map(to_view).collect())
     }
 
     /// Deletes an application with its templates, users and messages.
     pub async fn delete_notify_app(&self, app: &str) -> Outcome<()> {
-        self.app(Action::Delete, app)?;
+        self.authorized_app(Action::Delete, app)?;
         self.change_catalog("DeleteNotifyApp", app, CatalogRequest::DeleteApp(app.to_owned())).await
     }
 
-    /// Ends all tokens of an application's users.
+    /// Revokes all tokens of an application's users.
+    #[deprecated = "RN:pub:662013:end_user_tokens:revoke_user_tokens"]
     pub async fn end_user_tokens(&self, app: &str) -> Outcome<()> {
-        self.app(Action::Alter, app)?;
+        self.authorized_app(Action::Alter, app)?;
         self.change_catalog("EndUserTokens", app, CatalogRequest::EndTokens(app.to_owned())).await
     }
 
     /// The channels that an application may use. It need not exist yet.
     pub fn notify_channels(&self, app: &str) -> Outcome<Vec<Channel>> {
         self.require_on_app(Action::Describe, app)?;
-        let own = self.ledgers().channels.iter().filter(|it| it.serves(app));
-        Ok(own
-            .map(|it| Channel { name: it.name.clone(), kind: it.kind.name().to_owned() })
+        let allowed = self.ledgers().channels.iter().filter(|channel| channel.serves(app));
+        Ok(allowed
+            .map(|channel| Channel {
+                name: channel.name.clone(),
+                kind: channel.kind.name().to_owned(),
+            })
             .collect())
     }
 
     /// The current versions of an application's templates.
     pub fn templates(&self, app: &str) -> Outcome<Vec<Template>> {
-        self.app(Action::Describe, app)?;
-        self.ledgers().catalog().templates(app).map(|it| show(it, None)).collect()
+        self.authorized_app(Action::Describe, app)?;
+        self.ledgers()
+            .catalog()
+            .templates(app)
+            .map(|template| template_view(template, None))
+            .collect()
     }
 
     /// A version of a template, or else the current one.
     pub fn template(&self, app: &str, name: &str, version: Option<u32>) -> Outcome<Template> {
-        self.app(Action::Describe, app)?;
-        show(&*self.ledgers().template(app, name)?, version)
+        self.authorized_app(Action::Describe, app)?;
+        template_view(&*self.ledgers().template(app, name)?, version)
     }
 
     /// Checks a message's data, and shows it as its user would see it.
     pub fn preview(&self, app: &str, name: &str, data: &Data) -> Outcome<Rendering> {
-        self.app(Action::Describe, app)?;
+        self.authorized_app(Action::Describe, app)?;
         let definition = &self.ledgers().template(app, name)?.latest;
-        Ok(definition.render(&definition.values_of(texts(data)?)?))
+        Ok(definition.render(&definition.values_of(values_as_text(data)?)?))
     }
 
-    /// Stores a template. The first one creates its application. With `if_version`, fails unless that is the current version.
+    /// Stores a new version of a notification template. The first template creates its application. With `if_version`, fails unless that is the current version.
     pub async fn put_template(
         &self,
         app: &str,
@@ -142,43 +157,54 @@ impl NotifyAgent {
         self.require_on_app(Action::Alter, app)?;
         let ledgers = self.ledgers();
         let definition = definition.complete()?;
-        let existing = ledgers
-            .catalog()
-            .template(app, name)
-            .map(|it| Definition { banned: definition.banned, ..Definition::clone(&it.latest) });
+        let existing = ledgers.catalog().template(app, name).map(|template| Definition {
+            banned: definition.banned,
+            ..Definition::clone(&template.latest)
+        });
 
         // A change that only bans or unbans skips the checks, because a ban must work also after the settings have changed.
         if existing.as_ref() != Some(&definition) {
             ledgers.require_channels(app, &definition.channels, &definition)?;
             self.require_category(&definition)?;
-            self.require_catalog_share(app)?;
+            self.check_per_user_limits(app)?;
         }
 
+        // The application's signing secret, in case this template creates the application.
         let mut secret = Secret([0; 32]);
         self.gateway().env().random.fill(&mut secret.0);
-        let owner = app.to_owned();
-        let title = name.to_owned();
+        let app_name = app.to_owned();
+        let template_name = name.to_owned();
         let request = match if_version {
-            Some(seen) => CatalogRequest::PutAfter(seen, owner, title, definition, secret),
-            None => CatalogRequest::Put(owner, title, definition, secret),
+            Some(expected_version) => CatalogRequest::PutAfter(
+                expected_version,
+                app_name,
+                template_name,
+                definition,
+                secret,
+            ),
+            None => CatalogRequest::Put(app_name, template_name, definition, secret),
         };
         let storing = async {
+            // Check against the local metadata first, so that an invalid request creates no topic.
             ledgers.catalog().decide(&request).map_err(invalid)?;
-            Box::pin(self.ensure_ledgers()).await?;
+            Box::pin(self.ensure_notify_topic()).await?;
             self.change_catalog("PutTemplate", &format!("{app}/{name}"), request).await
         };
         if let Err(failure) = storing.await {
-            let is_refused = failure.error.is(Kind::Invalid);
-            let conflict = if_version.and_then(|seen| ledgers.catalog().outdates(seen, app, name));
-            let conflict = conflict.filter(|_| is_refused);
-            return Err(conflict.map_or(failure, |why| Kind::Conflict.because(why).into()));
+            // Report a rejection that comes from a stale `if_version` as a conflict.
+            let is_rejected = failure.error.is(Kind::Invalid);
+            let conflict = if_version.and_then(|expected_version| {
+                ledgers.catalog().outdates(expected_version, app, name)
+            });
+            let conflict = conflict.filter(|_| is_rejected);
+            return Err(conflict.map_or(failure, |reason| Kind::Conflict.because(reason).into()));
         }
-        show(&*ledgers.template(app, name)?, None)
+        template_view(&*ledgers.template(app, name)?, None)
     }
 
     /// Deletes a template with its consents and its messages.
     pub async fn delete_template(&self, app: &str, name: &str) -> Outcome<()> {
-        self.app(Action::Delete, app)?;
+        self.authorized_app(Action::Delete, app)?;
         self.ledgers().template(app, name)?;
         self.change_catalog(
             "DeleteTemplate",
@@ -190,17 +216,24 @@ impl NotifyAgent {
 
     /// Fails if another application or template version would exceed the caller's per-user limit. All applications that it may alter
     /// count as its own.
-    fn require_catalog_share(&self, app: &str) -> Result<()> {
+    fn check_per_user_limits(&self, app: &str) -> Result<()> {
         let catalog = self.ledgers().catalog();
-        let versions = |app: &str| catalog.templates(app).map(|it| it.number() as usize).sum();
+        let versions =
+            |app: &str| catalog.templates(app).map(|template| template.number() as usize).sum();
         let require = |size: &dyn Fn(&str) -> usize, max: usize, what: &str| {
-            let sizes = || catalog.apps().map(|it| (&it.name, size(&it.name)));
-            let used = sizes().map(|it| it.1).sum();
-            let own =
-                || sizes().filter(|it| self.may_on_app(Action::Alter, it.0)).map(|it| it.1).sum();
-            // The catalogue itself refuses what passes the limit.
+            let sizes = || catalog.apps().map(|app| (&app.name, size(&app.name)));
+            let used = sizes().map(|(_, size)| size).sum();
+            let used_by_caller = || {
+                sizes()
+                    .filter(|(name, _)| self.is_allowed_on_app(Action::Alter, name))
+                    .map(|(_, size)| size)
+                    .sum()
+            };
+            // At the cluster's limit, the catalog itself rejects the change.
             Kind::Busy.unless(
-                !self.caller().is_user() || used >= max || share::admits((used, max), 1, own),
+                !self.caller().is_user()
+                    || used >= max
+                    || share::admits((used, max), 1, used_by_caller),
                 format_args!("The user has its share of the cluster's {max} {what}."),
             )
         };
@@ -215,7 +248,7 @@ impl NotifyAgent {
         let allowed = &self.gateway().config().notify.long_term_categories;
         Kind::Invalid.unless(
             definition.kind == ConsentKind::OneTime
-                || definition.category.as_ref().is_some_and(|it| allowed.contains(it)),
+                || definition.category.as_ref().is_some_and(|category| allowed.contains(category)),
             format_args!(
                 "A long-term template needs a category of notify.long.term.categories: {}.",
                 allowed.join(", ")
@@ -223,13 +256,13 @@ impl NotifyAgent {
         )
     }
 
-    async fn ensure_ledgers(&self) -> Result<()> {
+    async fn ensure_notify_topic(&self) -> Result<()> {
         let remote = &self.ledgers().remote;
         let topic = remote.ensure(NOTIFY_TOPIC, remote.replicas.auto_create(NOTIFY_TOPIC)).await?;
         Kind::Conflict.unless(topic.internal, format_args!("An earlier release has created a topic {NOTIFY_TOPIC}. Notices need that name: delete it."))
     }
 
-    /// Applies a change to the catalogue of templates, and audits it. Returns once all live nodes know the change.
+    /// Applies a change to the catalog of notification templates in the cluster's metadata, and audits it. Returns once all live nodes know the change.
     async fn change_catalog(
         &self,
         change: &str,
@@ -239,7 +272,7 @@ impl NotifyAgent {
         let changing = async {
             Box::pin(self.ledgers().remote.node().change_catalog(request))
                 .await?
-                .map_err(|it| Kind::Invalid.because(it))?;
+                .map_err(|reason| Kind::Invalid.because(reason))?;
             self.ledgers.remote.spread_metadata().await;
             Ok(())
         };
@@ -247,9 +280,9 @@ impl NotifyAgent {
     }
 }
 
-fn show(template: &templates::Template, version: Option<u32>) -> Outcome<Template> {
+fn template_view(template: &templates::Template, version: Option<u32>) -> Outcome<Template> {
     let version = version.unwrap_or(template.number());
     let definition =
-        template.version(version).ok_or_else(|| missing("version", &version.to_string()))?;
+        template.version(version).ok_or_else(|| not_found("version", &version.to_string()))?;
     Ok(Template { name: template.name.clone(), version, definition: Definition::clone(definition) })
 }

@@ -8,10 +8,12 @@ use ledger::limits::{CHANGES_PER_MINUTE_MAX, CONSENTS_MAX, CREDITS_MAX, MESSAGES
 use templates::BadField;
 
 /// The outcome of an operation on notices.
+#[deprecated = "RN:pub:1981675:Outcome:NotifyResult"]
 pub type Outcome<T> = Result<T, Failure>;
 
 /// A failure.
 #[derive(Clone, Debug)]
+#[deprecated = "RN:pub:8767988:Failure:NotifyError"]
 pub struct Failure {
     /// Its kind, and its cause for people.
     pub error: Error,
@@ -21,6 +23,7 @@ pub struct Failure {
 
 /// The failures that only notices have.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:1445783:Reason:ErrorReason"]
 pub enum Reason {
     /// The user has no credit and no long-term consent.
     NoConsent,
@@ -30,7 +33,7 @@ pub enum Reason {
     Banned,
     /// The message was sent.
     TooLate,
-    /// This field is refused.
+    /// This field is invalid.
     BadField(String),
     /// A token is wrong or has ended.
     BadToken,
@@ -40,12 +43,12 @@ pub(crate) fn invalid(message: impl Display) -> Failure {
     Kind::Invalid.because(message).into()
 }
 
-pub(crate) fn missing(what: &str, name: &str) -> Failure {
+pub(crate) fn not_found(what: &str, name: &str) -> Failure {
     Kind::NotFound.because(format_args!("There is no {what} '{name}'.")).into()
 }
 
 impl Reason {
-    pub(crate) fn because(self, kind: Kind, message: &str) -> Failure {
+    pub(crate) fn into_error(self, kind: Kind, message: &str) -> Failure {
         Failure { error: kind.because(message), reason: Some(self) }
     }
 }
@@ -63,19 +66,21 @@ impl From<BadField> for Failure {
 }
 
 impl From<Refusal> for Failure {
-    fn from(refusal: Refusal) -> Failure {
-        let typed = |reason: Reason, message| reason.because(Kind::Conflict, message);
+    fn from(error: Refusal) -> Failure {
+        let with_reason = |reason: Reason, message| reason.into_error(Kind::Conflict, message);
         let plain = |kind: Kind, message: &str| Failure::from(kind.because(message));
-        match refusal {
-            Refusal::NoConsent => typed(
+        match error {
+            Refusal::NoConsent => with_reason(
                 Reason::NoConsent,
                 "The user has given no consent for this, or it is used up or withdrawn.",
             ),
             Refusal::SwitchedOff => {
-                typed(Reason::SwitchedOff, "The user has switched all notices off.")
+                with_reason(Reason::SwitchedOff, "The user has switched all notices off.")
             }
-            Refusal::Banned => typed(Reason::Banned, "The template is banned."),
-            Refusal::TooLate => typed(Reason::TooLate, "It is too late: the message was sent."),
+            Refusal::Banned => with_reason(Reason::Banned, "The template is banned."),
+            Refusal::TooLate => {
+                with_reason(Reason::TooLate, "It is too late: the message was sent.")
+            }
             Refusal::KeyUsed => {
                 plain(Kind::Conflict, "The idempotency key was used for another request.")
             }

@@ -13,9 +13,9 @@ use crate::failure::{Outcome, invalid};
 const ID_BYTES_MAX: usize = 128;
 const PAGE_BYTES_MAX: usize = 1024;
 /// More than a year, for yearly reminders.
-const AHEAD_MS_MAX: i64 = 400 * DAY_MS;
+const SCHEDULE_AHEAD_MS_MAX: i64 = 400 * DAY_MS;
 /// Enough for all retries of a webhook.
-const LIFETIME_MS: i64 = 2 * DAY_MS;
+const DEFAULT_TTL_MS: i64 = 2 * DAY_MS;
 
 /// The values by the names of their fields. They stay raw JSON, so that a number keeps its digits.
 pub type Data = BTreeMap<String, Box<RawValue>>;
@@ -122,6 +122,7 @@ pub struct Contact {
     pub openid: Option<String>,
 }
 
+/// Fails unless `id` is usable as a user's id or an item: one short line that a URL can name. `what` names it in the error.
 pub(crate) fn check_id(what: &str, id: &str) -> Outcome<()> {
     check_line(what, id, usize::MAX).map_err(invalid)?;
     match id {
@@ -135,7 +136,7 @@ pub(crate) fn check_id(what: &str, id: &str) -> Outcome<()> {
 }
 
 pub(crate) fn check_item(item: Option<&String>) -> Outcome<()> {
-    item.map_or(Ok(()), |it| check_id("The item", it))
+    item.map_or(Ok(()), |item| check_id("The item", item))
 }
 
 /// Fails unless `page` is a path or an http or https URL. It must not run a script where an inbox shows it as a link.
@@ -144,8 +145,8 @@ pub(crate) fn check_page(page: &str) -> Outcome<()> {
     let scheme = page
         .split(['/', '?', '#'])
         .next()
-        .and_then(|it| it.split_once(':'))
-        .map(|it| it.0.to_ascii_lowercase());
+        .and_then(|prefix| prefix.split_once(':'))
+        .map(|(scheme, _)| scheme.to_ascii_lowercase());
     match scheme.as_deref() {
         _ if page.len() > PAGE_BYTES_MAX => {
             Err(invalid(format_args!("The page has more than {PAGE_BYTES_MAX} bytes.")))
@@ -160,7 +161,7 @@ pub(crate) fn check_page(page: &str) -> Outcome<()> {
 }
 
 /// Converts the values of a message to texts. Each must be a text, a number or `{"value": ...}`.
-pub(crate) fn texts(data: &Data) -> Result<BTreeMap<String, String>, BadField> {
+pub(crate) fn values_as_text(data: &Data) -> Result<BTreeMap<String, String>, BadField> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
     struct Wrapped<'a> {
@@ -174,22 +175,22 @@ pub(crate) fn texts(data: &Data) -> Result<BTreeMap<String, String>, BadField> {
         } else {
             json
         };
-        if json.starts_with(|it: char| it == '-' || it.is_ascii_digit()) {
+        if json.starts_with(|first: char| first == '-' || first.is_ascii_digit()) {
             Some(json.to_owned())
         } else {
             serde_json::from_str(json).ok()
         }
     };
 
-    let refusal =
+    let bad_field =
         |name| BadField::of(name, r#"Its value must be a text, a number or {"value": ...}."#);
     data.iter()
-        .map(|(name, value)| Ok((name.clone(), text(value.get()).ok_or_else(|| refusal(name))?)))
+        .map(|(name, value)| Ok((name.clone(), text(value.get()).ok_or_else(|| bad_field(name))?)))
         .collect()
 }
 
 /// A time that is given either as a moment, or as milliseconds after `base`. `names` names the two fields for an error.
-fn time_of(
+fn resolve_time(
     names: &str,
     moment: Option<&Moment>,
     after_ms: Option<u64>,
@@ -205,27 +206,30 @@ fn time_of(
             };
             ms.map(Some).map_err(invalid)
         }
-        (None, after_ms) => Ok(after_ms.map(|it| base.saturating_add_unsigned(it))),
+        (None, after_ms) => Ok(after_ms.map(|delay_ms| base.saturating_add_unsigned(delay_ms))),
     }
 }
 
 impl Sending {
-    /// When the message is due, and when it expires.
-    pub(crate) fn times(&self, now: i64) -> Outcome<(i64, i64)> {
-        let due = time_of("at and delay_ms", self.at.as_ref(), self.delay_ms, now)?.unwrap_or(now);
-        let expires = time_of(
+    /// When the message is due, and when it expires, in milliseconds since 1970. Fails if it would expire before then or has expired, or if a time is too far ahead.
+    pub(crate) fn due_and_expiry(&self, now: i64) -> Outcome<(i64, i64)> {
+        let due =
+            resolve_time("at and delay_ms", self.at.as_ref(), self.delay_ms, now)?.unwrap_or(now);
+        let expires = resolve_time(
             "expires_at and expires_in_ms",
             self.expires_at.as_ref(),
             self.expires_in_ms,
             due,
         )?;
-        match expires.unwrap_or(due.saturating_add(LIFETIME_MS)) {
-            _ if due > now + AHEAD_MS_MAX => Err(invalid("A message is due within 400 days.")),
+        match expires.unwrap_or(due.saturating_add(DEFAULT_TTL_MS)) {
+            _ if due > now + SCHEDULE_AHEAD_MS_MAX => {
+                Err(invalid("A message is due within 400 days."))
+            }
             expires if expires <= due => Err(invalid("The message would expire before it is due.")),
             expires if expires <= now => {
                 Err(invalid("The message has expired already: its times lie in the past."))
             }
-            expires if expires > due + AHEAD_MS_MAX => {
+            expires if expires > due + SCHEDULE_AHEAD_MS_MAX => {
                 Err(invalid("A message expires within 400 days after it is due."))
             }
             expires => Ok((due, expires)),
@@ -247,8 +251,9 @@ impl Sending {
             expires_in_ms,
             channels,
         } = self;
-        let all = (template, item, data, page, at, delay_ms, expires_at, expires_in_ms, channels);
-        ledger::digest(&[&serde_json::to_vec(&all).unwrap_or_default()])
+        let content =
+            (template, item, data, page, at, delay_ms, expires_at, expires_in_ms, channels);
+        ledger::digest(&[&serde_json::to_vec(&content).unwrap_or_default()])
     }
 }
 
@@ -277,7 +282,9 @@ mod tests {
     #[test]
     fn a_number_keeps_its_digits() {
         let read = |json: &str| {
-            texts(&serde_json::from_str(&format!(r#"{{"a": {json} }}"#)).unwrap()).ok()?.remove("a")
+            values_as_text(&serde_json::from_str(&format!(r#"{{"a": {json} }}"#)).unwrap())
+                .ok()?
+                .remove("a")
         };
         for (json, text) in [
             ("12.50", "12.50"),
@@ -295,10 +302,13 @@ mod tests {
         let times = |rest: &str| {
             let sending: Sending =
                 serde_json::from_str(&format!(r#"{{"template": "t", {rest}}}"#)).unwrap();
-            sending.times(NOW).ok().map(|(due, expires)| (due - NOW, expires - NOW))
+            sending.due_and_expiry(NOW).ok().map(|(due, expires)| (due - NOW, expires - NOW))
         };
         assert_eq!(times(r#""delay_ms": 5, "expires_in_ms": 7"#), Some((5, 12)));
-        assert_eq!(times(r#""at": "2027-01-15T09:00:01+01:00""#), Some((1000, 1000 + LIFETIME_MS)));
+        assert_eq!(
+            times(r#""at": "2027-01-15T09:00:01+01:00""#),
+            Some((1000, 1000 + DEFAULT_TTL_MS))
+        );
 
         for rest in [
             r#""at": 1800000000"#,

@@ -41,20 +41,20 @@ pub use self::views::{
 pub fn attach(gateway: &Gateway, channels: Channels) {
     let remote = gateway.remote();
     let ledgers = Arc::new(LedgerClient::new(remote.clone(), channels));
-    remote.router.serve(&ledgers, LedgerClient::ask_ledger);
+    remote.router.serve(&ledgers, LedgerClient::handle_request);
     remote.run(&ledgers.ledgers.coordinator);
-    remote.spawn(sender::patrol(ledgers.clone()));
+    remote.spawn(sender::warn_about_stuck_deliveries(ledgers.clone()));
     for channel in ledgers.channels.iter() {
-        remote.spawn(sender::run(ledgers.clone(), channel.clone()));
+        remote.spawn(sender::run_sender(ledgers.clone(), channel.clone()));
     }
 
     gateway.attach(&ledgers);
-    insight::add(gateway, Arc::new(driver::inspect::Notices));
+    insight::add(gateway, Arc::new(driver::inspect::NotifyBacklogs));
     gateway.administer::<NotifyRequest>();
     gateway.add_metrics(METRICS);
 }
 
-/// Begins no further attempts of channels, and waits a little for those that run. One that is cut off is repeated, or ends as unknown.
+/// Stops the delivery attempts of all channels, and waits a little for those that run. One that is interrupted is repeated, or ends as unknown.
 pub async fn finish_attempts(gateway: &Gateway) {
-    sender::finish(&gateway.part::<LedgerClient>()).await;
+    sender::stop_senders(&gateway.part::<LedgerClient>()).await;
 }

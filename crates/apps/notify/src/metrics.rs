@@ -14,17 +14,17 @@ pub(crate) static STRANDED: AtomicUsize = AtomicUsize::new(0);
 /// The rows for the table of metrics.
 #[rustfmt::skip]
 pub static METRICS: &[Metric] = &[
-    gauge("walser_notify_users", "Users of applications, in the partitions that this node leads.", |it, out| out.one(total(it).users)),
-    gauge("walser_notify_waiting_messages", "Their messages that are not due yet.", |it, out| out.one(total(it).waiting)),
-    gauge("walser_notify_open_deliveries", "Their deliveries that wait for an attempt of a channel, or are in one.", |it, out| out.one(total(it).open_deliveries)),
-    gauge("walser_notify_failed_deliveries", "Those that a channel has given up.", |it, out| out.one(total(it).failed_deliveries)),
-    gauge("walser_notify_state_bytes", "The memory of these users and messages.", |it, out| out.one(total(it).bytes)),
+    gauge("walser_notify_users", "Users of applications, in the partitions that this node leads.", |scrape, out| out.one(total(scrape).users)),
+    gauge("walser_notify_waiting_messages", "Their messages that are not due yet.", |scrape, out| out.one(total(scrape).waiting)),
+    gauge("walser_notify_open_deliveries", "Their deliveries that wait for an attempt of a channel, or are in one.", |scrape, out| out.one(total(scrape).open_deliveries)),
+    gauge("walser_notify_failed_deliveries", "Those that a channel has given up.", |scrape, out| out.one(total(scrape).failed_deliveries)),
+    gauge("walser_notify_state_bytes", "The memory of these users and messages.", |scrape, out| out.one(total(scrape).bytes)),
     gauge("walser_notify_stranded_deliveries", "Open deliveries to channels that this node does not have.", |_, out| out.one(STRANDED.load(Relaxed))),
     gauge("walser_notify_streams", "Open inbox streams.", |_, out| out.one(STREAMS.load(Relaxed))),
 ];
 
 fn total(scrape: &Scrape) -> Figures {
     let mut total = Figures::default();
-    scrape.look(|it: &HostedLedger| total += it.ledger.total());
+    scrape.look(|hosted: &HostedLedger| total += hosted.ledger.total());
     total
 }

@@ -10,16 +10,16 @@ use ledger::{
 };
 use templates::Definition;
 
-use crate::driver::client::{AppUser, LedgerClient, unexpected, user_in};
-use crate::failure::{Outcome, invalid, missing};
-use crate::input::{Cancel, Sending, check_item, check_page, texts};
+use crate::driver::client::{AppUser, LedgerClient, unexpected_reply, user_id_of};
+use crate::failure::{Outcome, invalid, not_found};
+use crate::input::{Cancel, Sending, check_item, check_page, values_as_text};
 use crate::views::{self, Broadcast, Cancelled, Message, Paged};
 
 /// A list ends its page after this time, also if the page is short.
 const LIST_TIME_MAX: Duration = Duration::from_secs(2);
 const KEY_BYTES_MAX: usize = 255;
 
-pub(crate) fn id_of(text: &str) -> Outcome<Id> {
+pub(crate) fn parse_message_id(text: &str) -> Outcome<Id> {
     text.parse().map_err(|()| Refusal::NoMessage.into())
 }
 
@@ -34,12 +34,14 @@ pub(crate) struct Cursor {
 }
 
 impl Cursor {
+    /// Decodes the page cursor that a client has sent. A missing or empty one is the start of the list.
+    #[deprecated = "RN:pub:9599931:read:parse"]
     pub fn read(app: &str, text: Option<&str>) -> Outcome<Cursor> {
-        let Some(text) = text.filter(|it| !it.is_empty()) else {
+        let Some(text) = text.filter(|text| !text.is_empty()) else {
             return Ok(Cursor::default());
         };
-        let parts = crate::tokens::decode(text)
-            .and_then(|it| postcard::from_bytes::<(u16, usize, String)>(&it).ok());
+        let parts = crate::tokens::from_base64(text)
+            .and_then(|bytes| postcard::from_bytes::<(u16, usize, String)>(&bytes).ok());
         let (partition, skip, user) =
             parts.ok_or_else(|| invalid("The cursor is none that a list has given."))?;
         Ok(Cursor { partition: partition.into(), skip, key: ledger::key_of(app, &user) })
@@ -54,13 +56,14 @@ impl Cursor {
     }
 
     /// Makes a page of `items`, with this cursor unless the list is complete.
+    #[deprecated = "RN:pub:5210354:end:into_page"]
     pub fn end<T>(self, ledgers: &LedgerClient, items: Vec<T>) -> Paged<T> {
         let parts =
-            (u16::try_from(self.partition).unwrap_or(u16::MAX), self.skip, user_in(&self.key));
+            (u16::try_from(self.partition).unwrap_or(u16::MAX), self.skip, user_id_of(&self.key));
         let next = ledgers
             .partitions()
             .contains(&self.partition)
-            .then(|| crate::tokens::encode(&postcard::to_stdvec(&parts).unwrap_or_default()));
+            .then(|| crate::tokens::to_base64(&postcard::to_stdvec(&parts).unwrap_or_default()));
         Paged { items, next }
     }
 }
@@ -77,32 +80,35 @@ impl LedgerClient {
         }
     }
 
-    /// Checks a request against its template, and builds the waiting message for the ledger.
-    fn draft(&self, app: &str, sending: &Sending) -> Outcome<ledger::Message> {
+    /// Validates a request to send a notification against its template, and builds the waiting message to store.
+    fn build_message(&self, app: &str, sending: &Sending) -> Outcome<ledger::Message> {
         let template = self.template(app, &sending.template)?;
-        let data = texts(&sending.data)?;
+        let data = values_as_text(&sending.data)?;
         check_item(sending.item.as_ref())?;
-        sending.page.iter().try_for_each(|it| check_page(it))?;
+        sending.page.iter().try_for_each(|page| check_page(page))?;
 
         let version = sending.version.unwrap_or(template.number());
         let definition =
-            template.version(version).ok_or_else(|| missing("version", &version.to_string()))?;
+            template.version(version).ok_or_else(|| not_found("version", &version.to_string()))?;
 
-        // The template's channels were checked with it. A node that lacks one for a while must not refuse messages.
+        // The template's channels were checked with it. A node that lacks one for a while must not reject messages.
         let channels = match &sending.channels {
             None => definition.channels.clone(),
-            Some(named) => {
-                let named = Definition::channels_of(named.clone()).map_err(invalid)?;
-                self.require_channels(app, &named, &template.latest)?;
-                named
+            Some(requested) => {
+                let requested = Definition::channels_of(requested.clone()).map_err(invalid)?;
+                self.require_channels(app, &requested, &template.latest)?;
+                requested
             }
         };
 
         let created = self.remote.now_ms();
-        let (due, expires) = sending.times(created)?;
-        // While the nodes' clocks disagree, the lifetime counts from the latest time that it may be.
-        let doubt = self.remote.node().quorum.disputes_time().then(|| self.remote.stamp_ms());
-        let expires = doubt.and_then(|it| sending.times(it).ok()).map_or(expires, |it| it.1);
+        let (due, expires) = sending.due_and_expiry(created)?;
+        // While the nodes' clocks disagree, the TTL counts from the latest time that it may be.
+        let disputed_now =
+            self.remote.node().quorum.disputes_time().then(|| self.remote.stamp_ms());
+        let expires = disputed_now
+            .and_then(|latest_now| sending.due_and_expiry(latest_now).ok())
+            .map_or(expires, |(_, expires)| expires);
         Ok(ledger::Message {
             template: template.id,
             version,
@@ -119,19 +125,24 @@ impl LedgerClient {
         })
     }
 
-    /// Asks for something that ends in one message. Also returns whether that is new.
-    pub(crate) async fn ask_message(&self, person: &AppUser, ask: Ask) -> Outcome<(Message, bool)> {
-        let Reply::Message(id, message, is_new) = self.ask(person, ask).await? else {
-            return Err(unexpected());
+    /// Sends an operation whose reply is one message of the user. Also returns whether the operation has created that message.
+    pub(crate) async fn call_for_message(
+        &self,
+        person: &AppUser,
+        ask: Ask,
+    ) -> Outcome<(Message, bool)> {
+        let Reply::Message(id, message, is_new) = self.call_user(person, ask).await? else {
+            return Err(unexpected_reply());
         };
         Ok((
-            Message::of(&self.catalog(), &person.user, id, *message)?.ok_or(Refusal::Deleted)?,
+            Message::from_stored(&self.catalog(), &person.user, id, *message)?
+                .ok_or(Refusal::Deleted)?,
             is_new,
         ))
     }
 }
 
-fn size(message: &ledger::Message) -> usize {
+fn quota_bytes(message: &ledger::Message) -> usize {
     message.values.iter().chain(&message.item).chain(&message.page).map(String::len).sum::<usize>()
         + size_of::<Id>()
 }
@@ -146,18 +157,18 @@ impl NotifyAgent {
         key: Option<&[u8]>,
     ) -> Outcome<(Message, bool)> {
         let ledgers = self.ledgers();
-        let app = self.app(Action::Write, app)?;
+        let app = self.authorized_app(Action::Write, app)?;
         let person = AppUser::new(
             app,
             sending.user.as_deref().ok_or_else(|| invalid("A message needs a user."))?,
         )?;
         let effective_key = ledgers.key_or_random(key)?;
 
-        match ledgers.draft(&person.app.name, sending) {
+        match ledgers.build_message(&person.app.name, sending) {
             Ok(message) => {
-                self.pay(QuotaKind::Produce, size(&message)).await;
+                self.pay(QuotaKind::Produce, quota_bytes(&message)).await;
                 let (message, is_new) = ledgers
-                    .ask_message(&person, Ask::Send(Draft { key: effective_key, message }))
+                    .call_for_message(&person, Ask::Send(Draft { key: effective_key, message }))
                     .await?;
                 // Without a key from the caller, a duplicate can only be a retry of this same call inside the cluster.
                 Ok((message, is_new || key.is_none()))
@@ -165,18 +176,21 @@ impl NotifyAgent {
             // The request is invalid now, but may repeat one that succeeded before the template changed or the message expired. If
             // the key names a stored message from an equal request, return that message.
             Err(failure) => {
-                let (Some(key), Ok(data)) = (key, texts(&sending.data)) else {
+                let (Some(key), Ok(data)) = (key, values_as_text(&sending.data)) else {
                     return Err(failure);
                 };
                 match ledgers
-                    .ask(&person, Ask::Read(Reading::One(Id::of(person.app.id, &person.key, key))))
+                    .call_user(
+                        &person,
+                        Ask::Read(Reading::One(Id::of(person.app.id, &person.key, key))),
+                    )
                     .await
                 {
                     Ok(Reply::Message(id, message, _))
                         if message.fingerprint == sending.fingerprint(&data) =>
                     {
                         Ok((
-                            Message::of(&ledgers.catalog(), &person.user, id, *message)?
+                            Message::from_stored(&ledgers.catalog(), &person.user, id, *message)?
                                 .ok_or(failure)?,
                             false,
                         ))
@@ -196,20 +210,22 @@ impl NotifyAgent {
         key: Option<&[u8]>,
     ) -> Outcome<Broadcast> {
         let ledgers = self.ledgers();
-        let app = self.app(Action::Write, app)?;
+        let app = self.authorized_app(Action::Write, app)?;
         if sending.user.is_some() {
             return Err(invalid("A broadcast has no user."));
         }
 
-        let draft =
-            Draft { key: ledgers.key_or_random(key)?, message: ledgers.draft(&app.name, sending)? };
+        let draft = Draft {
+            key: ledgers.key_or_random(key)?,
+            message: ledgers.build_message(&app.name, sending)?,
+        };
         if ledgers.template(&app.name, &sending.template)?.is_banned() {
             return Err(Refusal::Banned.into());
         }
 
-        let bytes = size(&draft.message);
+        let bytes = quota_bytes(&draft.message);
         self.pay(QuotaKind::Produce, bytes).await;
-        let counts = ledgers.scan(&app, &Scan::Broadcast(draft)).await?;
+        let counts = ledgers.scan_all(&app, &Scan::Broadcast(draft)).await?;
 
         // Charge for all copies afterwards. The caller's next request waits for that.
         self.charge(
@@ -226,29 +242,33 @@ impl NotifyAgent {
         Cancel { template, item, user, all_users }: Cancel,
     ) -> Outcome<Cancelled> {
         let ledgers = self.ledgers();
-        let app = self.app(Action::Write, app)?;
+        let app = self.authorized_app(Action::Write, app)?;
         check_item(item.as_ref())?;
         if user.is_some() == all_users {
             return Err(invalid("Give either a user, or all_users as true."));
         }
 
-        let which = Cancellation { template: ledgers.template(&app.name, &template)?.id, item };
+        let cancellation =
+            Cancellation { template: ledgers.template(&app.name, &template)?.id, item };
         let Some(user) = user else {
-            return Ok(ledgers.scan(&app, &Scan::Cancel(which, ledgers.random())).await?.into());
+            return Ok(ledgers
+                .scan_all(&app, &Scan::Cancel(cancellation, ledgers.random()))
+                .await?
+                .into());
         };
 
-        match ledgers.ask(&AppUser::new(app, &user)?, Ask::Cancel(which)).await? {
+        match ledgers.call_user(&AppUser::new(app, &user)?, Ask::Cancel(cancellation)).await? {
             Reply::Counts(counts, _) => Ok(counts.into()),
-            _ => Err(unexpected()),
+            _ => Err(unexpected_reply()),
         }
     }
 
-    /// Cancels one message. The answer has its data only if the caller may read it.
+    /// Cancels one message. The response has its data only if the caller may read it.
     pub async fn cancel_notice(&self, app: &str, user: &str, id: &str) -> Outcome<Message> {
-        self.change_notice(app, user, Ask::CancelOne(id_of(id)?)).await
+        self.change_notice(app, user, Ask::CancelOne(parse_message_id(id)?)).await
     }
 
-    /// Opens a delivery again that its channel has given up.
+    /// Retries a message's delivery through `channel`, after that has been given up.
     pub async fn resend_notice(
         &self,
         app: &str,
@@ -256,29 +276,34 @@ impl NotifyAgent {
         id: &str,
         channel: String,
     ) -> Outcome<Message> {
-        self.change_notice(app, user, Ask::Resend(id_of(id)?, channel)).await
+        self.change_notice(app, user, Ask::Resend(parse_message_id(id)?, channel)).await
     }
 
     /// Changes one message of a user, and returns it. Its data, page and attempt log are left out unless the caller may read them.
     async fn change_notice(&self, app: &str, user: &str, ask: Ask) -> Outcome<Message> {
         let (mut message, _) = self
             .ledgers()
-            .ask_message(&AppUser::new(self.app(Action::Write, app)?, user)?, ask)
+            .call_for_message(&AppUser::new(self.authorized_app(Action::Write, app)?, user)?, ask)
             .await?;
-        if !self.may_on_app(Action::Read, app) {
+        if !self.is_allowed_on_app(Action::Read, app) {
             (message.data, message.page) = Default::default();
-            message.deliveries.iter_mut().for_each(|it| it.log.clear());
+            message.deliveries.iter_mut().for_each(|delivery| delivery.log.clear());
         }
         Ok(message)
     }
 
     /// One message with its attempts.
     pub async fn notice(&self, app: &str, user: &str, id: &str) -> Outcome<Message> {
-        let person = AppUser::new(self.app(Action::Read, app)?, user)?;
-        Ok(self.ledgers().ask_message(&person, Ask::Read(Reading::One(id_of(id)?))).await?.0)
+        let person = AppUser::new(self.authorized_app(Action::Read, app)?, user)?;
+        Ok(self
+            .ledgers()
+            .call_for_message(&person, Ask::Read(Reading::One(parse_message_id(id)?)))
+            .await?
+            .0)
     }
 
-    /// Lists the messages of all users, by partition and user.
+    /// Lists a page of the notification messages of all users of an application, by partition and user. A page ends early after `LIST_TIME_MAX`.
+    #[deprecated = "RN:pub:871767:notices:list_notices"]
     pub async fn notices(
         &self,
         app: &str,
@@ -287,24 +312,24 @@ impl NotifyAgent {
         limit: usize,
     ) -> Outcome<Paged<Message>> {
         let ledgers = self.ledgers();
-        let app = self.app(Action::Read, app)?;
+        let app = self.authorized_app(Action::Read, app)?;
         let mut position = Cursor::read(&app.name, cursor)?;
         let mut items = Vec::new();
-        let until = Deadline::after(LIST_TIME_MAX);
+        let deadline = Deadline::after(LIST_TIME_MAX);
 
         while items.len() < limit
             && ledgers.partitions().contains(&position.partition)
-            && !until.has_passed()
+            && !deadline.has_passed()
         {
             let scan = Scan::Messages { filter, skip: position.skip, limit: limit - items.len() };
-            let Reply::Messages(found, next) =
-                ledgers.step(position.partition, &app, position.key.clone(), scan).await?
+            let Reply::Messages(messages, next) =
+                ledgers.scan_step(position.partition, &app, position.key.clone(), scan).await?
             else {
-                return Err(unexpected());
+                return Err(unexpected_reply());
             };
             let catalog = ledgers.catalog();
-            items.extend(views::all(found, |(key, id, message)| {
-                Message::of(&catalog, user_in(&key), id, message)
+            items.extend(views::to_views(messages, |(key, id, message)| {
+                Message::from_stored(&catalog, user_id_of(&key), id, message)
             })?);
             position.advance(next);
         }

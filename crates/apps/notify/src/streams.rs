@@ -11,15 +11,15 @@ use gateway::limits::RETRY_PAUSE;
 use ledger::{Reading, Reply, Request};
 use tokio::sync::Notify;
 
-use crate::driver::client::{Feed, LedgerClient, NEWS_PAUSE};
+use crate::driver::client::{CHANGE_BATCH_PAUSE, InboxWatch, LedgerClient};
 use crate::failure::Outcome;
 use crate::subscriber::Subscriber;
 use crate::views::{Inbox, Notice};
 
 /// The most streams of one user on one node, enough for the tabs of a browser. One token must not take all streams of the node.
-const OF_USER_MAX: usize = 16;
+const STREAMS_PER_USER_MAX: usize = 16;
 /// Notices in one read.
-const PAGE: usize = 50;
+const PAGE_SIZE: usize = 50;
 /// A stream says something this often, so that proxies keep it and a lost client is noticed.
 const IDLE_PERIOD: Duration = Duration::from_secs(25);
 
@@ -41,7 +41,9 @@ pub enum InboxEvent {
 /// A user's inbox as it changes.
 pub struct InboxStream {
     subscriber: Subscriber,
-    place: (i32, u64),
+    partition: i32,
+    /// The hash under which the ledger reports changes of this user's inbox.
+    user_hash: u64,
     wakeup: Arc<Notify>,
     position: i64,
     unread: usize,
@@ -50,65 +52,70 @@ pub struct InboxStream {
 
 impl LedgerClient {
     /// Polls a partition for changed inboxes, and wakes their streams. It runs while the partition has streams on this node.
-    async fn feed(self: Arc<LedgerClient>, partition: i32) {
-        let mut mark = None;
+    async fn watch_inboxes(self: Arc<LedgerClient>, partition: i32) {
+        let mut cursor = None;
         loop {
-            let Ok(Reply::Changes(next, tags)) = self.at(partition, Request::Changes(mark)).await
+            let Ok(Reply::Changes(next, changed_users)) =
+                self.call_partition(partition, Request::Changes(cursor)).await
             else {
                 sleep(RETRY_PAUSE).await;
                 continue;
             };
 
-            mark = Some(next);
-            if let Some(Feed { by_tag, .. }) = self.feeds.lock().get(&partition) {
-                match tags {
-                    Some(tags) => tags
+            cursor = Some(next);
+            if let Some(InboxWatch { by_tag, .. }) = self.inbox_watches.lock().get(&partition) {
+                match changed_users {
+                    Some(changed_users) => changed_users
                         .iter()
-                        .filter_map(|it| by_tag.get(it))
+                        .filter_map(|user_hash| by_tag.get(user_hash))
                         .flatten()
-                        .for_each(|it| it.notify_one()),
-                    None => by_tag.values().flatten().for_each(|it| it.notify_one()),
+                        .for_each(|wakeup| wakeup.notify_one()),
+                    // The ledger cannot tell which inboxes have changed, so wake all.
+                    None => by_tag.values().flatten().for_each(|wakeup| wakeup.notify_one()),
                 }
             }
-            sleep(NEWS_PAUSE).await;
+            sleep(CHANGE_BATCH_PAUSE).await;
         }
     }
 }
 
 impl Subscriber {
-    /// Follows the inbox after a position, or else from now on.
+    /// Opens a live stream of the user's inbox, after the position `after`, or else from now on. The first stream of a partition on this node starts the task that polls it for changes.
     pub async fn follow(self, after: Option<i64>) -> Outcome<InboxStream> {
         let ledgers = self.ledgers.clone();
         let wakeup = Arc::new(Notify::new());
-        let place = (ledgers.partition_of(&self.person.key)?, ledger::tag_of(&self.person.key));
+        let partition = ledgers.partition_of(&self.app_user.key)?;
+        let user_hash = ledger::tag_of(&self.app_user.key);
         {
-            let mut feeds = ledgers.feeds.lock();
-            let start = || Feed {
+            let mut watches = ledgers.inbox_watches.lock();
+            let start = || InboxWatch {
                 by_tag: HashMap::new(),
-                task: ledgers.remote.spawn(ledgers.clone().feed(place.0)),
+                task: ledgers.remote.spawn(ledgers.clone().watch_inboxes(partition)),
             };
             let wakeups =
-                feeds.entry(place.0).or_insert_with(start).by_tag.entry(place.1).or_default();
+                watches.entry(partition).or_insert_with(start).by_tag.entry(user_hash).or_default();
             Kind::Busy.unless(
-                wakeups.len() < OF_USER_MAX,
-                format_args!("A user has at most {OF_USER_MAX} streams on a node."),
+                wakeups.len() < STREAMS_PER_USER_MAX,
+                format_args!("A user has at most {STREAMS_PER_USER_MAX} streams on a node."),
             )?;
             wakeups.push(wakeup.clone());
         }
 
         let mut stream = InboxStream {
             subscriber: self,
-            place,
+            partition,
+            user_hash,
             wakeup,
             position: 0,
             unread: 0,
             events: VecDeque::new(),
         };
 
+        // The stream is registered before this read, so no later notice is missed.
         let Inbox { items: newest, unread, .. } =
-            Box::pin(stream.subscriber.notices(Reading::Before(i64::MAX, 1))).await?;
-        let end = newest.first().map_or(0, |it| it.position);
-        stream.position = after.map_or(end, |it| it.min(end));
+            Box::pin(stream.subscriber.read_inbox(Reading::Before(i64::MAX, 1))).await?;
+        let end = newest.first().map_or(0, |notice| notice.position);
+        stream.position = after.map_or(end, |after| after.min(end));
         stream.unread = unread;
         stream.events.push_back(InboxEvent::Ready(unread, stream.position));
         if stream.position < end {
@@ -119,13 +126,13 @@ impl Subscriber {
 }
 
 impl InboxStream {
-    /// Waits for the next event. It outlasts a change of leader.
+    /// Waits for the next event of a user's live inbox. It retries failed reads, so it outlasts a change of leader. It returns `Expired` once the token has expired or was revoked, or the application has changed.
     pub async fn next(&mut self) -> InboxEvent {
-        let quiet = Deadline::after(IDLE_PERIOD);
+        let idle_deadline = Deadline::after(IDLE_PERIOD);
         loop {
-            let Subscriber { ledgers, person, expires, .. } = &self.subscriber;
-            let left = u64::try_from(expires - ledgers.remote.now_ms()).unwrap_or(0);
-            if left == 0
+            let Subscriber { ledgers, app_user: person, expires, .. } = &self.subscriber;
+            let token_ms_left = u64::try_from(expires - ledgers.remote.now_ms()).unwrap_or(0);
+            if token_ms_left == 0
                 || self.subscriber.is_revoked()
                 || ledgers.catalog().app(&person.app.name) != Some(&person.app)
             {
@@ -135,14 +142,17 @@ impl InboxStream {
             if let Some(event) = self.events.pop_front() {
                 return event;
             }
-            if quiet.has_passed() {
+            if idle_deadline.has_passed() {
                 return InboxEvent::Idle;
             }
 
-            if timeout(IDLE_PERIOD.min(Duration::from_millis(left)), self.wakeup.notified())
-                .await
-                .is_some()
-                && Box::pin(self.read()).await.is_err()
+            if timeout(
+                IDLE_PERIOD.min(Duration::from_millis(token_ms_left)),
+                self.wakeup.notified(),
+            )
+            .await
+            .is_some()
+                && Box::pin(self.fetch_events()).await.is_err()
             {
                 sleep(RETRY_PAUSE).await;
                 self.wakeup.notify_one();
@@ -151,18 +161,20 @@ impl InboxStream {
     }
 
     /// Reads the next notices after the stream's position, and queues them as events, with any change of the unread count.
-    async fn read(&mut self) -> Outcome<()> {
+    async fn fetch_events(&mut self) -> Outcome<()> {
         let Inbox { items: notices, unread, next } =
-            self.subscriber.notices(Reading::After(self.position, PAGE)).await?;
+            self.subscriber.read_inbox(Reading::After(self.position, PAGE_SIZE)).await?;
         if let Some(last) = notices.last() {
             self.position = last.position;
         }
+        // More notices follow, so read again at once.
         if next.is_some() {
             self.wakeup.notify_one();
         }
 
         self.events.extend(notices.into_iter().map(Box::new).map(InboxEvent::Notice));
-        if std::mem::replace(&mut self.unread, unread) != unread {
+        if self.unread != unread {
+            self.unread = unread;
             self.events.push_back(InboxEvent::Unread(unread));
         }
         Ok(())
@@ -170,17 +182,18 @@ impl InboxStream {
 }
 
 impl Drop for InboxStream {
+    /// Unregisters the stream. The last stream of a partition also stops the task that polls it.
     fn drop(&mut self) {
-        let mut feeds = self.subscriber.ledgers.feeds.lock();
-        let (partition, tag) = self.place;
-        let Some(feed) = feeds.get_mut(&partition) else { return };
-        let wakeups = feed.by_tag.entry(tag).or_default();
-        wakeups.retain(|it| !Arc::ptr_eq(it, &self.wakeup));
+        let mut watches = self.subscriber.ledgers.inbox_watches.lock();
+        let (partition, user_hash) = (self.partition, self.user_hash);
+        let Some(feed) = watches.get_mut(&partition) else { return };
+        let wakeups = feed.by_tag.entry(user_hash).or_default();
+        wakeups.retain(|wakeup| !Arc::ptr_eq(wakeup, &self.wakeup));
         if wakeups.is_empty() {
-            feed.by_tag.remove(&tag);
+            feed.by_tag.remove(&user_hash);
         }
         if feed.by_tag.is_empty() {
-            feeds.remove(&partition).and_then(|it| it.task).inspect(|it| it.abort());
+            watches.remove(&partition).and_then(|feed| feed.task).inspect(|task| task.abort());
         }
     }
 }

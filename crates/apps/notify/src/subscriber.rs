@@ -9,10 +9,10 @@ use gateway::Kind;
 use ledger::{Answers, Ask, Head, Origin, Reading, Reply};
 use templates::Template;
 
-use crate::driver::client::{AppUser, LedgerClient, unexpected};
+use crate::driver::client::{AppUser, LedgerClient, unexpected_reply};
 use crate::failure::{Failure, Outcome, Reason, invalid};
 use crate::input::{Prompted, check_item};
-use crate::sending::id_of;
+use crate::sending::parse_message_id;
 use crate::tokens::{self, Grant};
 use crate::views::{
     self, Answer, Cancelled, Inbox, Notice, Prompt, Question, Results, Standing, Upcoming,
@@ -27,7 +27,7 @@ const PAGE_BYTES_MAX: usize = 256 << 10;
 #[derive(Clone)]
 pub struct Subscriber {
     pub(crate) ledgers: Arc<LedgerClient>,
-    pub(crate) person: AppUser,
+    pub(crate) app_user: AppUser,
     pub(crate) expires: i64,
     /// The user's last erasure before the token was made.
     erased_at: Option<i64>,
@@ -45,7 +45,7 @@ enum Issuer {
 }
 
 impl Subscriber {
-    /// Whether the token has ended with its user, or with the login or the permissions of its issuer.
+    /// Whether the end user's token is void: the user was erased, or the broker user who issued it has lost the credentials or permissions to do so.
     pub(crate) fn is_revoked(&self) -> bool {
         let policy = self.ledgers.remote.guard.policy();
         let has_lost_issuer = match &self.issuer {
@@ -63,20 +63,22 @@ impl Subscriber {
     fn may_issue(&self, login: &Login, address: std::net::IpAddr) -> bool {
         let guard = &self.ledgers.remote.guard;
         let (principal, app) =
-            (principal_of(login.user()), format!("{APPS}{}", self.person.app.name));
+            (principal_of(login.user()), format!("{APPS}{}", self.app_user.app.name));
         let may = |action| guard.permits_to((&principal, address), action, Resource::topic(&app));
         guard.is_open() || (may(Action::Read) && may(Action::Write))
     }
 
     /// Whether the user was erased after the token was made.
     fn is_erased(&self) -> bool {
-        self.ledgers.catalog().erased_at(&tokens::tag(&self.person.app, &self.person.user))
+        self.ledgers
+            .catalog()
+            .erased_at(&tokens::erasure_tag(&self.app_user.app, &self.app_user.user))
             > self.erased_at
     }
 }
 
 fn bad_token() -> Failure {
-    Reason::BadToken.because(
+    Reason::BadToken.into_error(
         Kind::Denied,
         "The token is wrong, or has ended. The application's server gives a new one.",
     )
@@ -84,6 +86,7 @@ fn bad_token() -> Failure {
 
 impl NotifyAgent {
     /// Authenticates an end user by a token. Fails if the token is forged, has expired or was revoked, or if the user was erased since.
+    #[deprecated = "RN:pub:9412619:subscriber:authenticate_subscriber"]
     pub fn subscriber(&self, token: &str) -> Outcome<Subscriber> {
         let (app, user, grant) =
             tokens::verify(&self.ledgers.catalog(), token).ok_or_else(bad_token)?;
@@ -107,7 +110,7 @@ impl NotifyAgent {
 
         let subscriber = Subscriber {
             ledgers: self.ledgers.clone(),
-            person: AppUser::new(app, &user)?,
+            app_user: AppUser::new(app, &user)?,
             expires,
             erased_at,
             issuer,
@@ -115,28 +118,33 @@ impl NotifyAgent {
         if subscriber.is_revoked() { Err(bad_token()) } else { Ok(subscriber) }
     }
 
-    /// Checks the token of a mail's unsubscribe link and, if `withdraws`, withdraws the user's consents to its template. Returns the
-    /// template's title, unless it was deleted.
-    pub async fn unsubscribe(&self, token: &str, withdraws: bool) -> Outcome<Option<String>> {
+    /// Checks the token of a mail's unsubscribe link, and changes nothing. Returns the title of its template, unless that was deleted.
+    pub fn unsubscribe_title(&self, token: &str) -> Outcome<Option<String>> {
+        let catalog = self.ledgers.catalog();
+        let Some((_, _, Grant::Unsubscribe(template))) = tokens::verify(&catalog, token) else {
+            return Err(bad_token());
+        };
+        Ok(catalog.by_id(template).map(|template| template.latest.title.clone()))
+    }
+
+    /// Checks the token of a mail's unsubscribe link, and withdraws the user's consents to its template. Returns the template's title, unless it was deleted.
+    pub async fn unsubscribe(&self, token: &str) -> Outcome<Option<String>> {
         let catalog = self.ledgers.catalog();
         let Some((app, user, Grant::Unsubscribe(template))) = tokens::verify(&catalog, token)
         else {
             return Err(bad_token());
         };
 
-        if withdraws {
-            self.ledgers
-                .ask(&AppUser::new(app, &user)?, Ask::Withdraw(template, None, Origin::Mail))
-                .await?;
-        }
-        Ok(catalog.by_id(template).map(|it| it.latest.title.clone()))
+        self.ledgers
+            .call_user(&AppUser::new(app, &user)?, Ask::Withdraw(template, None, Origin::Mail))
+            .await?;
+        Ok(catalog.by_id(template).map(|template| template.latest.title.clone()))
     }
 }
 
 impl LedgerClient {
-    /// Looks up and checks the templates of a prompt. Each comes with a fixed answer if the user is not asked about it, because it is
-    /// banned or has the title of an earlier one.
-    fn offer<'a>(
+    /// Looks up and checks the templates of a consent prompt. Each comes with a fixed answer if the user is not asked about it, because it is banned or has the title of an earlier one.
+    fn resolve_prompt<'a>(
         &self,
         app: &str,
         names: impl Iterator<Item = &'a str>,
@@ -146,30 +154,31 @@ impl LedgerClient {
             return Err(invalid(format_args!("A prompt has 1 to {PROMPT_MAX} templates.")));
         }
 
-        let mut all: Vec<(Arc<Template>, Option<Answer>)> = Vec::new();
+        let mut templates: Vec<(Arc<Template>, Option<Answer>)> = Vec::new();
         for name in names {
             let template = self.template(app, name)?;
-            if all.iter().any(|it| it.0.id == template.id) {
+            if templates.iter().any(|(other, _)| other.id == template.id) {
                 return Err(invalid(format_args!("The prompt has the template '{name}' twice.")));
             }
-            if all.iter().any(|it| it.0.latest.kind != template.latest.kind) {
+            if templates.iter().any(|(other, _)| other.latest.kind != template.latest.kind) {
                 return Err(invalid("A prompt has either one-time or long-term templates."));
             }
 
-            let is_double =
-                all.iter().any(|it| it.1.is_none() && it.0.latest.title == template.latest.title);
+            let has_duplicate_title = templates.iter().any(|(other, answer)| {
+                answer.is_none() && other.latest.title == template.latest.title
+            });
             let answer = if template.is_banned() {
                 Some(Answer::Ban)
             } else {
-                is_double.then_some(Answer::Filter)
+                has_duplicate_title.then_some(Answer::Filter)
             };
-            all.push((template, answer));
+            templates.push((template, answer));
         }
-        Ok(all)
+        Ok(templates)
     }
 
-    /// Records a user's answers to a prompt in the ledger, and returns the result for each template. `key` is the idempotency key.
-    pub(crate) async fn answer(
+    /// Records a user's answers to a consent prompt, and returns the result for each template. A banned or duplicate template has a fixed result. `key` is the idempotency key.
+    pub(crate) async fn record_answers(
         &self,
         person: &AppUser,
         prompted: &Prompted,
@@ -177,7 +186,7 @@ impl LedgerClient {
         key: Option<&[u8]>,
     ) -> Outcome<Results> {
         check_item(prompted.item.as_ref())?;
-        let offered = self.offer(
+        let offered = self.resolve_prompt(
             &person.app.name,
             prompted.accept.iter().chain(&prompted.reject).map(String::as_str),
         )?;
@@ -188,18 +197,21 @@ impl LedgerClient {
         );
 
         // A rejection is recorded also for a template with a fixed answer.
-        let counts = |(template, answer): &&(Arc<Template>, Option<Answer>)| {
+        let is_recorded = |(template, answer): &&(Arc<Template>, Option<Answer>)| {
             answer.is_none() || prompted.reject.contains(&template.name)
         };
-        let asked = Vec::from_iter(offered.iter().filter(counts).map(|it| &it.0));
+        let to_record =
+            Vec::from_iter(offered.iter().filter(is_recorded).map(|(template, _)| template));
 
-        // The request's number includes the templates' ids, so a key that was used before a template was deleted counts anew.
-        let ids = BTreeSet::from_iter(asked.iter().map(|it| it.id.to_be_bytes()));
-        let number =
+        // The request id includes the templates' ids, so a key that was used before a template was deleted counts anew.
+        let ids = BTreeSet::from_iter(to_record.iter().map(|template| template.id.to_be_bytes()));
+        let request_id =
             ledger::digest(&[&self.key_or_random(key)?, Vec::from_iter(ids).as_flattened()]);
-        if !asked.is_empty() {
-            let templates =
-                asked.iter().map(|it| (it.id, prompted.accept.contains(&it.name))).collect();
+        if !to_record.is_empty() {
+            let templates = to_record
+                .iter()
+                .map(|template| (template.id, prompted.accept.contains(&template.name)))
+                .collect();
             let ask = Ask::Answer(Answers {
                 templates,
                 item: prompted.item.clone(),
@@ -207,13 +219,14 @@ impl LedgerClient {
                 origin,
             });
 
-            let Reply::Accepted(accepted) =
-                self.ask_as(person.app.id, &person.key, u64::from_be_bytes(number), ask).await?
+            let Reply::Accepted(accepted) = self
+                .call_user_with_id(person.app.id, &person.key, u64::from_be_bytes(request_id), ask)
+                .await?
             else {
-                return Err(unexpected());
+                return Err(unexpected_reply());
             };
 
-            for (template, accepts) in asked.into_iter().zip(accepted) {
+            for (template, accepts) in to_record.into_iter().zip(accepted) {
                 results.entry(template.name.clone()).or_insert(accepts.into());
             }
         }
@@ -225,100 +238,117 @@ impl Subscriber {
     /// The name of its application.
     #[must_use]
     pub fn app(&self) -> &str {
-        &self.person.app.name
+        &self.app_user.app.name
     }
 
-    /// Reads the user from the ledger. Returns the head, the messages that `reading` selects, and the unread count.
-    async fn read(
+    /// Reads the user's state from its partition's leader. Returns the profile, the messages that `selection` asks for, and the unread count.
+    async fn read_user(
         &self,
-        reading: Reading,
+        selection: Reading,
     ) -> Outcome<(Head, Vec<(ledger::Id, ledger::Message)>, usize)> {
-        match self.ledgers.ask(&self.person, Ask::Read(reading)).await? {
+        match self.ledgers.call_user(&self.app_user, Ask::Read(selection)).await? {
             Reply::Account { head, messages, unread, .. } => {
                 Ok((*head.unwrap_or_default(), messages, unread))
             }
-            _ => Err(unexpected()),
+            _ => Err(unexpected_reply()),
         }
     }
 
-    fn template(&self, name: &str) -> Outcome<u32> {
-        Ok(self.ledgers.template(&self.person.app.name, name)?.id)
+    fn template_id(&self, name: &str) -> Outcome<u32> {
+        Ok(self.ledgers.template(&self.app_user.app.name, name)?.id)
     }
 
     /// The user's consents, remembered answers and waiting messages.
+    #[deprecated = "RN:pub:6128039:standing:overview"]
     pub async fn standing(&self) -> Outcome<Standing> {
-        let (head, waiting, unread) = self.read(Reading::Standing).await?;
+        let (head, waiting, unread) = self.read_user(Reading::Standing).await?;
         let catalog = self.ledgers.catalog();
-        let (consents, choices) = views::agreements(&catalog, &head);
-        let app = self.person.app.name.clone();
-        let user = self.person.user.clone();
-        let waiting = views::all(waiting, |(id, message)| Upcoming::of(&catalog, id, message))?;
+        let (consents, choices) = views::consents_and_choices(&catalog, &head);
+        let app = self.app_user.app.name.clone();
+        let user = self.app_user.user.clone();
+        let waiting =
+            views::to_views(waiting, |(id, message)| Upcoming::from_stored(&catalog, id, message))?;
         Ok(Standing { app, user, enabled: !head.is_off, unread, consents, choices, waiting })
     }
 
-    /// What a prompt has to ask. Commas separate the templates.
+    /// Builds the questions of a consent prompt for `templates`, whose names commas separate. A question has its answer already if the user has saved one, or cannot be asked.
     pub async fn prompt(&self, templates: &str) -> Outcome<Prompt> {
-        let offered = self.ledgers.offer(
-            &self.person.app.name,
-            templates.split(',').map(str::trim).filter(|it| !it.is_empty()),
+        let offered = self.ledgers.resolve_prompt(
+            &self.app_user.app.name,
+            templates.split(',').map(str::trim).filter(|name| !name.is_empty()),
         )?;
-        let (head, ..) = self.read(Reading::Head).await?;
+        let (head, ..) = self.read_user(Reading::Head).await?;
         let question = |(template, answer): (Arc<Template>, Option<Answer>)| Question {
             template: template.name.clone(),
             title: template.latest.title.clone(),
             kind: template.latest.kind,
-            labels: template.latest.fields.iter().map(|it| it.label().to_owned()).collect(),
+            labels: template.latest.fields.iter().map(|field| field.label().to_owned()).collect(),
             answer: answer.or_else(|| {
-                head.choices.iter().find(|it| it.0 == template.id).map(|it| it.1.into())
+                head.choices
+                    .iter()
+                    .find(|&&(id, _)| id == template.id)
+                    .map(|&(_, accepts)| accepts.into())
             }),
         };
         Ok(Prompt { enabled: !head.is_off, templates: offered.into_iter().map(question).collect() })
     }
 
     /// Records the answers to a prompt.
+    #[deprecated = "RN:pub:4232170:answer:record_answers"]
     pub async fn answer(&self, prompted: &Prompted, key: Option<&[u8]>) -> Outcome<Results> {
-        self.ledgers.answer(&self.person, prompted, Origin::User, key).await
+        self.ledgers.record_answers(&self.app_user, prompted, Origin::User, key).await
     }
 
     /// Withdraws the consents to a template, and cancels their waiting messages. An empty item names the consent without one.
     pub async fn withdraw(&self, template: &str, item: Option<String>) -> Outcome<Cancelled> {
-        check_item(item.as_ref().filter(|it| !it.is_empty()))?;
+        check_item(item.as_ref().filter(|item| !item.is_empty()))?;
         match self
             .ledgers
-            .ask(&self.person, Ask::Withdraw(self.template(template)?, item, Origin::User))
+            .call_user(
+                &self.app_user,
+                Ask::Withdraw(self.template_id(template)?, item, Origin::User),
+            )
             .await?
         {
             Reply::Counts(counts, _) => Ok(counts.into()),
-            _ => Err(unexpected()),
+            _ => Err(unexpected_reply()),
         }
     }
 
     /// Forgets the remembered answer to a template.
+    #[deprecated = "RN:pub:4628850:forget:forget_saved_answer"]
     pub async fn forget(&self, template: &str) -> Outcome<()> {
-        self.ledgers.ask(&self.person, Ask::Forget(self.template(template)?)).await.map(drop)
+        self.ledgers
+            .call_user(&self.app_user, Ask::Forget(self.template_id(template)?))
+            .await
+            .map(drop)
     }
 
     /// Sets the master switch.
+    #[deprecated = "RN:pub:9747652:switch:set_enabled"]
     pub async fn switch(&self, is_on: bool) -> Outcome<()> {
-        self.ledgers.ask(&self.person, Ask::Switch(is_on)).await.map(drop)
+        self.ledgers.call_user(&self.app_user, Ask::Switch(is_on)).await.map(drop)
     }
 
     /// Cancels a waiting message.
     pub async fn cancel(&self, id: &str) -> Outcome<()> {
-        self.ledgers.ask(&self.person, Ask::CancelOne(id_of(id)?)).await.map(drop)
+        self.ledgers
+            .call_user(&self.app_user, Ask::CancelOne(parse_message_id(id)?))
+            .await
+            .map(drop)
     }
 
     /// The notices before a position, the newest first.
     pub async fn inbox(&self, before: Option<i64>, limit: usize) -> Outcome<Inbox> {
-        self.notices(Reading::Before(before.unwrap_or(i64::MAX), limit)).await
+        self.read_inbox(Reading::Before(before.unwrap_or(i64::MAX), limit)).await
     }
 
-    /// A page of notices, in either direction.
-    pub(crate) async fn notices(&self, reading: Reading) -> Outcome<Inbox> {
+    /// Reads and renders a page of the user's inbox, before or after a position. The page ends early once its texts pass `PAGE_BYTES_MAX`.
+    pub(crate) async fn read_inbox(&self, selection: Reading) -> Outcome<Inbox> {
         let Reply::Account { messages, unread, has_more, .. } =
-            self.ledgers.ask(&self.person, Ask::Read(reading)).await?
+            self.ledgers.call_user(&self.app_user, Ask::Read(selection)).await?
         else {
-            return Err(unexpected());
+            return Err(unexpected_reply());
         };
 
         let catalog = self.ledgers.catalog();
@@ -328,17 +358,21 @@ impl Subscriber {
         while bytes < PAGE_BYTES_MAX
             && let Some((id, message)) = messages.next()
         {
-            let notice = Notice::of(&catalog, id, message)?;
-            bytes += notice.as_ref().map_or(0, |it| {
-                it.text.len()
-                    + it.fields.iter().map(|it| it.label.len() + it.value.len()).sum::<usize>()
+            let notice = Notice::from_stored(&catalog, id, message)?;
+            bytes += notice.as_ref().map_or(0, |notice| {
+                notice.text.len()
+                    + notice
+                        .fields
+                        .iter()
+                        .map(|field| field.label.len() + field.value.len())
+                        .sum::<usize>()
             });
             items.extend(notice);
         }
 
         let has_next_page = has_more || messages.len() > 0;
         Ok(Inbox {
-            next: if has_next_page { items.last().map(|it| it.position) } else { None },
+            next: if has_next_page { items.last().map(|notice| notice.position) } else { None },
             items,
             unread,
         })
@@ -348,11 +382,11 @@ impl Subscriber {
     pub async fn mark_read(&self, ids: &[String], until: i64) -> Outcome<usize> {
         let ids = ids
             .iter()
-            .map(|it| it.parse().map_err(|()| invalid("An id has 24 hexadecimal digits.")))
+            .map(|id| id.parse().map_err(|()| invalid("An id has 24 hexadecimal digits.")))
             .collect::<Outcome<_>>()?;
-        match self.ledgers.ask(&self.person, Ask::MarkRead(ids, until)).await? {
+        match self.ledgers.call_user(&self.app_user, Ask::MarkRead(ids, until)).await? {
             Reply::Account { unread, .. } => Ok(unread),
-            _ => Err(unexpected()),
+            _ => Err(unexpected_reply()),
         }
     }
 }

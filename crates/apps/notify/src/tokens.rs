@@ -31,22 +31,22 @@ pub(crate) enum Grant {
     Issued { epoch: u32, expires: i64, erased_at: Option<i64>, login: Option<Vec<u8>> },
 }
 
-pub(crate) fn encode(bytes: &[u8]) -> String {
+pub(crate) fn to_base64(bytes: &[u8]) -> String {
     URL_SAFE_NO_PAD.encode(bytes)
 }
 
-pub(crate) fn decode(text: &str) -> Option<Vec<u8>> {
-    URL_SAFE_NO_PAD.decode(Some(text).filter(|it| it.len() <= TOKEN_BYTES_MAX)?).ok()
+pub(crate) fn from_base64(text: &str) -> Option<Vec<u8>> {
+    URL_SAFE_NO_PAD.decode(Some(text).filter(|text| text.len() <= TOKEN_BYTES_MAX)?).ok()
 }
 
-fn key(app: &App) -> hmac::Key {
+fn signing_key(app: &App) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, &app.secret.0)
 }
 
 /// A keyed hash that stands for an erased user in the catalog. It reveals no token's signature, because no token's claims begin with its
 /// text.
-pub(crate) fn tag(app: &App, user: &str) -> UserTag {
-    let signature = hmac::sign(&key(app), format!("erased {user}").as_bytes());
+pub(crate) fn erasure_tag(app: &App, user: &str) -> UserTag {
+    let signature = hmac::sign(&signing_key(app), format!("erased {user}").as_bytes());
     signature.as_ref().first_chunk().copied().unwrap_or_default()
 }
 
@@ -62,16 +62,16 @@ pub(crate) fn unseal(app: &App, sealed: &[u8]) -> Option<(Login, IpAddr)> {
 
 pub(crate) fn sign(app: &App, user: &str, grant: Grant) -> String {
     let claims = postcard::to_stdvec(&(grant, &app.name, user)).unwrap_or_default();
-    encode(&[&claims, hmac::sign(&key(app), &claims).as_ref()].concat())
+    to_base64(&[&claims, hmac::sign(&signing_key(app), &claims).as_ref()].concat())
 }
 
 /// Checks a token's signature, and returns its application, user and grant. The caller has to check the expiry and the epoch.
 pub(crate) fn verify(catalog: &Catalog, token: &str) -> Option<(Arc<App>, String, Grant)> {
-    let bytes = decode(token.trim())?;
+    let bytes = from_base64(token.trim())?;
     let (claims, signature) = bytes.split_last_chunk::<SIGNATURE_BYTES>()?;
     let (grant, app, user): (Grant, &str, String) = postcard::from_bytes(claims).ok()?;
     let app = catalog.app(app)?;
-    hmac::verify(&key(app), claims, signature).ok().map(|()| (app.clone(), user, grant))
+    hmac::verify(&signing_key(app), claims, signature).ok().map(|()| (app.clone(), user, grant))
 }
 
 #[cfg(test)]
@@ -105,12 +105,12 @@ mod tests {
 
         let token = sign(&app, &user, grant.clone());
         assert_eq!(verify(&catalog, &token), Some((Arc::new(app.clone()), user, grant)));
-        let bytes = decode(&token).unwrap();
+        let bytes = from_base64(&token).unwrap();
         for bit in 0..8 * bytes.len() {
             let mut changed = bytes.clone();
             changed[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(verify(&catalog, &encode(&changed)), None, "bit {bit}");
-            assert_eq!(verify(&catalog, &encode(&bytes[..bit / 8])), None, "{} bytes", bit / 8);
+            assert_eq!(verify(&catalog, &to_base64(&changed)), None, "bit {bit}");
+            assert_eq!(verify(&catalog, &to_base64(&bytes[..bit / 8])), None, "{} bytes", bit / 8);
         }
 
         catalog.apply(&Change::App(App { id: 2, secret: Secret([8; 32]), ..app }));

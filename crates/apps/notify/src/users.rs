@@ -4,8 +4,8 @@ use crate::agent::NotifyAgent;
 use broker::access::Action;
 use ledger::{Ask, Origin, Reading, Reply, Scan, Summary};
 
-use crate::driver::client::{AppUser, unexpected};
-use crate::failure::{Outcome, invalid, missing};
+use crate::driver::client::{AppUser, unexpected_reply};
+use crate::failure::{Outcome, invalid, not_found};
 use crate::input::{Contact, Prompted, check_id};
 use crate::sending::Cursor;
 use crate::tokens::{self, Grant};
@@ -16,18 +16,19 @@ const TOKEN_MS_DEFAULT: u64 = 3_600_000;
 const TOKEN_MS_MAX: u64 = templates::limits::TOKEN_MS_MAX;
 
 impl NotifyAgent {
-    /// Makes a token with which a user acts. It works as long as the caller's login and permissions last.
+    /// Issues a signed token with which an end user of the application acts. It works as long as the caller's credentials and permissions last. The caller needs the permissions to read and to write.
+    #[deprecated = "RN:pub:4876050:user_token:issue_user_token"]
     pub fn user_token(&self, app: &str, user: &str, lifetime_ms: Option<u64>) -> Outcome<Token> {
-        self.app(Action::Read, app)?;
-        let person = AppUser::new(self.app(Action::Write, app)?, user)?;
+        self.authorized_app(Action::Read, app)?;
+        let person = AppUser::new(self.authorized_app(Action::Write, app)?, user)?;
         let lifetime_ms = Some(lifetime_ms.unwrap_or(TOKEN_MS_DEFAULT))
-            .filter(|it| (1..=TOKEN_MS_MAX).contains(it));
+            .filter(|ms| (1..=TOKEN_MS_MAX).contains(ms));
         let lifetime_ms = lifetime_ms
             .ok_or_else(|| invalid(format_args!("A token lives for 1 to {TOKEN_MS_MAX} ms.")))?;
         let expires = self.ledgers().remote.now_ms().saturating_add_unsigned(lifetime_ms);
 
         let epoch = person.app.token_epoch;
-        let erased_at = self.ledgers().catalog().erased_at(&tokens::tag(&person.app, user));
+        let erased_at = self.ledgers().catalog().erased_at(&tokens::erasure_tag(&person.app, user));
         let sealed = self.caller().login().map(|login| {
             tokens::seal(&person.app, &(login.clone(), self.caller().address()))
                 .ok_or_else(|| invalid("The login fits into no token."))
@@ -36,7 +37,8 @@ impl NotifyAgent {
         Ok(Token { token: tokens::sign(&person.app, user, grant), expires })
     }
 
-    /// Lists the users, by partition and id.
+    /// Lists a page of an application's end users, by partition and id.
+    #[deprecated = "RN:pub:1955169:notify_users:list_notify_users"]
     pub async fn notify_users(
         &self,
         app: &str,
@@ -44,35 +46,40 @@ impl NotifyAgent {
         limit: usize,
     ) -> Outcome<Paged<Summary>> {
         let ledgers = self.ledgers();
-        let app = self.app(Action::Read, app)?;
-        let mut at = Cursor::read(&app.name, cursor)?;
+        let app = self.authorized_app(Action::Read, app)?;
+        let mut position = Cursor::read(&app.name, cursor)?;
         let mut items = Vec::new();
-        while items.len() < limit && ledgers.partitions().contains(&at.partition) {
-            let Reply::Users(found, next) = ledgers
-                .step(at.partition, &app, at.key.clone(), Scan::Users(limit - items.len()))
+        while items.len() < limit && ledgers.partitions().contains(&position.partition) {
+            let Reply::Users(users, next) = ledgers
+                .scan_step(
+                    position.partition,
+                    &app,
+                    position.key.clone(),
+                    Scan::Users(limit - items.len()),
+                )
                 .await?
             else {
-                return Err(unexpected());
+                return Err(unexpected_reply());
             };
-            items.extend(found);
-            at.advance(next.map(|it| (it, 0)));
+            items.extend(users);
+            position.advance(next.map(|key| (key, 0)));
         }
-        Ok(at.end(ledgers, items))
+        Ok(position.end(ledgers, items))
     }
 
-    /// Everything about a user.
+    /// Exports all that is stored about an end user: addresses, consents and their history, and messages.
     pub async fn export_user(&self, app: &str, user: &str) -> Outcome<Export> {
         let ledgers = self.ledgers();
-        let person = AppUser::new(self.app(Action::Read, app)?, user)?;
+        let person = AppUser::new(self.authorized_app(Action::Read, app)?, user)?;
         let Reply::Account { head, history, messages, .. } =
-            ledgers.ask(&person, Ask::Read(Reading::All)).await?
+            ledgers.call_user(&person, Ask::Read(Reading::All)).await?
         else {
-            return Err(unexpected());
+            return Err(unexpected_reply());
         };
 
-        let head = head.ok_or_else(|| missing("user", user))?;
+        let head = head.ok_or_else(|| not_found("user", user))?;
         let catalog = ledgers.catalog();
-        let (consents, choices) = views::agreements(&catalog, &head);
+        let (consents, choices) = views::consents_and_choices(&catalog, &head);
         Ok(Export {
             user: person.user,
             enabled: !head.is_off,
@@ -81,8 +88,8 @@ impl NotifyAgent {
             consents,
             choices,
             history: history.into_iter().map(Change::from).collect(),
-            messages: views::all(messages, |(id, message)| {
-                Message::of(&catalog, user, id, message)
+            messages: views::to_views(messages, |(id, message)| {
+                Message::from_stored(&catalog, user, id, message)
             })?,
         })
     }
@@ -90,23 +97,23 @@ impl NotifyAgent {
     /// Deletes everything about a user. The audit log does not name the user, because nobody could erase that.
     /// Returns whether there was anything.
     pub async fn erase_user(&self, app: &str, user: &str) -> Outcome<bool> {
-        let person = AppUser::new(self.app(Action::Delete, app)?, user)?;
-        // End the tokens first, so that none stores the user again. The data is erased even if this fails.
-        let ended = self.end_tokens_of(&person).await;
+        let person = AppUser::new(self.authorized_app(Action::Delete, app)?, user)?;
+        // Revoke the tokens first, so that none stores the user again. The data is erased even if this fails.
+        let revoked = self.revoke_tokens_of(&person).await;
         let erased = self
             .ledgers()
-            .ask(&person, Ask::Erase)
+            .call_user(&person, Ask::Erase)
             .await
-            .map(|it| matches!(it, Reply::Counts(counts, _) if counts.done > 0))
-            .map_err(|it| it.error);
-        Ok(self.audit("EraseUser", app, ended.and(erased))?)
+            .map(|reply| matches!(reply, Reply::Counts(counts, _) if counts.done > 0))
+            .map_err(|failure| failure.error);
+        Ok(self.audit("EraseUser", app, revoked.and(erased))?)
     }
 
     /// Invalidates all present tokens of one user on all nodes.
-    async fn end_tokens_of(&self, person: &AppUser) -> gateway::Result<()> {
+    async fn revoke_tokens_of(&self, person: &AppUser) -> gateway::Result<()> {
         let remote = &self.ledgers().remote;
 
-        let tag = tokens::tag(&person.app, &person.user);
+        let tag = tokens::erasure_tag(&person.app, &person.user);
         let request =
             templates::CatalogRequest::EndTokensOf(person.app.name.clone(), tag, remote.now_ms());
         Box::pin(remote.node().change_catalog(request)).await?.map_err(gateway::unavailable)?;
@@ -121,19 +128,19 @@ impl NotifyAgent {
         user: &str,
         Contact { email, openid }: Contact,
     ) -> Outcome<()> {
-        self.app(Action::Read, app)?;
-        let person = AppUser::new(self.app(Action::Write, app)?, user)?;
-        let given = |text: Option<String>| {
-            text.map(|it| it.trim_matches(' ').to_owned()).filter(|it| !it.is_empty())
+        self.authorized_app(Action::Read, app)?;
+        let person = AppUser::new(self.authorized_app(Action::Write, app)?, user)?;
+        let non_blank = |text: Option<String>| {
+            text.map(|text| text.trim_matches(' ').to_owned()).filter(|text| !text.is_empty())
         };
-        let email = given(email);
-        let openid = given(openid);
-        email.iter().try_for_each(|it| channels::check_address(it)).map_err(invalid)?;
-        openid.iter().try_for_each(|it| check_id("The openid", it))?;
-        self.ledgers().ask(&person, Ask::Contact(email, openid)).await.map(drop)
+        let email = non_blank(email);
+        let openid = non_blank(openid);
+        email.iter().try_for_each(|email| channels::check_address(email)).map_err(invalid)?;
+        openid.iter().try_for_each(|openid| check_id("The openid", openid))?;
+        self.ledgers().call_user(&person, Ask::Contact(email, openid)).await.map(drop)
     }
 
-    /// Records answers that a user has given elsewhere. The history names the caller.
+    /// Records answers to a consent prompt that a user has given elsewhere. The consent history names the caller.
     pub async fn import_consents(
         &self,
         app: &str,
@@ -141,9 +148,14 @@ impl NotifyAgent {
         prompted: &Prompted,
         key: Option<&[u8]>,
     ) -> Outcome<Results> {
-        let person = AppUser::new(self.app(Action::Alter, app)?, user)?;
+        let person = AppUser::new(self.authorized_app(Action::Alter, app)?, user)?;
         self.ledgers()
-            .answer(&person, prompted, Origin::Import(self.caller().principal().to_owned()), key)
+            .record_answers(
+                &person,
+                prompted,
+                Origin::Import(self.caller().principal().to_owned()),
+                key,
+            )
             .await
     }
 }

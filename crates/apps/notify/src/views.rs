@@ -210,38 +210,38 @@ views! {
     }
 }
 
-/// The name and the version of a message's template. `None` if it was deleted.
-pub(crate) fn version_of<'a>(
+/// The name of a message's template, and the definition of the message's version. `None` if the template was deleted. Fails if this node's metadata does not have it yet.
+pub(crate) fn template_of<'a>(
     catalog: &'a Catalog,
     message: &ledger::Message,
 ) -> Outcome<Option<(&'a str, &'a Definition)>> {
-    let found = catalog
+    let template_version = catalog
         .by_id(message.template)
-        .and_then(|it| Some((&*it.name, &**it.version(message.version)?)));
-    if found.is_some() || catalog.has_deleted(message.template) {
-        Ok(found)
+        .and_then(|template| Some((&*template.name, &**template.version(message.version)?)));
+    if template_version.is_some() || catalog.has_deleted(message.template) {
+        Ok(template_version)
     } else {
         Err(Failure::from(ledger::Refusal::Behind))
     }
 }
 
-/// Converts messages to views with `show`, and leaves out those of deleted templates.
-pub(crate) fn all<M, V>(
+/// Converts messages to views with `to_view`, and leaves out those of deleted templates.
+pub(crate) fn to_views<M, V>(
     messages: Vec<M>,
-    show: impl Fn(M) -> Outcome<Option<V>>,
+    to_view: impl Fn(M) -> Outcome<Option<V>>,
 ) -> Outcome<Vec<V>> {
-    messages.into_iter().filter_map(|it| show(it).transpose()).collect()
+    messages.into_iter().filter_map(|message| to_view(message).transpose()).collect()
 }
 
 impl Message {
     /// Converts a stored message to the view that its application gets. `None` if the catalog no longer has its template.
-    pub(crate) fn of(
+    pub(crate) fn from_stored(
         catalog: &Catalog,
         user: &str,
         id: Id,
         message: ledger::Message,
     ) -> Outcome<Option<Message>> {
-        let Some((template, definition)) = version_of(catalog, &message)? else { return Ok(None) };
+        let Some((template, definition)) = template_of(catalog, &message)? else { return Ok(None) };
         let (state, ended, reason) = match message.state {
             State::Waiting => (MessageState::Waiting, None, None),
             State::Sent { position, .. } => (MessageState::Sent, Some(position), None),
@@ -259,7 +259,12 @@ impl Message {
             template: template.to_owned(),
             version: message.version,
             item: message.item,
-            data: definition.fields.iter().map(|it| it.name.clone()).zip(message.values).collect(),
+            data: definition
+                .fields
+                .iter()
+                .map(|field| field.name.clone())
+                .zip(message.values)
+                .collect(),
             page: message.page,
             state,
             reason: reason.map(str::to_owned),
@@ -299,13 +304,13 @@ impl From<ledger::Delivery> for Delivery {
 
 impl Notice {
     /// Renders a stored message as a notice for its user. `None` if it is not sent, or if the catalog no longer has its template.
-    pub(crate) fn of(
+    pub(crate) fn from_stored(
         catalog: &Catalog,
         id: Id,
         message: ledger::Message,
     ) -> Outcome<Option<Notice>> {
         let (Some((template, definition)), State::Sent { position, is_read, .. }) =
-            (version_of(catalog, &message)?, message.state)
+            (template_of(catalog, &message)?, message.state)
         else {
             return Ok(None);
         };
@@ -330,12 +335,12 @@ impl Notice {
 
 impl Upcoming {
     /// Converts a stored message to a preview with its title and due time. `None` if the catalog no longer has its template.
-    pub(crate) fn of(
+    pub(crate) fn from_stored(
         catalog: &Catalog,
         id: Id,
         message: ledger::Message,
     ) -> Outcome<Option<Upcoming>> {
-        Ok(version_of(catalog, &message)?.map(|(template, definition)| Upcoming {
+        Ok(template_of(catalog, &message)?.map(|(template, definition)| Upcoming {
             id: id.to_string(),
             template: template.to_owned(),
             title: definition.title.clone(),
@@ -378,7 +383,7 @@ impl From<ledger::Counts> for Cancelled {
 }
 
 /// The views of a user's consents and remembered answers.
-pub(crate) fn agreements(catalog: &Catalog, head: &Head) -> (Vec<Consent>, Vec<Choice>) {
+pub(crate) fn consents_and_choices(catalog: &Catalog, head: &Head) -> (Vec<Consent>, Vec<Choice>) {
     let consents = head.consents.iter().filter_map(|consent| {
         let template = catalog.by_id(consent.template)?;
         Some(Consent {
@@ -391,9 +396,9 @@ pub(crate) fn agreements(catalog: &Catalog, head: &Head) -> (Vec<Consent>, Vec<C
         })
     });
     let choices = head.choices.iter().filter_map(|(id, accepts)| {
-        catalog.by_id(*id).map(|it| Choice {
-            template: it.name.clone(),
-            title: it.latest.title.clone(),
+        catalog.by_id(*id).map(|template| Choice {
+            template: template.name.clone(),
+            title: template.latest.title.clone(),
             answer: Answer::from(*accepts),
         })
     });

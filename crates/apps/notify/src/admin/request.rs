@@ -12,8 +12,8 @@ use templates::Definition;
 use crate::failure::{Failure, Outcome, Reason};
 use crate::input::{Cancel, Contact, Data, Prompted, Sending};
 
-/// Items in one answer to a list.
-const PAGE: usize = 200;
+/// Items in one page of a list.
+const PAGE_SIZE: usize = 200;
 
 /// A request. Each has the arguments and the answer of the agent's operation, and all but the first begin with an application.
 #[derive(Debug, Serialize, Deserialize)]
@@ -61,7 +61,7 @@ pub enum NotifyRequest {
 
 /// Encodes an outcome for the command line. An error message begins with the code that the HTTP API gives, so that a script can look for
 /// it.
-fn answer<T: Serialize>(outcome: Outcome<T>) -> Vec<u8> {
+fn encode_result<T: Serialize>(outcome: Outcome<T>) -> Vec<u8> {
     json(&outcome.map_err(|Failure { error, reason }| {
         let code = match reason {
             Some(Reason::NoConsent) => "no_consent: ",
@@ -83,47 +83,51 @@ impl AdminRequest for NotifyRequest {
             key.map(String::as_bytes)
         }
         match self {
-            NotifyRequest::Apps => answer(agent.notify_apps().await),
-            NotifyRequest::DeleteApp(app) => answer(agent.delete_notify_app(&app).await),
+            NotifyRequest::Apps => encode_result(agent.notify_apps().await),
+            NotifyRequest::DeleteApp(app) => encode_result(agent.delete_notify_app(&app).await),
             NotifyRequest::PutTemplate(app, name, definition) => {
-                answer(agent.put_template(&app, &name, *definition, None).await)
+                encode_result(agent.put_template(&app, &name, *definition, None).await)
             }
-            NotifyRequest::Templates(app) => answer(agent.templates(&app)),
+            NotifyRequest::Templates(app) => encode_result(agent.templates(&app)),
             NotifyRequest::Template(app, name, version) => {
-                answer(agent.template(&app, &name, version))
+                encode_result(agent.template(&app, &name, version))
             }
-            NotifyRequest::Preview(app, name, data) => answer(agent.preview(&app, &name, &data)),
+            NotifyRequest::Preview(app, name, data) => {
+                encode_result(agent.preview(&app, &name, &data))
+            }
             NotifyRequest::DeleteTemplate(app, name) => {
-                answer(agent.delete_template(&app, &name).await)
+                encode_result(agent.delete_template(&app, &name).await)
             }
             NotifyRequest::Token(app, user, lifetime_ms) => {
-                answer(agent.user_token(&app, &user, lifetime_ms))
+                encode_result(agent.user_token(&app, &user, lifetime_ms))
             }
-            NotifyRequest::EndTokens(app) => answer(agent.end_user_tokens(&app).await),
-            NotifyRequest::Import(app, user, prompted, key) => {
-                answer(agent.import_consents(&app, &user, &prompted, bytes(key.as_ref())).await)
-            }
+            NotifyRequest::EndTokens(app) => encode_result(agent.end_user_tokens(&app).await),
+            NotifyRequest::Import(app, user, prompted, key) => encode_result(
+                agent.import_consents(&app, &user, &prompted, bytes(key.as_ref())).await,
+            ),
             NotifyRequest::Send(app, sending, key) => {
-                answer(agent.send_notice(&app, &sending, bytes(key.as_ref())).await)
+                encode_result(agent.send_notice(&app, &sending, bytes(key.as_ref())).await)
             }
             NotifyRequest::Broadcast(app, sending, key) => {
-                answer(agent.broadcast_notice(&app, &sending, bytes(key.as_ref())).await)
+                encode_result(agent.broadcast_notice(&app, &sending, bytes(key.as_ref())).await)
             }
-            NotifyRequest::Cancel(app, cancel) => answer(agent.cancel_notices(&app, cancel).await),
+            NotifyRequest::Cancel(app, cancel) => {
+                encode_result(agent.cancel_notices(&app, cancel).await)
+            }
             NotifyRequest::Messages(app, filter, cursor) => {
-                answer(agent.notices(&app, filter, cursor.as_deref(), PAGE).await)
+                encode_result(agent.notices(&app, filter, cursor.as_deref(), PAGE_SIZE).await)
             }
             NotifyRequest::Resend(app, user, id, channel) => {
-                answer(agent.resend_notice(&app, &user, &id, channel).await)
+                encode_result(agent.resend_notice(&app, &user, &id, channel).await)
             }
             NotifyRequest::Users(app, cursor) => {
-                answer(agent.notify_users(&app, cursor.as_deref(), PAGE).await)
+                encode_result(agent.notify_users(&app, cursor.as_deref(), PAGE_SIZE).await)
             }
-            NotifyRequest::Export(app, user) => answer(agent.export_user(&app, &user).await),
+            NotifyRequest::Export(app, user) => encode_result(agent.export_user(&app, &user).await),
             NotifyRequest::Contact(app, user, contact) => {
-                answer(agent.set_contact(&app, &user, contact).await)
+                encode_result(agent.set_contact(&app, &user, contact).await)
             }
-            NotifyRequest::Erase(app, user) => answer(agent.erase_user(&app, &user).await),
+            NotifyRequest::Erase(app, user) => encode_result(agent.erase_user(&app, &user).await),
         }
     }
 }

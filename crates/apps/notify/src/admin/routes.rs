@@ -51,7 +51,7 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-fn agent(call: &Call) -> NotifyAgent {
+fn notify_agent(call: &Call) -> NotifyAgent {
     NotifyAgent::new(call.agent.clone())
 }
 
@@ -95,26 +95,26 @@ struct Resending {
 }
 
 async fn apps(call: Call, (): ()) -> Result<Json<List<App>>> {
-    Ok(Json(List { items: agent(&call).notify_apps().await? }))
+    Ok(Json(List { items: notify_agent(&call).notify_apps().await? }))
 }
 
 async fn delete_app(call: Call, (): ()) -> Result<()> {
-    Ok(agent(&call).delete_notify_app(call.name("app")).await?)
+    Ok(notify_agent(&call).delete_notify_app(call.name("app")).await?)
 }
 
 async fn channels(call: Call, (): ()) -> Result<Json<List<Channel>>> {
-    Ok(Json(List { items: agent(&call).notify_channels(call.name("app"))? }))
+    Ok(Json(List { items: notify_agent(&call).notify_channels(call.name("app"))? }))
 }
 
 async fn templates(call: Call, (): ()) -> Result<Json<List<Template>>> {
-    Ok(Json(List { items: agent(&call).templates(call.name("app"))? }))
+    Ok(Json(List { items: notify_agent(&call).templates(call.name("app"))? }))
 }
 
 async fn template(
     call: Call,
     Query(Version { version }): Query<Version>,
 ) -> Result<Json<Template>> {
-    Ok(Json(agent(&call).template(call.name("app"), call.name("template"), version)?))
+    Ok(Json(notify_agent(&call).template(call.name("app"), call.name("template"), version)?))
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -130,87 +130,97 @@ async fn put_template(
 ) -> Result<Json<Template>> {
     let app = call.name("app");
     let name = call.name("template");
-    Ok(Json(agent(&call).put_template(app, name, definition, if_version).await?))
+    Ok(Json(notify_agent(&call).put_template(app, name, definition, if_version).await?))
 }
 
 async fn delete_template(call: Call, (): ()) -> Result<()> {
-    Ok(agent(&call).delete_template(call.name("app"), call.name("template")).await?)
+    Ok(notify_agent(&call).delete_template(call.name("app"), call.name("template")).await?)
 }
 
 async fn preview(call: Call, Json(Content { data }): Json<Content>) -> Result<Json<Rendering>> {
-    Ok(Json(agent(&call).preview(call.name("app"), call.name("template"), &data)?))
+    Ok(Json(notify_agent(&call).preview(call.name("app"), call.name("template"), &data)?))
 }
 
-async fn token(call: Call, Json(wanted): Json<NewUserToken>) -> Result<Json<Token>> {
-    Ok(Json(agent(&call).user_token(call.name("app"), &wanted.user, wanted.lifetime_ms)?))
+async fn token(call: Call, Json(request): Json<NewUserToken>) -> Result<Json<Token>> {
+    Ok(Json(notify_agent(&call).user_token(
+        call.name("app"),
+        &request.user,
+        request.lifetime_ms,
+    )?))
 }
 
 async fn end_tokens(call: Call, (): ()) -> Result<()> {
-    Ok(agent(&call).end_user_tokens(call.name("app")).await?)
+    Ok(notify_agent(&call).end_user_tokens(call.name("app")).await?)
 }
 
 async fn send(call: Call, Json(sending): Json<Sending>) -> Result<(StatusCode, Message)> {
     let (message, is_new) =
-        agent(&call).send_notice(call.name("app"), &sending, given_key(&call)?).await?;
+        notify_agent(&call).send_notice(call.name("app"), &sending, given_key(&call)?).await?;
     Ok((if is_new { StatusCode::CREATED } else { StatusCode::OK }, message))
 }
 
 async fn broadcast(call: Call, Json(sending): Json<Sending>) -> Result<Json<Broadcast>> {
-    Ok(Json(agent(&call).broadcast_notice(call.name("app"), &sending, given_key(&call)?).await?))
+    Ok(Json(
+        notify_agent(&call).broadcast_notice(call.name("app"), &sending, given_key(&call)?).await?,
+    ))
 }
 
-async fn cancel(call: Call, Json(which): Json<Cancel>) -> Result<Json<Cancelled>> {
-    Ok(Json(agent(&call).cancel_notices(call.name("app"), which).await?))
+async fn cancel(call: Call, Json(request): Json<Cancel>) -> Result<Json<Cancelled>> {
+    Ok(Json(notify_agent(&call).cancel_notices(call.name("app"), request).await?))
 }
 
-async fn messages(call: Call, Query(wanted): Query<Messages>) -> Result<Json<Paged<Message>>> {
-    let cursor = wanted.cursor.as_deref();
-    let limit = limit(wanted.limit, 100)?;
-    Ok(Json(agent(&call).notices(call.name("app"), wanted.state, cursor, limit).await?))
+async fn messages(call: Call, Query(query): Query<Messages>) -> Result<Json<Paged<Message>>> {
+    let cursor = query.cursor.as_deref();
+    let limit = limit(query.limit, 100)?;
+    Ok(Json(notify_agent(&call).notices(call.name("app"), query.state, cursor, limit).await?))
 }
 
 async fn message(call: Call, (): ()) -> Result<Json<Message>> {
-    Ok(Json(agent(&call).notice(call.name("app"), call.name("user"), call.name("id")).await?))
+    Ok(Json(
+        notify_agent(&call).notice(call.name("app"), call.name("user"), call.name("id")).await?,
+    ))
 }
 
 async fn cancel_one(call: Call, (): ()) -> Result<Json<Message>> {
     Ok(Json(
-        agent(&call).cancel_notice(call.name("app"), call.name("user"), call.name("id")).await?,
+        notify_agent(&call)
+            .cancel_notice(call.name("app"), call.name("user"), call.name("id"))
+            .await?,
     ))
 }
 
 async fn resend(call: Call, Json(Resending { channel }): Json<Resending>) -> Result<Json<Message>> {
     Ok(Json(
-        agent(&call)
+        notify_agent(&call)
             .resend_notice(call.name("app"), call.name("user"), call.name("id"), channel)
             .await?,
     ))
 }
 
-async fn users(call: Call, Query(wanted): Query<Users>) -> Result<Json<Paged<Summary>>> {
+async fn users(call: Call, Query(query): Query<Users>) -> Result<Json<Paged<Summary>>> {
     Ok(Json(
-        agent(&call)
-            .notify_users(call.name("app"), wanted.cursor.as_deref(), limit(wanted.limit, 100)?)
+        notify_agent(&call)
+            .notify_users(call.name("app"), query.cursor.as_deref(), limit(query.limit, 100)?)
             .await?,
     ))
 }
 
 async fn export(call: Call, (): ()) -> Result<Json<Export>> {
-    Ok(Json(agent(&call).export_user(call.name("app"), call.name("user")).await?))
+    Ok(Json(notify_agent(&call).export_user(call.name("app"), call.name("user")).await?))
 }
 
 async fn erase(call: Call, (): ()) -> Result<()> {
-    agent(&call).erase_user(call.name("app"), call.name("user")).await?;
+    notify_agent(&call).erase_user(call.name("app"), call.name("user")).await?;
     Ok(())
 }
 
 async fn contact(call: Call, Json(contact): Json<Contact>) -> Result<()> {
-    Ok(agent(&call).set_contact(call.name("app"), call.name("user"), contact).await?)
+    Ok(notify_agent(&call).set_contact(call.name("app"), call.name("user"), contact).await?)
 }
 
 async fn import(call: Call, Json(prompted): Json<Prompted>) -> Result<Json<Results>> {
     Ok(Json(
-        agent(&call)
+        notify_agent(&call)
             .import_consents(call.name("app"), call.name("user"), &prompted, given_key(&call)?)
             .await?,
     ))

@@ -35,7 +35,7 @@ use crate::views::{Cancelled, Inbox, Prompt, Results, Standing};
 #[rustfmt::skip]
 pub fn user_routes() -> Vec<Route> {
     use Need::{Link, Nothing};
-    let token = Need::Token(log_in);
+    let token = Need::Token(authenticate);
     vec![
         route("GET notify/me", token, standing, "Lists the user's consents, saved answers and waiting messages"),
         route("PUT notify/me/switch", token, switch, "Turns all notifications on or off"),
@@ -136,8 +136,8 @@ async fn cancel(call: Call, (): ()) -> Result<()> {
     Ok(subscriber(&call)?.cancel(call.name("id")).await?)
 }
 
-async fn list(call: Call, Query(wanted): Query<InboxQuery>) -> Result<Json<Inbox>> {
-    Ok(Json(subscriber(&call)?.inbox(wanted.before, limit(wanted.limit, 20)?).await?))
+async fn list(call: Call, Query(query): Query<InboxQuery>) -> Result<Json<Inbox>> {
+    Ok(Json(subscriber(&call)?.inbox(query.before, limit(query.limit, 20)?).await?))
 }
 
 async fn mark_read(
@@ -155,18 +155,21 @@ async fn follow(
     call: Call,
     Query(StreamQuery { after, .. }): Query<StreamQuery>,
 ) -> Result<Response> {
-    let last = header(&call.head.headers, "last-event-id")
-        .filter(|it| !it.is_empty())
+    let last_event_id = header(&call.head.headers, "last-event-id")
+        .filter(|id| !id.is_empty())
         .map(str::parse)
         .transpose();
-    let after =
-        last.map_err(|_| invalid("Last-Event-ID must be the position of a notice."))?.or(after);
+    let after = last_event_id
+        .map_err(|_| invalid("Last-Event-ID must be the position of a notice."))?
+        .or(after);
     let inbox = subscriber(&call)?.clone().follow(after).await?;
 
     // An application can make tokens for any number of users, so the limit on streams counts for the application.
-    let owner = (!call.gateway().guard().is_open()).then_some(subscriber(&call)?.app().into());
+    let quota_owner =
+        (!call.gateway().guard().is_open()).then_some(subscriber(&call)?.app().into());
     let slot = call.head.extensions.get::<ConnectionSlot>();
-    let counts_as_stream = slot.is_some_and(|it| it.move_to(&stream_counts(&call.app), owner));
+    let counts_as_stream =
+        slot.is_some_and(|slot| slot.move_to(&stream_counts(&call.app), quota_owner));
     if !counts_as_stream {
         return Err(Code::Busy.says(
             "This node or this application has too many inbox streams: notify.max.streams. Try another node, or later.",
@@ -206,28 +209,31 @@ async fn widget(call: Call, (): ()) -> Result<Response> {
 
 /// Shows a page that asks for confirmation. Mail programs follow links to scan them, so a GET must not unsubscribe.
 async fn ask_to_unsubscribe(call: Call, (): ()) -> Result<Response> {
-    Ok(page(NotifyAgent::new(call.agent.clone()).unsubscribe(call.name("token"), false).await.map_err(Error::from).map(|title| {
-        format!(r#"<p>Do you want to stop {}?</p><form method="post"><button>Unsubscribe</button></form>"#, named(title))
+    Ok(html_page(NotifyAgent::new(call.agent.clone()).unsubscribe_title(call.name("token")).map_err(Error::from).map(|title| {
+        format!(r#"<p>Do you want to stop {}?</p><form method="post"><button>Unsubscribe</button></form>"#, describe_notices(title))
     })))
 }
 
 async fn unsubscribe(call: Call, (): ()) -> Result<Response> {
     let title = NotifyAgent::new(call.agent.clone())
-        .unsubscribe(call.name("token"), true)
+        .unsubscribe(call.name("token"))
         .await
         .map_err(Error::from);
-    Ok(page(title.map(|it| format!("<p>You have unsubscribed from {}.</p>", named(it)))))
+    Ok(html_page(
+        title
+            .map(|title| format!("<p>You have unsubscribed from {}.</p>", describe_notices(title))),
+    ))
 }
 
 /// Names the notices with this title for the unsubscribe page, as escaped HTML.
-fn named(title: Option<String>) -> String {
+fn describe_notices(title: Option<String>) -> String {
     let escaped =
         |text: String| text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
-    title.map_or("these notices".to_owned(), |it| format!("the notices “{}”", escaped(it)))
+    title.map_or("these notices".to_owned(), |title| format!("the notices “{}”", escaped(title)))
 }
 
 /// Wraps `content` in the HTML page for unsubscribing. An error becomes a page too, because a person reads it.
-fn page(content: Result<String>) -> Response {
+fn html_page(content: Result<String>) -> Response {
     let (status, content) = match content {
         Ok(content) => (axum::http::StatusCode::OK, content),
         Err(error) if error.code == Code::LoginFailed => {
@@ -244,8 +250,8 @@ fn page(content: Result<String>) -> Response {
     response
 }
 
-/// Finds the end user whose token a request has. Only a stream may have it in its URL, where logs see it.
-fn log_in(call: &mut Call) -> Result<()> {
+/// Authenticates an end user by the request's bearer token. Only a stream may have the token in its URL, where logs see it.
+fn authenticate(call: &mut Call) -> Result<()> {
     let head = &call.head;
     let in_url = if head.uri.path().ends_with("/me/stream") {
         query::<StreamQuery>(head)?.token
@@ -253,9 +259,9 @@ fn log_in(call: &mut Call) -> Result<()> {
         None
     };
     let in_header = header(&head.headers, "authorization")
-        .and_then(|it| it.split_once(' '))
-        .filter(|it| it.0.eq_ignore_ascii_case("bearer"));
-    let token = in_url.as_deref().or(in_header.map(|it| it.1));
+        .and_then(|value| value.split_once(' '))
+        .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+    let token = in_url.as_deref().or(in_header.map(|(_, token)| token));
     let token = token.ok_or_else(|| {
         Code::LoginRequired.says("Send the user's token as 'Authorization: Bearer TOKEN'.")
     })?;
@@ -268,16 +274,18 @@ fn subscriber(call: &Call) -> Result<&Subscriber> {
     call.head.extensions.get().ok_or_else(|| internal("the route asks for no token"))
 }
 
-/// Counts the connections that have become inbox streams. A proxy has all of them from one address.
+/// The node's counter of the HTTP connections that have become inbox streams, with the limit `notify.max.streams`. It has no lower limit for each address, because a proxy has all of them from one.
 fn stream_counts(app: &App) -> Arc<Counts> {
     struct Streams(Arc<Counts>);
-    let node = Arc::downgrade(&app.gateway);
+    let weak_gateway = Arc::downgrade(&app.gateway);
     let open_files_max = app.open_files_max;
-    let at_start = app.gateway.config();
+    let initial_config = app.gateway.config();
     let limits = move |_| {
-        let config = node.upgrade().map_or_else(|| at_start.clone(), |it| it.config());
-        let most = (config.notify.streams_max, "notify.max.streams");
-        let limits = Limits::of_many(&config, most, open_files_max);
+        let config = weak_gateway
+            .upgrade()
+            .map_or_else(|| initial_config.clone(), |gateway| gateway.config());
+        let streams_max = (config.notify.streams_max, "notify.max.streams");
+        let limits = Limits::of_many(&config, streams_max, open_files_max);
         Limits { of_address: limits.total, ..limits }
     };
     app.gateway.part_or(|| Streams(Counts::new("http", limits, Some(&STREAMS)))).0.clone()

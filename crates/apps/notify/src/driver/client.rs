@@ -1,4 +1,4 @@
-//! The client of the ledgers, with a node's rights: which partition has a user, and what its leader does with a request.
+//! The client of the ledgers, with a node's permissions: which partition has a user, and what its leader does with a request.
 
 use super::shards::Ledgers;
 use gateway::link::{self};
@@ -20,13 +20,13 @@ use templates::{App, Catalog, Template};
 use tokio::sync::{Notify, RwLock};
 use tokio::task::AbortHandle;
 
-use crate::failure::{Failure, Outcome, missing};
+use crate::failure::{Failure, Outcome, not_found};
 use crate::input::check_id;
 
 /// How long a request for changes waits for one.
 const CHANGES_WAIT: Duration = Duration::from_secs(5);
 /// The pause between two looks for changes, so that a busy ledger reports many at once.
-pub(crate) const NEWS_PAUSE: Duration = Duration::from_millis(5);
+pub(crate) const CHANGE_BATCH_PAUSE: Duration = Duration::from_millis(5);
 
 pub(crate) struct LedgerClient {
     pub remote: Arc<Remote>,
@@ -34,22 +34,23 @@ pub(crate) struct LedgerClient {
     pub ledgers: Ledgers,
     pub channels: Channels,
     /// The inbox streams of this node, by partition.
-    pub(crate) feeds: Mutex<HashMap<i32, Feed>>,
+    pub(crate) inbox_watches: Mutex<HashMap<i32, InboxWatch>>,
     /// Each attempt holds this for reading until it has reported. A node that stops takes it for writing, and sets it.
     pub(crate) is_closed: Arc<RwLock<bool>>,
 }
 
 /// A request to the ledger of a partition of `__notify`.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct AskLedger(i32, Request);
+pub(crate) struct LedgerRequest(i32, Request);
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct LedgerReply(std::result::Result<Reply, Refusal>);
 
-link::request!(AskLedger, "notify.ledger", IdempotentWrite, Data => gateway::Result<LedgerReply>);
+link::request!(LedgerRequest, "notify.ledger", IdempotentWrite, Data => gateway::Result<LedgerReply>);
 
 /// This node's inbox streams on one partition, and the task that wakes them.
-pub(crate) struct Feed {
+pub(crate) struct InboxWatch {
+    #[deprecated = "RN:pub:2217236:by_tag:wakeups_by_user"]
     pub by_tag: HashMap<u64, Vec<Arc<Notify>>>,
     pub task: Option<AbortHandle>,
 }
@@ -70,12 +71,12 @@ impl AppUser {
 }
 
 /// The user's id in a key.
-pub(crate) fn user_in(key: &str) -> &str {
+pub(crate) fn user_id_of(key: &str) -> &str {
     key.split_once('/').unwrap_or_default().1
 }
 
 /// For a reply of another kind than its request has.
-pub(crate) fn unexpected() -> Failure {
+pub(crate) fn unexpected_reply() -> Failure {
     incomplete().into()
 }
 
@@ -86,7 +87,7 @@ impl LedgerClient {
             remote,
             ledgers,
             channels,
-            feeds: Mutex::default(),
+            inbox_watches: Mutex::default(),
             is_closed: Arc::default(),
         }
     }
@@ -96,7 +97,7 @@ impl LedgerClient {
     }
 
     pub(crate) fn template(&self, app: &str, name: &str) -> Outcome<Arc<Template>> {
-        self.catalog().template(app, name).cloned().ok_or_else(|| missing("template", name))
+        self.catalog().template(app, name).cloned().ok_or_else(|| not_found("template", name))
     }
 
     pub(crate) fn random(&self) -> u64 {
@@ -110,7 +111,7 @@ impl LedgerClient {
             .node()
             .image()
             .topic(NOTIFY_TOPIC)
-            .map_or(0, |it| it.partitions.len().try_into().unwrap_or(0))
+            .map_or(0, |topic| topic.partitions.len().try_into().unwrap_or(0))
     }
 
     pub(crate) fn partition_of(&self, key: &str) -> Result<i32> {
@@ -118,101 +119,114 @@ impl LedgerClient {
         Ok(partition_for(key, count.try_into().unwrap_or(1)).cast_signed())
     }
 
-    /// Sends a request to the ledger of a partition, and retries across a change of leader.
-    pub(crate) async fn at(&self, partition: i32, request: Request) -> Outcome<Reply> {
+    /// Sends a request to the leader of a partition of `__notify`, which holds the notification state of its users. Retries across a change of leader.
+    pub(crate) async fn call_partition(&self, partition: i32, request: Request) -> Outcome<Reply> {
         Kind::Unavailable.unless(
             !self.remote.node().is_cut_off(),
             "The node cannot reach a majority of the cluster.",
         )?;
 
         let router = &self.remote.router;
-        let task = AskLedger(partition, request);
-        let mut patience = router.within(CALL_TIME_MAX);
-        patience.retries_until = router.now() + NODE_WAIT;
-        let LedgerReply(reply) =
-            Box::pin(router.at_leader(&(NOTIFY_TOPIC.into(), partition), &task, patience)).await?;
+        let ledger_request = LedgerRequest(partition, request);
+        let mut deadlines = router.within(CALL_TIME_MAX);
+        deadlines.retries_until = router.now() + NODE_WAIT;
+        let LedgerReply(reply) = Box::pin(router.at_leader(
+            &(NOTIFY_TOPIC.into(), partition),
+            &ledger_request,
+            deadlines,
+        ))
+        .await?;
         Ok(reply?)
     }
 
-    pub(crate) async fn ask(&self, person: &AppUser, ask: Ask) -> Outcome<Reply> {
-        self.ask_as(person.app.id, &person.key, self.random(), ask).await
+    pub(crate) async fn call_user(&self, person: &AppUser, ask: Ask) -> Outcome<Reply> {
+        self.call_user_with_id(person.app.id, &person.key, self.random(), ask).await
     }
 
-    /// Asks a user's ledger under a given request number. A repetition by the client has the same number.
-    pub(crate) async fn ask_as(
+    /// Sends an operation for the user `key` to the leader of that user's partition. A retry must have the same `request_id`, so that it is applied once.
+    pub(crate) async fn call_user_with_id(
         &self,
         app: u32,
         key: &str,
-        number: u64,
+        request_id: u64,
         ask: Ask,
     ) -> Outcome<Reply> {
-        self.at(self.partition_of(key)?, Request::User { app, key: key.to_owned(), number, ask })
-            .await
+        self.call_partition(
+            self.partition_of(key)?,
+            Request::User { app, key: key.to_owned(), number: request_id, ask },
+        )
+        .await
     }
 
     /// Runs one step of a scan over an application's users in one partition, from the key `from`, which is empty at first. The reply has
     /// the key for the next step, if one is needed.
-    pub(crate) async fn step(
+    pub(crate) async fn scan_step(
         &self,
         partition: i32,
         app: &App,
         from: String,
         scan: Scan,
     ) -> Outcome<Reply> {
-        self.at(partition, Request::Scan { app: (app.id, app.name.clone()), from, scan }).await
+        self.call_partition(
+            partition,
+            Request::Scan { app: (app.id, app.name.clone()), from, scan },
+        )
+        .await
     }
 
-    /// Runs a scan to its end in all partitions, and sums the counts. A failure in one partition does not stop the others.
-    pub(crate) async fn scan(&self, app: &App, scan: &Scan) -> Outcome<Counts> {
-        let through = |partition| async move {
-            let mut all = Counts::default();
+    /// Runs a broadcast or a cancellation over all users of an application, in all partitions, and sums the counts. A failure in one partition does not stop the others.
+    pub(crate) async fn scan_all(&self, app: &App, scan: &Scan) -> Outcome<Counts> {
+        let scan_partition = |partition| async move {
+            let mut total = Counts::default();
             let mut next = Some(String::new());
             while let Some(from) = next {
-                let Reply::Counts(counts, rest) =
-                    self.step(partition, app, from, scan.clone()).await?
+                let Reply::Counts(counts, next_key) =
+                    self.scan_step(partition, app, from, scan.clone()).await?
                 else {
-                    return Err(unexpected());
+                    return Err(unexpected_reply());
                 };
-                all += counts;
-                next = rest;
+                total += counts;
+                next = next_key;
             }
-            Ok(all)
+            Ok(total)
         };
 
-        let mut all = Counts::default();
-        for counts in futures_util::future::join_all(self.partitions().map(through)).await {
-            all += counts?;
+        let mut total = Counts::default();
+        for counts in futures_util::future::join_all(self.partitions().map(scan_partition)).await {
+            total += counts?;
         }
-        Ok(all)
+        Ok(total)
     }
 }
 
 impl LedgerClient {
-    /// Answers a request to a local ledger. A request for changes waits up to `CHANGES_WAIT` for one.
-    pub(crate) async fn ask_ledger(
+    /// Handles a request for a partition of `__notify` that this node leads. A request for inbox changes is a long poll: it waits up to `CHANGES_WAIT` for one.
+    pub(crate) async fn handle_request(
         self: Arc<LedgerClient>,
-        AskLedger(partition, request): AskLedger,
+        LedgerRequest(partition, request): LedgerRequest,
     ) -> Result<LedgerReply> {
-        let ask = async |request| match self.ledgers.ask(partition, request).await {
+        let call_local = async |request| match self.ledgers.ask(partition, request).await {
+            // This node's metadata lags. That is reported as a failure of the call and not as the ledger's reply.
             Ok(Err(Refusal::Behind)) => Err(Failure::from(Refusal::Behind).error),
-            answer => answer.map_err(unavailable),
+            result => result.map_err(unavailable),
         };
         let reply = match request {
             Request::Changes(since) => {
-                let mut news = self.ledgers.news();
-                let until = Deadline::after(CHANGES_WAIT);
+                let mut change_signal = self.ledgers.news();
+                let deadline = Deadline::after(CHANGES_WAIT);
                 loop {
-                    news.mark_unchanged();
-                    match ask(Request::Changes(since)).await? {
-                        Ok(Reply::Changes(_, Some(tags)))
-                            if tags.is_empty() && !until.has_passed() => {}
+                    change_signal.mark_unchanged();
+                    match call_local(Request::Changes(since)).await? {
+                        Ok(Reply::Changes(_, Some(changed_users)))
+                            if changed_users.is_empty() && !deadline.has_passed() => {}
                         reply => break reply,
                     }
-                    timeout(CHANGES_WAIT, news.changed()).await;
-                    sleep(NEWS_PAUSE).await;
+                    timeout(CHANGES_WAIT, change_signal.changed()).await;
+                    // Let more changes gather, so that one reply reports many.
+                    sleep(CHANGE_BATCH_PAUSE).await;
                 }
             }
-            request => ask(request).await?,
+            request => call_local(request).await?,
         };
         Ok(LedgerReply(reply))
     }

@@ -5,12 +5,13 @@ use insight::{Inspect, Inspector, Need, Reader};
 
 use crate::driver::shards::HostedLedger;
 
-pub(crate) struct Notices;
+pub(crate) struct NotifyBacklogs;
 
-impl Inspect for Notices {
-    fn readers<'a>(&'a self, here: &'a Inspector, _: bool) -> BoxFuture<'a, Vec<Reader>> {
+impl Inspect for NotifyBacklogs {
+    /// Reports the backlogs of this node's notification partitions as consumers: one for each channel's open deliveries, and one for the messages that are not due yet.
+    fn readers<'a>(&'a self, inspector: &'a Inspector, _: bool) -> BoxFuture<'a, Vec<Reader>> {
         let mut readers = Vec::new();
-        here.remote.drivers.look(|HostedLedger { ledger, .. }| {
+        inspector.remote.drivers.look(|HostedLedger { ledger, .. }| {
             let mut add = |name: &str, waiting: usize, delayed: usize| {
                 let mut reader = Reader::new("notices", name, None, Need::Cluster);
                 reader.backlog.waiting = waiting.try_into().ok();

@@ -13,9 +13,9 @@ use futures_util::FutureExt;
 use gateway::limits::RETRY_PAUSE;
 use ledger::{Ask, AttemptOptions, DeliveryAttempt, Reply, Report, Request, State, Verdict};
 
-use super::client::{LedgerClient, NEWS_PAUSE, user_in};
+use super::client::{CHANGE_BATCH_PAUSE, LedgerClient, user_id_of};
 use crate::tokens::{self, Grant};
-use crate::views::version_of;
+use crate::views::template_of;
 
 /// The time for an attempt's record to be committed, and for its report to arrive.
 const REPORT_TIME: Duration = Duration::from_secs(5);
@@ -25,16 +25,23 @@ const WAIT_MS_MAX: i64 = 1_000;
 /// How long a node that stops waits for its attempts.
 const STOP_TIME: Duration = Duration::from_secs(5);
 /// How often a node checks for stranded deliveries and full ledgers.
-const PATROL_PERIOD: Duration = Duration::from_secs(5);
+const CHECK_PERIOD: Duration = Duration::from_secs(5);
 /// After how many such checks it repeats a warning.
-const PATROLS_PER_WARNING: usize = 60;
+const CHECKS_PER_WARNING: usize = 60;
 
-fn ms(time: Duration) -> i64 {
+/// Whether the record of an attempt's start is known to be committed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Commit {
+    Confirmed,
+    Unconfirmed,
+}
+
+fn to_millis(time: Duration) -> i64 {
     time.as_millis().try_into().unwrap_or(i64::MAX)
 }
 
-/// Ends all senders once their attempts have reported.
-pub(crate) async fn finish(client: &LedgerClient) {
+/// Stops the senders of all channels, and waits up to `STOP_TIME` for running delivery attempts to report. Each attempt holds the lock `is_closed` for reading.
+pub(crate) async fn stop_senders(client: &LedgerClient) {
     let closing = client.is_closed.clone();
     let (closed, is_closed) = tokio::sync::oneshot::channel();
     // A writer that waits keeps new attempts from beginning, so it must outlast this call.
@@ -45,26 +52,26 @@ pub(crate) async fn finish(client: &LedgerClient) {
     timeout(STOP_TIME, is_closed).await;
 }
 
-/// Tells the operator of deliveries that have no sender here, and of ledgers that are full.
-pub(crate) async fn patrol(client: Arc<LedgerClient>) {
-    let mut quiet = 0;
+/// Periodically logs deliveries that wait for a channel which this node lacks, and partitions whose memory for notifications is used up. It also keeps the metric of those deliveries current.
+pub(crate) async fn warn_about_stuck_deliveries(client: Arc<LedgerClient>) {
+    let mut checks_until_warning = 0;
     loop {
-        sleep(PATROL_PERIOD).await;
+        sleep(CHECK_PERIOD).await;
         let mut stranded = BTreeMap::<String, usize>::new();
-        let mut full = 0;
+        let mut full_partitions = 0;
         client.ledgers.look(|ledger, bytes_max| {
-            full += usize::from(ledger.total().bytes >= bytes_max);
+            full_partitions += usize::from(ledger.total().bytes >= bytes_max);
             for (channel, count) in
-                ledger.backlogs().filter(|it| client.channels.get(it.0).is_none())
+                ledger.backlogs().filter(|(channel, _)| client.channels.get(channel).is_none())
             {
                 *stranded.entry(channel.to_owned()).or_default() += count;
             }
         });
         crate::metrics::STRANDED.store(stranded.values().sum(), Relaxed);
-        quiet = usize::saturating_sub(quiet, 1);
+        checks_until_warning = usize::saturating_sub(checks_until_warning, 1);
 
-        if quiet == 0 && (full > 0 || !stranded.is_empty()) {
-            quiet = PATROLS_PER_WARNING;
+        if checks_until_warning == 0 && (full_partitions > 0 || !stranded.is_empty()) {
+            checks_until_warning = CHECKS_PER_WARNING;
             for (channel, count) in stranded {
                 tracing::error!(
                     channel,
@@ -72,9 +79,9 @@ pub(crate) async fn patrol(client: Arc<LedgerClient>) {
                     "deliveries wait for a channel that this node lacks: add it to notify.channels.file, and restart"
                 );
             }
-            if full > 0 {
+            if full_partitions > 0 {
                 tracing::warn!(
-                    partitions = full,
+                    partitions = full_partitions,
                     "the memory for notices is used up, so consents and messages are refused: raise notify.max.state.bytes"
                 );
             }
@@ -82,66 +89,71 @@ pub(crate) async fn patrol(client: Arc<LedgerClient>) {
     }
 }
 
-/// The sender of one channel: begins the due attempts of this node's ledgers, up to `channel.parallel` at a time, until the node stops.
-pub(crate) async fn run(client: Arc<LedgerClient>, channel: Arc<Channel>) {
+/// Delivers notices through one channel, such as a webhook, until the node stops. It takes the due attempts from the partitions that this node leads, up to the channel's concurrency at a time.
+pub(crate) async fn run_sender(client: Arc<LedgerClient>, channel: Arc<Channel>) {
     let ledgers = &client.ledgers;
-    let mut news = ledgers.news();
+    let mut change_signal = ledgers.news();
     let mut running = JoinSet::new();
     loop {
-        news.mark_unchanged();
+        change_signal.mark_unchanged();
         let now = client.remote.now_ms();
-        let mut next = ledgers.next_attempts(&channel.name);
-        next.sort_unstable_by_key(|it| it.1);
-        for (partition, _) in next.iter().filter(|it| it.1 <= now) {
+        let mut due_partitions = ledgers.next_attempts(&channel.name);
+        due_partitions.sort_unstable_by_key(|&(_, due_ms)| due_ms);
+        for (partition, _) in due_partitions.iter().filter(|&&(_, due_ms)| due_ms <= now) {
             while running.try_join_next().is_some() {}
-            let open = Arc::new(client.is_closed.clone().read_owned().await);
-            if **open {
+            // Each attempt holds this guard until it has reported, so that a stopping node waits for it.
+            let is_closed = Arc::new(client.is_closed.clone().read_owned().await);
+            if **is_closed {
                 return;
             }
 
             let options = AttemptOptions {
                 channel: channel.name.clone(),
                 count: channel.parallel - running.len(),
-                lease_ms: ms(channel.timeout + REPORT_TIME),
+                lease_ms: to_millis(channel.timeout + REPORT_TIME),
                 retries: channel.retries.len(),
                 is_once: channel.kind == Kind::WeChat,
+                // A ticket must not be 0.
                 ticket: client.random() | 1,
             };
             if options.count == 0 {
                 break;
             }
 
-            let (attempts, is_recorded) =
-                match ledgers.ask(*partition, Request::Take(options)).await {
-                    Ok(Ok(Reply::Parcels(attempts))) => (attempts, true),
-                    Ok(Ok(Reply::Unconfirmed(attempts))) => (attempts, false),
-                    _ => continue,
-                };
+            let (attempts, commit) = match ledgers.ask(*partition, Request::Take(options)).await {
+                Ok(Ok(Reply::Parcels(attempts))) => (attempts, Commit::Confirmed),
+                Ok(Ok(Reply::Unconfirmed(attempts))) => (attempts, Commit::Unconfirmed),
+                _ => continue,
+            };
 
             for recorded in attempts {
-                let attempt = deliver(client.clone(), channel.clone(), recorded, is_recorded);
-                let open = open.clone();
-                running.spawn(attempt.map(|()| drop(open)));
+                let attempt = deliver(client.clone(), channel.clone(), recorded, commit);
+                let is_closed = is_closed.clone();
+                running.spawn(attempt.map(|()| drop(is_closed)));
             }
         }
 
-        let wait = next.first().map_or(i64::MAX, |it| it.1 - now).clamp(WAIT_MS_MIN, WAIT_MS_MAX);
+        let wait_ms = due_partitions
+            .first()
+            .map_or(i64::MAX, |&(_, due_ms)| due_ms - now)
+            .clamp(WAIT_MS_MIN, WAIT_MS_MAX);
         let is_full = running.len() == channel.parallel;
         tokio::select! {
             Some(_) = running.join_next() => {}
-            _ = timeout(Duration::from_millis(wait.unsigned_abs()), news.changed()), if !is_full => sleep(NEWS_PAUSE).await,
+            _ = timeout(Duration::from_millis(wait_ms.unsigned_abs()), change_signal.changed()), if !is_full => sleep(CHANGE_BATCH_PAUSE).await,
         }
     }
 }
 
-/// Makes one attempt, and reports its outcome to the ledger. Unless `is_recorded`, it only reports the attempt as not tried.
+/// Makes one attempt to deliver a notice through a channel, and reports the outcome to the leader of the user's partition. If the record of the attempt's start may be lost, it makes none and reports the attempt as not tried.
 async fn deliver(
     client: Arc<LedgerClient>,
     channel: Arc<Channel>,
     attempt: DeliveryAttempt,
-    is_recorded: bool,
+    commit: Commit,
 ) {
-    let Some(delivery) = attempt.message.deliveries.iter().find(|it| it.channel == channel.name)
+    let Some(delivery) =
+        attempt.message.deliveries.iter().find(|delivery| delivery.channel == channel.name)
     else {
         return;
     };
@@ -149,14 +161,16 @@ async fn deliver(
     let retry = |not_before: Option<Duration>| match channel.retries.get(delivery.failures as usize)
     {
         // Up to a tenth more, so that the deliveries that failed together do not return together.
-        Some(pause) => Verdict::Retry(ms(not_before
-            .unwrap_or_default()
-            .max(*pause + *pause / 1000 * (client.random() % 100) as u32))),
+        Some(pause) => Verdict::Retry(to_millis(
+            not_before
+                .unwrap_or_default()
+                .max(*pause + *pause / 1000 * (client.random() % 100) as u32),
+        )),
         None => Verdict::Failed,
     };
 
-    let (verdict, result) = match notice_of(&client, &attempt) {
-        _ if !is_recorded => (Verdict::Untried, String::new()),
+    let (verdict, result) = match render_notice(&client, &attempt) {
+        _ if commit == Commit::Unconfirmed => (Verdict::Untried, String::new()),
         None => (retry(None), "This node does not know the template.".to_owned()),
         Some(notice) if !channel.serves(&notice.app) => {
             (Verdict::Failed, "The channel does not serve the application.".to_owned())
@@ -182,10 +196,11 @@ async fn deliver(
         result,
     };
 
-    let number = client.random();
+    let request_id = client.random();
     // The partition may have another leader by now. Without the report, that would repeat the attempt or call it unknown.
-    while let Err(failure) =
-        client.ask_as(attempt.app, &attempt.key, number, Ask::Report(report.clone())).await
+    while let Err(failure) = client
+        .call_user_with_id(attempt.app, &attempt.key, request_id, Ask::Report(report.clone()))
+        .await
         && matches!(
             failure.error.kind,
             gateway::Kind::Unavailable | gateway::Kind::TimedOut | gateway::Kind::Busy
@@ -196,15 +211,17 @@ async fn deliver(
 }
 
 /// Renders the notice for an attempt. `None` if this node does not know its template or application, or the message is not sent.
-fn notice_of(
+fn render_notice(
     client: &LedgerClient,
     DeliveryAttempt { app, key, contact, id, message }: &DeliveryAttempt,
 ) -> Option<Notice> {
     let catalog = client.catalog();
-    let user = user_in(key);
-    let (template, definition) = version_of(&catalog, message).ok()??;
-    let app = catalog.app(&catalog.by_id(message.template)?.app).filter(|it| it.id == *app)?;
-    let (State::Sent { position, .. }, shown) = (message.state, definition.render(&message.values))
+    let user = user_id_of(key);
+    let (template, definition) = template_of(&catalog, message).ok()??;
+    let app =
+        catalog.app(&catalog.by_id(message.template)?.app).filter(|current| current.id == *app)?;
+    let (State::Sent { position, .. }, rendered) =
+        (message.state, definition.render(&message.values))
     else {
         return None;
     };
@@ -212,8 +229,11 @@ fn notice_of(
     // Take the WeChat id from the latest version if that has the same fields, so that an operator can correct a wrong id for messages
     // that exist.
     let latest = &*catalog.by_id(message.template)?.latest;
-    let has_same_fields =
-        latest.fields.iter().map(|it| &it.name).eq(definition.fields.iter().map(|it| &it.name));
+    let has_same_fields = latest
+        .fields
+        .iter()
+        .map(|field| &field.name)
+        .eq(definition.fields.iter().map(|field| &field.name));
     Some(Notice {
         id: id.to_string(),
         app: app.name.clone(),
@@ -221,9 +241,9 @@ fn notice_of(
         template: template.to_owned(),
         version: message.version,
         item: message.item.clone(),
-        title: shown.title,
-        text: shown.text,
-        data: shown.fields.into_iter().map(|it| (it.name, it.value)).collect(),
+        title: rendered.title,
+        text: rendered.text,
+        data: rendered.fields.into_iter().map(|field| (field.name, field.value)).collect(),
         page: message.page.clone(),
         sent_ms: position,
         email: contact.0.clone(),
