@@ -51,25 +51,28 @@ impl Acl {
 
     /// The MQTT topic filter, if this ACL is about MQTT topics.
     #[must_use]
+    #[deprecated = "RN:pub:2481584:names:mqtt_filter"]
     pub fn names(&self) -> Option<&str> {
         Resource { kind: self.kind, name: &self.name }.names()
     }
 
     /// The NATS subject filter, if this ACL is about subjects.
     #[must_use]
+    #[deprecated = "RN:pub:7993317:subjects:nats_filter"]
     pub fn subjects(&self) -> Option<&str> {
         Resource { kind: self.kind, name: &self.name }.subjects()
     }
 
     /// The escaped virtual host and the regular expression of an ACL with an AMQP pattern.
     #[must_use]
+    #[deprecated = "RN:pub:8678791:amqp:amqp_pattern"]
     pub fn amqp(&self) -> Option<(&str, &str)> {
         self.name.strip_prefix(AMQP).filter(|_| self.kind == ResourceKind::Topic)?.split_once('/')
     }
 
     /// Whether this ACL denies reading real topics. The pseudo-topics that stand for other resources have an `@` or a colon in their
     /// names.
-    fn hides_topics(&self) -> bool {
+    fn denies_topic_read(&self) -> bool {
         !self.allows
             && self.kind == ResourceKind::Topic
             && matches!(self.action, Action::Read | Action::All)
@@ -87,38 +90,38 @@ impl Acl {
     }
 
     /// Whether the ACL is about an action, by naming it or by allowing one that implies it.
-    pub(crate) fn has_action(&self, action: Action) -> bool {
+    pub(crate) fn covers_action(&self, action: Action) -> bool {
         let is_named = self.action == action || self.action == Action::All;
         is_named || (self.allows && self.action.implies(action))
     }
 
-    fn applies(&self, principal: &str, address: IpAddr, action: Action) -> bool {
-        self.has_action(action)
+    fn applies_to(&self, principal: &str, address: IpAddr, action: Action) -> bool {
+        self.covers_action(action)
             && (self.principal == principal || self.principal == EVERY_PRINCIPAL)
-            && self.has_host(address) == Some(true)
+            && self.matches_host(address) == Some(true)
     }
 
     /// Whether the ACL's host covers `address`. `None` if that host is neither an address nor a network.
-    pub(crate) fn has_host(&self, address: IpAddr) -> Option<bool> {
+    pub(crate) fn matches_host(&self, address: IpAddr) -> Option<bool> {
         if self.host == WILDCARD { Some(true) } else { is_in_network(&self.host, address) }
     }
 }
 
-/// Whether `address` equals the address in `text`, or lies in the network in `text`, such as `10.0.0.0/8`. `None` if the text is
-/// neither.
+/// Whether `address` equals the IP address in `text`, or lies in the CIDR network in `text`, such as `10.0.0.0/8`. Returns `None` if the text is neither.
 #[must_use]
 pub fn is_in_network(text: &str, address: IpAddr) -> Option<bool> {
-    let bits = |address: IpAddr| match address.to_canonical() {
+    let bits_and_width = |address: IpAddr| match address.to_canonical() {
         IpAddr::V4(address) => (u128::from(address.to_bits()), 32),
         IpAddr::V6(address) => (address.to_bits(), 128_u32),
     };
-    let (network, prefix) = match text.split_once('/') {
-        Some((network, prefix)) => (network, Some(prefix.parse().ok()?)),
+    let (network, prefix_len) = match text.split_once('/') {
+        Some((network, prefix_len)) => (network, Some(prefix_len.parse().ok()?)),
         None => (text, None),
     };
-    let (network, width) = bits(network.parse().ok()?);
-    let (address, address_width) = bits(address);
-    let host_bits = width.checked_sub(prefix.unwrap_or(width))?;
+    let (network, width) = bits_and_width(network.parse().ok()?);
+    let (address, address_width) = bits_and_width(address);
+    let host_bits = width.checked_sub(prefix_len.unwrap_or(width))?;
+    // An IPv4 address never lies in an IPv6 network, or the other way round.
     Some(width == address_width && (network ^ address).unbounded_shr(host_bits) == 0)
 }
 
@@ -126,8 +129,13 @@ impl fmt::Display for Acl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let effect = if self.allows { "allow" } else { "deny" };
         let resource = Resource { kind: self.kind, name: &self.name };
-        let more = if self.is_prefix { "*" } else { "" };
-        write!(f, "{effect} {} {} on {resource}{more}", self.principal, self.action.name())?;
+        let prefix_marker = if self.is_prefix { "*" } else { "" };
+        write!(
+            f,
+            "{effect} {} {} on {resource}{prefix_marker}",
+            self.principal,
+            self.action.name()
+        )?;
         if self.host != WILDCARD {
             write!(f, " from {}", self.host)?;
         }
@@ -143,6 +151,7 @@ pub struct AclFilter {
     /// See [`Acl::name`].
     pub name: Option<String>,
     /// How `name` is compared.
+    #[deprecated = "RN:pub:8323478:by:name_match"]
     pub by: NameFilter,
     /// See [`Acl::principal`].
     pub principal: Option<String>,
@@ -156,6 +165,7 @@ pub struct AclFilter {
 
 /// How a filter compares names. The numbers are Kafka's pattern types.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[deprecated = "RN:pub:1183080:NameFilter:PatternTypeFilter"]
 pub enum NameFilter {
     /// ACLs with this very name.
     #[default]
@@ -169,123 +179,125 @@ pub enum NameFilter {
 }
 
 impl AclFilter {
-    /// Whether the filter selects an ACL.
+    /// Whether the ACL matches every field that is set in this filter, as in Kafka's `DescribeAcls` and `DeleteAcls`.
     #[must_use]
+    #[deprecated = "RN:pub:3568172:selects:matches"]
     pub fn selects(&self, acl: &Acl) -> bool {
-        let is =
-            |wanted: &Option<String>, found: &str| wanted.as_ref().is_none_or(|it| it == found);
-        let has_name = match self.by {
-            NameFilter::Any => is(&self.name, &acl.name),
-            NameFilter::Covering => self.name.as_ref().is_none_or(|name| acl.covers(name)),
-            NameFilter::Literal => !acl.is_prefix && is(&self.name, &acl.name),
-            NameFilter::Prefixed => acl.is_prefix && is(&self.name, &acl.name),
+        let field_matches = |filter_value: &Option<String>, acl_value: &str| {
+            filter_value.as_ref().is_none_or(|required| required == acl_value)
         };
-        has_name
+        let name_matches = match self.by {
+            NameFilter::Any => field_matches(&self.name, &acl.name),
+            NameFilter::Covering => self.name.as_ref().is_none_or(|name| acl.covers(name)),
+            NameFilter::Literal => !acl.is_prefix && field_matches(&self.name, &acl.name),
+            NameFilter::Prefixed => acl.is_prefix && field_matches(&self.name, &acl.name),
+        };
+        name_matches
             && self.kind.is_none_or(|kind| kind == acl.kind)
-            && is(&self.principal, &acl.principal)
-            && is(&self.host, &acl.host)
+            && field_matches(&self.principal, &acl.principal)
+            && field_matches(&self.host, &acl.host)
             && self.action.is_none_or(|action| action == acl.action)
             && self.allows.is_none_or(|allows| allows == acl.allows)
     }
 }
 
-/// ACLs by the name in their pattern. No set is empty.
-type ByName = BTreeMap<String, BTreeSet<Acl>>;
+/// ACLs by resource name or by principal. No set is empty.
+type AclIndex = BTreeMap<String, BTreeSet<Acl>>;
 
 /// A set of ACLs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Acls {
     /// By kind, and by whether the name is a prefix.
-    rules: BTreeMap<(ResourceKind, bool), ByName>,
+    by_pattern: BTreeMap<(ResourceKind, bool), AclIndex>,
     /// A second index, by principal, of the ACLs about MQTT topics and NATS subjects.
-    of_names: ByName,
+    mqtt_nats_by_principal: AclIndex,
     /// A second index, by principal, of the ACLs with AMQP patterns, each with its compiled pattern.
-    of_amqp: BTreeMap<String, BTreeMap<Acl, Regex>>,
+    amqp_by_principal: BTreeMap<String, BTreeMap<Acl, Regex>>,
     /// For each principal, the number of ACLs that deny it reading topics.
-    hiding: BTreeMap<String, usize>,
+    topic_read_denial_counts: BTreeMap<String, usize>,
     /// For each principal, the number of ACLs that deny it anything.
-    denials: BTreeMap<String, usize>,
-    pub(crate) copies: Copies,
+    denial_counts: BTreeMap<String, usize>,
+    pub(crate) copy_sources: Copies,
     count: usize,
 }
 
 impl Acls {
     /// All ACLs. Those with the same pattern follow each other.
     pub fn iter(&self) -> impl Iterator<Item = &Acl> {
-        self.rules.values().flat_map(BTreeMap::values).flatten()
+        self.by_pattern.values().flat_map(BTreeMap::values).flatten()
     }
 
     pub(crate) fn count(&self) -> usize {
         self.count
     }
 
-    /// Adds an ACL, unless the set has it.
+    /// Adds an ACL to the set and to its per-principal indexes and counts. Adding a duplicate changes nothing.
     pub fn insert(&mut self, acl: Acl) {
         if !acl.allows && !self.contains(&acl) {
-            *self.denials.entry(acl.principal.clone()).or_default() += 1;
+            *self.denial_counts.entry(acl.principal.clone()).or_default() += 1;
         }
         if acl.names().or(acl.subjects()).is_some() && !acl.is_prefix {
-            self.of_names.entry(acl.principal.clone()).or_default().insert(acl.clone());
+            self.mqtt_nats_by_principal
+                .entry(acl.principal.clone())
+                .or_default()
+                .insert(acl.clone());
         }
         if let Some((_, regex)) = acl.amqp().filter(|_| acl.allows && !acl.is_prefix) {
-            let of_principal = self.of_amqp.entry(acl.principal.clone()).or_default();
-            of_principal.entry(acl.clone()).or_insert_with(|| regex.to_owned().into());
+            let principal_acls = self.amqp_by_principal.entry(acl.principal.clone()).or_default();
+            principal_acls.entry(acl.clone()).or_insert_with(|| regex.to_owned().into());
         }
 
-        let by_name = self.rules.entry((acl.kind, acl.is_prefix)).or_default();
-        let denied = acl.hides_topics().then(|| acl.principal.clone());
+        let by_name = self.by_pattern.entry((acl.kind, acl.is_prefix)).or_default();
+        let read_denied_principal = acl.denies_topic_read().then(|| acl.principal.clone());
         if by_name.entry(acl.name.clone()).or_default().insert(acl) {
             self.count += 1;
-            if let Some(principal) = denied {
-                *self.hiding.entry(principal).or_default() += 1;
+            if let Some(principal) = read_denied_principal {
+                *self.topic_read_denial_counts.entry(principal).or_default() += 1;
             }
         }
     }
 
     /// Removes an ACL from the set and from its indexes, if it is there.
     pub(crate) fn remove(&mut self, acl: &Acl) {
-        if let Some(rules) = self.of_amqp.get_mut(&acl.principal)
-            && rules.remove(acl).is_some()
-            && rules.is_empty()
+        if let Some(acls) = self.amqp_by_principal.get_mut(&acl.principal)
+            && acls.remove(acl).is_some()
+            && acls.is_empty()
         {
-            self.of_amqp.remove(&acl.principal);
+            self.amqp_by_principal.remove(&acl.principal);
         }
 
-        if let Some(rules) = self.of_names.get_mut(&acl.principal)
-            && rules.remove(acl)
-            && rules.is_empty()
+        if let Some(acls) = self.mqtt_nats_by_principal.get_mut(&acl.principal)
+            && acls.remove(acl)
+            && acls.is_empty()
         {
-            self.of_names.remove(&acl.principal);
+            self.mqtt_nats_by_principal.remove(&acl.principal);
         }
 
-        let Some(by_name) = self.rules.get_mut(&(acl.kind, acl.is_prefix)) else { return };
-        let Some(rules) = by_name.get_mut(&acl.name) else { return };
-        if !rules.remove(acl) {
+        let Some(by_name) = self.by_pattern.get_mut(&(acl.kind, acl.is_prefix)) else { return };
+        let Some(acls) = by_name.get_mut(&acl.name) else { return };
+        if !acls.remove(acl) {
             return;
         }
 
         self.count -= 1;
-        if !acl.allows
-            && let Some((principal, count @ 2..)) = self.denials.remove_entry(&acl.principal)
-        {
-            self.denials.insert(principal, count - 1);
+        if !acl.allows {
+            decrement_count(&mut self.denial_counts, &acl.principal);
+        }
+        if acl.denies_topic_read() {
+            decrement_count(&mut self.topic_read_denial_counts, &acl.principal);
         }
 
-        if acl.hides_topics()
-            && let Some((principal, count @ 2..)) = self.hiding.remove_entry(&acl.principal)
-        {
-            self.hiding.insert(principal, count - 1);
-        }
-
-        if rules.is_empty() {
+        if acls.is_empty() {
             by_name.remove(&acl.name);
         }
-        self.rules.retain(|_, by_name| !by_name.is_empty());
+        self.by_pattern.retain(|_, by_name| !by_name.is_empty());
     }
 
-    /// Finds the ACL that decides whether a principal may perform an action on a resource: one that denies, or else one that allows. A
-    /// denial of reading a topic also applies to the topics that hold copies of its messages. `None` if no ACL applies.
+    /// Finds the ACL that decides whether a principal may perform an action on a resource. A deny wins over an allow. Returns `None` if no ACL applies.
+    ///
+    /// A denial of reading a topic also applies to the topics into which the broker copies its messages, such as dead-letter topics.
     #[must_use]
+    #[deprecated = "RN:pub:195595:deciding:find_deciding"]
     pub fn deciding(
         &self,
         principal: &str,
@@ -293,31 +305,33 @@ impl Acls {
         action: Action,
         resource: Resource<'_>,
     ) -> Option<&Acl> {
-        let applying =
-            self.covering(resource).filter(|acl| acl.applies(principal, address, action));
-        // An ACL that allows all topics with `*` does not cover internal topics and applications of notices, nor retries and traces if
-        // the principal is denied any topic. For example, a mirror that may use all topics must not become able to act as the users of
-        // applications.
-        let is_denied_some =
-            || [principal, EVERY_PRINCIPAL].iter().any(|it| self.hiding.contains_key(*it));
-        let is_too_wide = |acl: &Acl| {
+        let applicable =
+            self.covering(resource).filter(|acl| acl.applies_to(principal, address, action));
+        // An allow on `*` does not cover resources with other users' data: internal topics and notification apps. For example, a mirror that may use all topics must not become able to act as the users of an app. If the principal is denied any topic, `*` does not cover retry and trace topics either, because they may hold copies from that topic.
+        let has_read_denial = || {
+            [principal, EVERY_PRINCIPAL]
+                .iter()
+                .any(|principal| self.topic_read_denial_counts.contains_key(*principal))
+        };
+        let is_ignored_wildcard = |acl: &Acl| {
             acl.allows
                 && !acl.is_prefix
                 && acl.name == WILDCARD
-                && (resource.is_personal(action)
-                    || (resource.reveals_copies(action) && is_denied_some()))
+                && (resource.exposes_other_users(action)
+                    || (resource.reveals_copies(action) && has_read_denial()))
         };
-        let direct = applying.filter(|acl| !is_too_wide(acl)).min_by_key(|acl| acl.allows);
+        let direct_acl = first_deny_or_allow(applicable.filter(|acl| !is_ignored_wildcard(acl)));
 
         let reads_topic = action == Action::Read && resource.kind == ResourceKind::Topic;
-        if reads_topic && direct.is_none_or(|acl| acl.allows) && is_denied_some() {
-            return self.denying_source(principal, address, resource.name).or(direct);
+        if reads_topic && direct_acl.is_none_or(|acl| acl.allows) && has_read_denial() {
+            return self.denying_source(principal, address, resource.name).or(direct_acl);
         }
-        direct
+        direct_acl
     }
 
-    /// An ACL on the resource itself that denies the action.
+    /// Finds an ACL that denies the principal the action on the resource itself. Denials inherited through copied messages are ignored.
     #[must_use]
+    #[deprecated = "RN:pub:8859779:denying:find_denial"]
     pub fn denying(
         &self,
         principal: &str,
@@ -325,16 +339,19 @@ impl Acls {
         action: Action,
         resource: Resource<'_>,
     ) -> Option<&Acl> {
-        self.covering(resource).find(|acl| !acl.allows && acl.applies(principal, address, action))
+        self.covering(resource)
+            .find(|acl| !acl.allows && acl.applies_to(principal, address, action))
     }
 
-    /// An ACL that denies reading a topic of which `target` holds copies.
+    /// Finds an ACL that denies the principal reading a topic whose messages the broker copies into `target`, for example as dead letters. Returns `None` if there is none, or if an ACL exempts the principal from such inherited denials.
     #[must_use]
+    #[deprecated = "RN:pub:9871892:denying_source:find_source_denial"]
     pub fn denying_source(&self, principal: &str, address: IpAddr, target: &str) -> Option<&Acl> {
         let denial =
-            self.copies.sources_of(target).into_iter().find_map(|source| match source {
+            self.copy_sources.sources_of(target).into_iter().find_map(|source| match source {
+                // The topic has too many sources to track, so a read denial on any topic counts.
                 ANY_SOURCE => self.iter().find(|acl| {
-                    acl.hides_topics() && acl.applies(principal, address, Action::Read)
+                    acl.denies_topic_read() && acl.applies_to(principal, address, Action::Read)
                 }),
                 _ => self.denying(principal, address, Action::Read, Resource::topic(source)),
             })?;
@@ -342,73 +359,90 @@ impl Acls {
         (!self.exempt_from_sources(principal, address, target)).then_some(denial)
     }
 
-    /// Whether the ACLs on `target` itself let a principal read it, but one of its sources is denied.
+    /// Whether the ACLs on the topic `target` let a principal read it, but it is denied reading a source topic whose messages the broker copies into `target`.
+    ///
     /// Never true of a retry topic, because a consumer that skipped a retry would lose it.
     #[must_use]
     pub fn denies_only_sources(&self, principal: &str, address: IpAddr, target: &str) -> bool {
         let resource = Resource::topic(target);
-        let is_allowing = |acl: &Acl| acl.allows && acl.applies(principal, address, Action::Read);
+        let allows_read =
+            |acl: &Acl| acl.allows && acl.applies_to(principal, address, Action::Read);
         self.denying_source(principal, address, target).is_some()
             && !resource.reveals_copies(Action::Read)
-            && !resource.is_personal(Action::Read)
+            && !resource.exposes_other_users(Action::Read)
             && self.denying(principal, address, Action::Read, resource).is_none()
-            && self.covering(resource).any(is_allowing)
+            && self.covering(resource).any(allows_read)
     }
 
-    /// Whether an ACL on `@copies:TOPIC` lets a principal read the copies in a topic, whatever their sources allow.
+    /// Whether an ACL on the pseudo-topic `@copies:TOPIC` lets a principal read the copied messages in `topic`, such as dead letters, even if it is denied reading the topics that they came from.
     #[must_use]
+    #[deprecated = "RN:pub:1497298:exempt_from_sources:is_exempt_from_source_denials"]
     pub fn exempt_from_sources(&self, principal: &str, address: IpAddr, topic: &str) -> bool {
         let name = format!("{COPIES}{topic}");
         self.covering(Resource::topic(&name)).any(|acl| {
             acl.allows
+                // An allow on `*` or on a shorter prefix grants no exemption.
                 && acl.name.starts_with(COPIES)
-                && acl.applies(principal, address, Action::Read)
+                && acl.applies_to(principal, address, Action::Read)
         })
     }
 
     /// Whether any ACL denies a principal anything.
     #[must_use]
     pub fn has_denials(&self, principal: &str) -> bool {
-        [principal, EVERY_PRINCIPAL].iter().any(|it| self.denials.contains_key(*it))
+        [principal, EVERY_PRINCIPAL]
+            .iter()
+            .any(|principal| self.denial_counts.contains_key(*principal))
     }
 
-    /// The topics that hold copies of others.
+    /// The source topics of each topic that holds copied messages.
     #[must_use]
+    #[deprecated = "RN:pub:7370286:copies:copy_sources"]
     pub fn copies(&self) -> &Copies {
-        &self.copies
+        &self.copy_sources
     }
 
     /// Applies the read denials of `source` to `target` too.
     pub fn add_copy(&mut self, source: &str, target: &str) {
-        self.copies.insert(source, target);
+        self.copy_sources.insert(source, target);
     }
 
-    /// Finds the ACL about MQTT topics that decides for all topics that `filter` selects: one that denies, or else one that allows.
+    /// Finds the ACL that decides an action on all MQTT topics that `filter` selects. A deny wins over an allow. In an ACL's pattern, `%u` stands for the user and `%c` for the MQTT client id.
     #[must_use]
+    #[deprecated = "RN:pub:7689556:deciding_names:find_deciding_mqtt"]
     pub fn deciding_names(
         &self,
-        (principal, address, client): (&str, IpAddr, &str),
+        (principal, address, client_id): (&str, IpAddr, &str),
         action: Action,
         filter: &str,
     ) -> Option<&Acl> {
-        let covers = |text| Pattern { text, user: user_of(principal), client }.covers(filter);
-        self.deciding_among(principal, address, action, |acl| acl.names().is_some_and(covers))
+        let covers =
+            |text| Pattern { text, user: user_of(principal), client: client_id }.covers(filter);
+        self.find_deciding_mqtt_or_nats(principal, address, action, |acl| {
+            acl.names().is_some_and(covers)
+        })
     }
 
     /// Whether an ACL denies a principal reading the MQTT topic `name`, from every address and with every client id.
     #[must_use]
+    #[deprecated = "RN:pub:5441580:hide_name:denies_mqtt_read"]
     pub fn hide_name(&self, principal: &str, name: &str) -> bool {
         let covers = |text: &str| {
             !text.contains("%c")
                 && Pattern { text, user: user_of(principal), client: "" }.covers(name)
         };
-        let hides =
+        let denies_everywhere =
             |acl: &Acl| !acl.allows && acl.host == WILDCARD && acl.names().is_some_and(covers);
-        self.deciding_among(principal, [0; 4].into(), Action::Read, hides).is_some()
+        // The address does not matter, because only ACLs for all hosts count.
+        self.find_deciding_mqtt_or_nats(principal, [0; 4].into(), Action::Read, denies_everywhere)
+            .is_some()
     }
 
-    /// Like [`Acls::deciding_names`], for NATS subjects. `%c` matches no client here, because a NATS client chooses its own name.
+    /// Finds the ACL that decides an action on all NATS subjects that `filter` selects. A deny wins over an allow.
+    ///
+    /// The client id placeholder `%c` matches no client here, because a NATS client chooses its own name.
     #[must_use]
+    #[deprecated = "RN:pub:9469819:deciding_subjects:find_deciding_nats"]
     pub fn deciding_subjects(
         &self,
         principal: &str,
@@ -420,94 +454,106 @@ impl Acls {
             Pattern { text, user: user_of(principal), client: "" }
                 .covers_in::<subjects::Dots>(filter)
         };
-        self.deciding_among(principal, address, action, |acl| acl.subjects().is_some_and(covers))
+        self.find_deciding_mqtt_or_nats(principal, address, action, |acl| {
+            acl.subjects().is_some_and(covers)
+        })
     }
 
-    /// Finds an ACL with an AMQP pattern that allows an action on the queue or exchange `name` in the virtual host `host`. Permission
-    /// to create includes deleting, and any such ACL allows describing the whole virtual host. An empty pattern matches nothing.
+    /// Finds an ACL with a RabbitMQ-style regex that allows an action on the queue or exchange `name` in the virtual host `vhost`.
+    ///
+    /// Permission to create includes deleting, and any such ACL allows describing the whole virtual host. An empty regex matches nothing.
     #[must_use]
+    #[deprecated = "RN:pub:8290620:allowing_amqp:find_amqp_allow"]
     pub fn allowing_amqp(
         &self,
         (principal, address): (&str, IpAddr),
         action: Action,
-        host: &str,
+        vhost: &str,
         name: &str,
     ) -> Option<&Acl> {
         let action = if action == Action::Delete { Action::Create } else { action };
-        let of_principal =
-            [principal, EVERY_PRINCIPAL].into_iter().filter_map(|it| self.of_amqp.get(it));
-        let found = of_principal.flatten().find(|(acl, regex)| {
-            let matches =
+        let principal_acls = [principal, EVERY_PRINCIPAL]
+            .into_iter()
+            .filter_map(|principal| self.amqp_by_principal.get(principal));
+        let matching = principal_acls.flatten().find(|(acl, regex)| {
+            let matches_action_and_name =
                 || acl.action == action && !regex.as_str().is_empty() && regex.is_match(name);
-            acl.amqp().is_some_and(|(acl_host, _)| acl_host == host)
-                && acl.has_host(address) == Some(true)
-                && (action == Action::Describe || matches())
+            acl.amqp().is_some_and(|(acl_vhost, _)| acl_vhost == vhost)
+                && acl.matches_host(address) == Some(true)
+                && (action == Action::Describe || matches_action_and_name())
         });
-        found.map(|(acl, _)| acl)
+        matching.map(|(acl, _)| acl)
     }
 
     /// Whether the set has an ACL.
     #[must_use]
     pub fn contains(&self, acl: &Acl) -> bool {
-        let by_name = self.rules.get(&(acl.kind, acl.is_prefix));
-        by_name.and_then(|it| it.get(&acl.name)).is_some_and(|it| it.contains(acl))
+        let by_name = self.by_pattern.get(&(acl.kind, acl.is_prefix));
+        by_name.and_then(|by_name| by_name.get(&acl.name)).is_some_and(|acls| acls.contains(acl))
     }
 
     /// The ACLs with AMQP patterns that name a principal.
+    #[deprecated = "RN:pub:8660961:amqp_of:amqp_acls_of"]
     pub fn amqp_of(&self, principal: &str) -> impl Iterator<Item = &Acl> {
-        self.of_amqp.get(principal).into_iter().flat_map(BTreeMap::keys)
+        self.amqp_by_principal.get(principal).into_iter().flat_map(BTreeMap::keys)
     }
 
-    /// Whether any ACL about subjects, for any principal, covers a filter.
+    /// Whether any NATS ACL, for any principal, covers a subject filter.
     #[must_use]
+    #[deprecated = "RN:pub:1649982:cover_subjects:any_covers_nats_filter"]
     pub fn cover_subjects(&self, filter: &str) -> bool {
-        let mut patterns = self.of_names.values().flatten().filter_map(Acl::subjects);
-        patterns.any(|it| subjects::covers(&it.replace("%u", "*"), filter))
+        let mut patterns = self.mqtt_nats_by_principal.values().flatten().filter_map(Acl::subjects);
+        patterns.any(|pattern| subjects::covers(&pattern.replace("%u", "*"), filter))
     }
 
-    /// Among the principal's ACLs about MQTT topics and subjects that apply to the action and satisfy `covers`, finds one that denies,
-    /// or else one that allows.
-    fn deciding_among<'a>(
+    /// Finds the deciding one among the principal's MQTT and NATS ACLs that apply to the action and satisfy `covers`. A deny wins over an allow.
+    fn find_deciding_mqtt_or_nats<'a>(
         &'a self,
         principal: &str,
         address: IpAddr,
         action: Action,
         covers: impl Fn(&'a Acl) -> bool,
     ) -> Option<&'a Acl> {
-        let of_principal =
-            [principal, EVERY_PRINCIPAL].into_iter().filter_map(|it| self.of_names.get(it));
-        let applying = of_principal.flatten().filter(|acl| acl.applies(principal, address, action));
-        applying.filter(|acl| covers(acl)).min_by_key(|acl| acl.allows)
+        let principal_acls = [principal, EVERY_PRINCIPAL]
+            .into_iter()
+            .filter_map(|principal| self.mqtt_nats_by_principal.get(principal));
+        let applicable =
+            principal_acls.flatten().filter(|acl| acl.applies_to(principal, address, action));
+        first_deny_or_allow(applicable.filter(|acl| covers(acl)))
     }
 
     /// Whether any ACL, for any principal, covers the resource.
     #[must_use]
+    #[deprecated = "RN:pub:4826676:cover:any_covers"]
     pub fn cover(&self, resource: Resource<'_>) -> bool {
         self.covering(resource).next().is_some()
     }
 
-    /// Whether a principal may read or write a topic, or some MQTT topics in it, from at least one address.
+    /// Whether a principal may read or write at least some MQTT topics, from at least one address. `log_topic` is the Kafka topic that stores their messages. An allow on it or on any MQTT filter counts, unless it is denied for all hosts.
     #[must_use]
-    pub fn allow_names_in(&self, principal: &str, topic: &str) -> bool {
+    #[deprecated = "RN:pub:5973435:allow_names_in:allows_any_mqtt_in"]
+    pub fn allow_names_in(&self, principal: &str, log_topic: &str) -> bool {
         let principals = [principal, EVERY_PRINCIPAL];
         [Action::Read, Action::Write].into_iter().any(|action| {
             let applies = |acl: &&Acl| {
                 principals.contains(&&*acl.principal) && [action, Action::All].contains(&acl.action)
             };
-            let of_topic = || self.covering(Resource::topic(topic)).filter(applies);
-            let of_principal =
-                principals.into_iter().filter_map(|it| self.of_names.get(it)).flatten();
-            let of_names = of_principal.filter(|it| it.names().is_some()).filter(applies);
-            !of_topic().any(|it| !it.allows && it.host == WILDCARD)
-                && of_topic().chain(of_names).any(|it| it.allows)
+            let topic_acls = || self.covering(Resource::topic(log_topic)).filter(applies);
+            let principal_acls = principals
+                .into_iter()
+                .filter_map(|principal| self.mqtt_nats_by_principal.get(principal))
+                .flatten();
+            let mqtt_acls = principal_acls.filter(|acl| acl.names().is_some()).filter(applies);
+            !topic_acls().any(|acl| !acl.allows && acl.host == WILDCARD)
+                && topic_acls().chain(mqtt_acls).any(|acl| acl.allows)
         })
     }
 
-    /// The longest prefix of the resource's name that an allowing ACL has as its pattern. It is empty for `*`. `None` if an allowing
-    /// ACL has exactly this literal name, or if none covers the resource.
+    /// Returns the longest prefix of the resource's name that an allow ACL has as its pattern. The prefix is empty for `*`. Returns `None` if an allow ACL has exactly this literal name, or if none covers the resource.
     #[must_use]
+    #[deprecated = "RN:pub:6549315:scope:longest_allowed_prefix"]
     pub fn scope<'a>(&self, resource: Resource<'a>) -> Option<&'a str> {
-        let reach = |acl: &Acl| {
+        let prefix_len = |acl: &Acl| {
             if acl.is_prefix {
                 acl.name.len()
             } else if acl.name == WILDCARD {
@@ -517,11 +563,14 @@ impl Acls {
                 usize::MAX
             }
         };
-        resource.name.get(..self.covering(resource).filter(|it| it.allows).map(reach).max()?)
+        let allow_acls = self.covering(resource).filter(|acl| acl.allows);
+        let longest = allow_acls.map(prefix_len).max()?;
+        resource.name.get(..longest)
     }
 
-    /// Whether the ACLs allow the action on at least one resource of a kind.
+    /// Whether the ACLs allow the action on at least one resource of a kind, like Kafka's `authorizeByResourceType`.
     #[must_use]
+    #[deprecated = "RN:pub:6956930:allow_some:allows_any_of_kind"]
     pub fn allow_some(
         &self,
         principal: &str,
@@ -529,44 +578,66 @@ impl Acls {
         action: Action,
         kind: ResourceKind,
     ) -> bool {
-        let mut allowing = self.iter().filter(|acl| {
-            acl.kind == kind && acl.allows && acl.applies(principal, address, action)
+        let mut allow_acls = self.iter().filter(|acl| {
+            acl.kind == kind && acl.allows && acl.applies_to(principal, address, action)
         });
-        allowing.any(|acl| {
-            // An ACL that denies one name does not deny everything that begins with it.
+        allow_acls.any(|acl| {
+            // Test a prefix with a longer name, because an ACL that denies one name does not deny everything that begins with it.
             let name = if acl.is_prefix { format!("{}\0", acl.name) } else { acl.name.clone() };
-            let deciding =
+            let deciding_acl =
                 self.deciding(principal, address, action, Resource { kind, name: &name });
-            deciding.is_some_and(|acl| acl.allows)
+            deciding_acl.is_some_and(|acl| acl.allows)
         })
     }
 
     /// All ACLs whose pattern covers the resource: by its literal name, by `*` or by a prefix.
     pub fn covering<'a>(&'a self, resource: Resource<'_>) -> impl Iterator<Item = &'a Acl> {
-        let literal = self.rules.get(&(resource.kind, false));
-        let prefixed = self.rules.get(&(resource.kind, true));
-        let named =
+        let literal = self.by_pattern.get(&(resource.kind, false));
+        let prefixed = self.by_pattern.get(&(resource.kind, true));
+        let literal_matches =
             [resource.name, WILDCARD].into_iter().filter_map(move |name| literal?.get(name));
         let mut rest = resource.name;
-        named.chain(std::iter::from_fn(move || next_prefix(prefixed?, &mut rest))).flatten()
+        literal_matches
+            .chain(std::iter::from_fn(move || next_prefix_match(prefixed?, &mut rest)))
+            .flatten()
+    }
+}
+
+/// Returns the first deny ACL, or else the first allow ACL.
+fn first_deny_or_allow<'a>(acls: impl Iterator<Item = &'a Acl>) -> Option<&'a Acl> {
+    let mut first_allow = None;
+    for acl in acls {
+        if !acl.allows {
+            return Some(acl);
+        }
+        first_allow = first_allow.or(Some(acl));
+    }
+    first_allow
+}
+
+/// Lowers a principal's count by one, and removes the entry when it reaches zero.
+fn decrement_count(counts: &mut BTreeMap<String, usize>, principal: &str) {
+    if let Some((principal, count @ 2..)) = counts.remove_entry(principal) {
+        counts.insert(principal, count - 1);
     }
 }
 
 fn user_of(principal: &str) -> &str {
-    principal.split_once(':').map_or(principal, |it| it.1)
+    principal.split_once(':').map_or(principal, |(_, user)| user)
 }
 
-/// Finds the longest key that `rest` begins with, and shortens `rest` for the next search.
-fn next_prefix<'a>(by_name: &'a ByName, rest: &mut &str) -> Option<&'a BTreeSet<Acl>> {
+/// Returns the ACLs under the longest key that is a prefix of `rest`. Shortens `rest`, so that repeated calls return the ACLs of all matching prefixes, longest first.
+fn next_prefix_match<'a>(by_name: &'a AclIndex, rest: &mut &str) -> Option<&'a BTreeSet<Acl>> {
     while !rest.is_empty() {
-        let (key, rules) =
+        let (key, acls) =
             by_name.range::<str, _>((Bound::Unbounded, Bound::Included(*rest))).next_back()?;
-        let common = key.bytes().zip(rest.bytes()).take_while(|(a, b)| a == b).count();
-        let is_prefix = common == key.len();
-        *rest =
-            rest.get(..rest.floor_char_boundary(common.saturating_sub(usize::from(is_prefix))))?;
+        let common_len = key.bytes().zip(rest.bytes()).take_while(|(a, b)| a == b).count();
+        let is_prefix = common_len == key.len();
+        // Any further match is shorter than this key, and within the bytes that both share.
+        let next_len = if is_prefix { common_len.saturating_sub(1) } else { common_len };
+        *rest = rest.get(..rest.floor_char_boundary(next_len))?;
         if is_prefix {
-            return Some(rules);
+            return Some(acls);
         }
     }
     None

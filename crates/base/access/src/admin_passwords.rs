@@ -36,7 +36,8 @@ impl AdminPassword {
 
     fn matches(&self, user: &str, password: &[u8]) -> bool {
         let first = self.credentials.first_key_value();
-        self.user == user && first.is_some_and(|(hash, it)| it.accepts(*hash, password))
+        self.user == user
+            && first.is_some_and(|(hash, credential)| credential.accepts(*hash, password))
     }
 }
 
@@ -48,72 +49,74 @@ impl AdminPasswords {
     /// Whether `password` is the newest recorded value of `node`.
     #[must_use]
     pub fn is_newest_of(&self, node: i32, user: &str, password: &[u8]) -> bool {
-        let newest = self.0.iter().rfind(|it| it.node == Some(node));
-        newest.is_some_and(|it| it.matches(user, password))
+        let newest = self.0.iter().rfind(|entry| entry.node == Some(node));
+        newest.is_some_and(|entry| entry.matches(user, password))
     }
 
     /// Whether `user` or any node had `password` before a command changed or removed a credential of `user`.
     #[must_use]
     pub fn is_withdrawn(&self, user: &str, password: &[u8]) -> bool {
-        self.0.iter().any(|it| it.is_withdrawn && it.matches(user, password))
+        self.0.iter().any(|entry| entry.is_withdrawn && entry.matches(user, password))
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &AdminPassword> {
         self.0.iter()
     }
 
-    /// Adds a value. A node that is at its limit loses its oldest one. The former credentials have a limit of their own.
-    pub(crate) fn record(&mut self, value: AdminPassword) {
-        let count_max = if value.node.is_some() {
+    /// Adds an entry to the history of admin passwords. If the entry's node is at its limit, its oldest entry is dropped. Former credentials, which have no node, share a separate limit.
+    pub(crate) fn record(&mut self, new_entry: AdminPassword) {
+        let count_max = if new_entry.node.is_some() {
             ADMIN_PASSWORDS_PER_NODE_MAX
         } else {
             FORMER_ADMIN_CREDENTIALS_MAX
         };
-        let count = self.0.iter().filter(|it| it.node == value.node).count();
-        let oldest = self.0.iter().position(|it| it.node == value.node);
+        let count = self.0.iter().filter(|entry| entry.node == new_entry.node).count();
+        let oldest = self.0.iter().position(|entry| entry.node == new_entry.node);
         if let Some(oldest) = oldest.filter(|_| count >= count_max) {
             self.0.remove(oldest);
         }
-        self.0.push(value);
+        self.0.push(new_entry);
     }
 
-    /// Records the credentials that `user` has lost. Then withdraws all values for `user`, unless `new` comes from a node's setting.
+    /// Updates the history of the `admin.password` setting after a credential of `user` changed, so that a restart cannot bring back a replaced password.
     ///
-    /// Does nothing for a user without recorded values.
-    pub(crate) fn credential_changed(
+    /// Records the replaced credentials. Then marks all entries of `user` as withdrawn, unless `new_credential` comes from a node's setting. Does nothing for a user without entries.
+    pub(crate) fn record_credential_change(
         &mut self,
         user: &str,
         hash: Hash,
-        new: Option<&Credential>,
-        lost: BTreeMap<Hash, Credential>,
+        new_credential: Option<&Credential>,
+        replaced: BTreeMap<Hash, Credential>,
     ) {
-        if !self.0.iter().any(|it| it.user == user) {
+        if !self.0.iter().any(|entry| entry.user == user) {
             return;
         }
 
         // Each hash gets its own entry, because a change covers one hash, and the hashes can have different passwords.
-        for (lost_hash, credential) in lost {
-            if !self.is_from_setting(lost_hash, &credential) {
+        for (replaced_hash, credential) in replaced {
+            if !self.is_from_setting(replaced_hash, &credential) {
                 self.record(AdminPassword {
                     node: None,
                     user: user.to_owned(),
-                    credentials: BTreeMap::from([(lost_hash, credential)]),
+                    credentials: BTreeMap::from([(replaced_hash, credential)]),
                     is_withdrawn: false,
                 });
             }
         }
 
-        if new.is_some_and(|it| self.is_from_setting(hash, it)) {
+        if new_credential.is_some_and(|credential| self.is_from_setting(hash, credential)) {
             return;
         }
-        for value in self.0.iter_mut().filter(|it| it.user == user) {
-            value.is_withdrawn = true;
+        for entry in self.0.iter_mut().filter(|entry| entry.user == user) {
+            entry.is_withdrawn = true;
         }
     }
 
     /// Whether a node's recorded value has this credential. Salts are random, so only `Change::admin_password` sets such a one.
     fn is_from_setting(&self, hash: Hash, credential: &Credential) -> bool {
-        self.0.iter().any(|it| it.node.is_some() && it.credentials.get(&hash) == Some(credential))
+        self.0
+            .iter()
+            .any(|entry| entry.node.is_some() && entry.credentials.get(&hash) == Some(credential))
     }
 }
 

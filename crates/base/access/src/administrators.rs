@@ -10,6 +10,7 @@ use crate::resource::{Action, Resource};
 /// The settings of a node that decide, together with the policy, who is an administrator: a user
 /// who can log in and may alter the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:6324651:Administrators:AdministratorSettings"]
 pub struct Administrators {
     /// The names in `super.users`.
     pub super_users: Vec<String>,
@@ -23,16 +24,14 @@ pub struct Administrators {
 }
 
 impl Administrators {
-    /// Fails if the policy `before` has an administrator, and `after` has none. `author` has asked
-    /// for the change.
+    /// Rejects a change of users or ACLs that would remove the last administrator: a user who can log in and may alter the cluster. `author` is the user who requested the change.
     pub fn check_change(
         &self,
         before: &Policy,
         after: &Policy,
         author: Option<&Login>,
     ) -> Result<(), Invalid> {
-        // The cluster cannot see who has a certificate or a bearer token. It assumes one for a user
-        // who had no password, and knows of the author's.
+        // The cluster cannot see who has a certificate or a bearer token. It assumes one for a user who had no password, and it knows whether the author logged in with one.
         let external_author = author.filter(|login| {
             matches!(login.method(), Method::Certificate { .. } | Method::Bearer { .. })
         });
@@ -42,10 +41,11 @@ impl Administrators {
                 || (self.trusts_issuers && !before.users().contains_key(user))
         };
 
-        if self.find(after, external_author, is_external).is_some() {
+        if self.find_administrator(after, external_author, is_external).is_some() {
             return Ok(());
         }
-        match self.find(before, external_author, is_external) {
+        match self.find_administrator(before, external_author, is_external) {
+            // There was no administrator before, so the change loses none.
             None => Ok(()),
             Some(last) => Err(Invalid::Value(format!(
                 "'{last}' is the last administrator: nobody else could manage users and ACLs. \
@@ -56,11 +56,13 @@ impl Administrators {
 
     /// Whether the policy has an administrator with a password.
     #[must_use]
+    #[deprecated = "RN:pub:1762866:has_one_with_password:has_admin_with_password"]
     pub fn has_one_with_password(&self, policy: &Policy) -> bool {
-        self.find(policy, None, |_| false).is_some()
+        self.find_administrator(policy, None, |_| false).is_some()
     }
 
-    fn find<'a>(
+    /// Finds a user who can log in and may alter the cluster. `is_external` tells whether a user has a certificate or a bearer token, and so needs no password. `author`, the user who requests a change, is one more candidate.
+    fn find_administrator<'a>(
         &'a self,
         policy: &'a Policy,
         author: Option<&'a str>,
@@ -69,23 +71,23 @@ impl Administrators {
         let can_log_in = |user: &str| {
             let is_listed = self.listed_users.iter().any(|listed| listed == user)
                 && Login::new(policy, user, Method::Jaas).is_ok();
-            let has_issuer = user != "ANONYMOUS" && is_external(user);
+            let has_external_credential = user != "ANONYMOUS" && is_external(user);
             policy.user_id(user).is_some()
-                && (policy.users().contains_key(user) || is_listed || has_issuer)
+                && (policy.users().contains_key(user) || is_listed || has_external_credential)
         };
 
         let cluster_acls = Vec::from_iter(policy.acls().covering(Resource::CLUSTER));
-        let in_acls = cluster_acls.iter().filter_map(|acl| user_of(acl));
-        let others = self.listed_users.iter().chain(policy.users().keys());
+        let acl_users = cluster_acls.iter().filter_map(|acl| user_of(acl));
+        let other_users = self.listed_users.iter().chain(policy.users().keys());
         let mut candidates = (self.super_users.iter().map(String::as_str))
-            .chain(in_acls.filter(|user| *user != WILDCARD))
+            .chain(acl_users.filter(|user| *user != WILDCARD))
             .chain(author)
-            .chain(others.map(String::as_str));
-        candidates.find(|user| can_log_in(user) && self.may_alter(user, &cluster_acls))
+            .chain(other_users.map(String::as_str));
+        candidates.find(|user| can_log_in(user) && self.can_alter_cluster(user, &cluster_acls))
     }
 
     /// Whether a user may alter the cluster from at least one address.
-    fn may_alter(&self, user: &str, cluster_acls: &[&Acl]) -> bool {
+    fn can_alter_cluster(&self, user: &str, cluster_acls: &[&Acl]) -> bool {
         if self.super_users.iter().any(|super_user| super_user == user) {
             return true;
         }
@@ -93,12 +95,13 @@ impl Administrators {
             return self.allows_without_acl;
         }
 
-        let applying = cluster_acls.iter().filter(|acl| {
+        let alter_acls = cluster_acls.iter().filter(|acl| {
             matches!(acl.action, Action::Alter | Action::All)
-                && user_of(acl).is_some_and(|named| named == user || named == WILDCARD)
+                && user_of(acl).is_some_and(|acl_user| acl_user == user || acl_user == WILDCARD)
         });
-        let (allowing, denying): (Vec<&Acl>, Vec<&Acl>) = applying.partition(|acl| acl.allows);
-        allowing.iter().any(|allow| !denying.iter().any(|deny| denies_all_hosts(deny, allow)))
+        let (allow_acls, deny_acls): (Vec<&Acl>, Vec<&Acl>) =
+            alter_acls.partition(|acl| acl.allows);
+        allow_acls.iter().any(|allow| !deny_acls.iter().any(|deny| denies_all_hosts(deny, allow)))
     }
 }
 
@@ -110,7 +113,7 @@ fn user_of(acl: &Acl) -> Option<&str> {
 fn denies_all_hosts(deny: &Acl, allow: &Acl) -> bool {
     deny.host == WILDCARD
         || deny.host == allow.host
-        || allow.host.parse().is_ok_and(|address| deny.has_host(address) == Some(true))
+        || allow.host.parse().is_ok_and(|address| deny.matches_host(address) == Some(true))
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ pub(crate) const ANY_SOURCE: &str = "*";
 
 /// The sources of each topic that holds copies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[deprecated = "RN:pub:9482685:Copies:CopySources"]
 pub struct Copies {
     sources: BTreeMap<String, BTreeSet<String>>,
 }
@@ -19,7 +20,8 @@ impl Copies {
     /// Whether the read denials of `source` apply to `target` already.
     #[must_use]
     pub fn contains(&self, source: &str, target: &str) -> bool {
-        let is_listed = |all: &BTreeSet<String>| all.contains(source) || all.contains(ANY_SOURCE);
+        let is_listed =
+            |sources: &BTreeSet<String>| sources.contains(source) || sources.contains(ANY_SOURCE);
         source == target || self.sources.get(target).is_some_and(is_listed)
     }
 
@@ -29,20 +31,20 @@ impl Copies {
         self.sources.contains_key(target)
     }
 
-    /// The topics whose messages may have reached `target`, directly or through other copies.
+    /// Returns the topics whose messages the broker may have copied into `target`, for example as dead letters, directly or through other topics.
     #[must_use]
     pub fn sources_of(&self, target: &str) -> BTreeSet<&str> {
-        let mut found = BTreeSet::new();
+        let mut visited = BTreeSet::new();
         let mut unvisited = Vec::from_iter(self.sources.get(target));
 
         while let Some(sources) = unvisited.pop() {
             for source in sources {
-                if found.insert(source.as_str()) {
+                if visited.insert(source.as_str()) {
                     unvisited.extend(self.sources.get(source));
                 }
             }
         }
-        found
+        visited
     }
 
     /// Each topic that holds copies, with its direct sources.
@@ -50,7 +52,7 @@ impl Copies {
         self.sources.iter()
     }
 
-    /// Records that `target` holds copies from `source`. If `target` gets too many sources, they are all replaced with [`ANY_SOURCE`].
+    /// Records that the broker copies messages from the topic `source` into the topic `target`. If `target` gets too many sources, they are all replaced with the wildcard [`ANY_SOURCE`], which bounds memory.
     pub(crate) fn insert(&mut self, source: &str, target: &str) {
         if self.contains(source, target) {
             return;
@@ -64,10 +66,11 @@ impl Copies {
         }
     }
 
-    /// Forgets a deleted topic. The topics that have copies of its messages take over its sources.
+    /// Forgets a deleted topic that held copied messages. The topics that copied from it inherit its sources, because they may still hold those messages.
     pub(crate) fn remove(&mut self, target: &str) {
         let Some(sources) = self.sources.remove(target) else { return };
-        let downstream = self.sources.iter().filter(|(_, all)| all.contains(target));
+        let downstream =
+            self.sources.iter().filter(|(_, topic_sources)| topic_sources.contains(target));
 
         for topic in Vec::from_iter(downstream.map(|(topic, _)| topic.clone())) {
             sources.iter().for_each(|source| self.insert(source, &topic));

@@ -1,7 +1,6 @@
 //! Finds ACLs and quotas that do not do what they seem to do.
 //!
-//! Kafka's API stores such entries, as Kafka does, and earlier releases stored them too. A stored
-//! entry always keeps its literal meaning. Every other way in asks here, and refuses the entry.
+//! Kafka's API stores such entries, as Kafka does, and earlier releases stored them too. A stored entry always keeps its literal meaning. Every other API runs these checks, and rejects the entry.
 
 use std::net::IpAddr;
 
@@ -15,15 +14,16 @@ use crate::resource::{
 /// Kafka's tools show the default entity of a quota under this name.
 pub const DEFAULT_ENTITY: &str = "<default>";
 
-const USER: &str = "User:";
+const USER_PREFIX: &str = "User:";
 /// The topic of a queue begins like this if the queue's name is no valid name for a topic.
-const ESCAPED_QUEUE: &str = "_amqp-";
+const ESCAPED_QUEUE_PREFIX: &str = "_amqp-";
 const ESCAPED_STAR: &str = "-2A";
 /// As in Kafka.
 const TOPIC_BYTES_MAX: usize = 249;
 
-/// Why an ACL or a quota misses what it seems to be about.
+/// A likely mistake in an ACL or a quota: why it does not match what its author meant.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[deprecated = "RN:pub:3760081:Defect:PolicyMistake"]
 pub enum Defect {
     /// The principal is not a user.
     #[error("no client is '{0}': a principal has the form User:NAME, and there are no user groups")]
@@ -50,7 +50,7 @@ pub enum Defect {
     #[error("ACLs see MQTT topics without $share/GROUP/, $queue/ and $delayed/SECONDS/")]
     MqttPrefix,
     /// No request needs this action on this resource.
-    #[error("no request needs '{}' on it; its actions are {}", .action.name(), list(.checked))]
+    #[error("no request needs '{}' on it; its actions are {}", .action.name(), join_action_names(.checked))]
     UncheckedAction {
         /// The action of the ACL.
         action: Action,
@@ -58,7 +58,7 @@ pub enum Defect {
         checked: &'static [Action],
     },
     /// The resource has a meaning only in ACLs with the other effect.
-    #[error("{PURGES} counts only in a deny ACL, and {COPIES} only in an allow ACL")]
+    #[error("{}", wrong_effect_message())]
     WrongEffect,
     /// No client connects from this address.
     #[error("no client has the address {0}; write * for all addresses")]
@@ -68,12 +68,16 @@ pub enum Defect {
     SuperUser(String),
 }
 
-fn list(actions: &[Action]) -> String {
+fn wrong_effect_message() -> String {
+    format!("{PURGES} counts only in a deny ACL, and {COPIES} only in an allow ACL")
+}
+
+fn join_action_names(actions: &[Action]) -> String {
     Vec::from_iter(actions.iter().map(|action| action.name())).join(", ")
 }
 
 impl Defect {
-    /// Whether the entry matches no request at all. Otherwise it matches an odd but legal name.
+    /// Whether an ACL or quota with this mistake matches no request at all. Otherwise it matches an odd but legal name.
     #[must_use]
     pub fn matches_nothing(&self) -> bool {
         !matches!(
@@ -86,8 +90,9 @@ impl Defect {
         )
     }
 
-    /// What to tell a person who wants to save an ACL with this defect. `None` if they may.
+    /// The error message for a user who tries to save an ACL with this mistake. `None` if saving it is allowed.
     #[must_use]
+    #[deprecated = "RN:pub:8995192:refusal_of:rejection_message"]
     pub fn refusal_of(&self, acl: &Acl) -> Option<String> {
         // An operator who writes `User:user:7` means that name.
         let is_deliberate = matches!(self, Defect::PrincipalAsName(_));
@@ -96,63 +101,69 @@ impl Defect {
 
     /// Why no client can be this principal, or why it is probably not the one that was meant.
     #[must_use]
+    #[deprecated = "RN:pub:3697006:of_principal:in_principal"]
     pub fn of_principal(principal: &str) -> Option<Defect> {
-        let Some(name) = principal.strip_prefix(USER).filter(|name| !name.is_empty()) else {
+        let Some(name) = principal.strip_prefix(USER_PREFIX).filter(|name| !name.is_empty()) else {
             return Some(Defect::NotAUser(principal.to_owned()));
         };
-        if name == WILDCARD { None } else { defect_of_user(name) }
+        if name == WILDCARD { None } else { mistake_in_user_name(name) }
     }
 }
 
 /// The principal that a person means by a user's name or a principal: `kim` is `User:kim`, and
 /// `Group:x` stays what it is. The user with the name `group:x` is written `User:group:x`.
 #[must_use]
+#[deprecated = "RN:pub:3271698:typed_principal:principal_from_input"]
 pub fn typed_principal(text: &str) -> String {
     let text = text.trim();
-    if looks_like_principal(text) { text.to_owned() } else { format!("{USER}{text}") }
+    if looks_like_principal(text) { text.to_owned() } else { format!("{USER_PREFIX}{text}") }
 }
 
 fn looks_like_principal(text: &str) -> bool {
     text.split_once(':').is_some_and(|(kind, _)| {
-        ["user", "group", "role"].iter().any(|known| kind.eq_ignore_ascii_case(known))
+        ["user", "group", "role"]
+            .iter()
+            .any(|principal_type| kind.eq_ignore_ascii_case(principal_type))
     })
 }
 
-fn defect_of_user(name: &str) -> Option<Defect> {
+fn mistake_in_user_name(name: &str) -> Option<Defect> {
     let as_principal = || looks_like_principal(name).then(|| Defect::PrincipalAsName(name.into()));
-    defect_of_client(name).or_else(as_principal)
+    mistake_in_client_name(name).or_else(as_principal)
 }
 
 /// Only a star at the end counts, because the subject of a certificate may be `CN=*.example.com`.
-fn defect_of_client(name: &str) -> Option<Defect> {
-    blanks(name).or_else(|| name.ends_with('*').then(|| Defect::LiteralStar(name.to_owned())))
+fn mistake_in_client_name(name: &str) -> Option<Defect> {
+    check_surrounding_blanks(name)
+        .or_else(|| name.ends_with('*').then(|| Defect::LiteralStar(name.to_owned())))
 }
 
-fn blanks(name: &str) -> Option<Defect> {
+fn check_surrounding_blanks(name: &str) -> Option<Defect> {
     (name.trim() != name).then(|| Defect::Blanks(name.to_owned()))
 }
 
 impl Resource<'_> {
-    /// The actions that requests need on this resource. For a prefix that ends before it shows
-    /// what kind of resource it is about, these are all actions of topics.
+    /// Returns the ACL operations that the broker ever checks on this resource. An ACL for any other operation has no effect.
+    ///
+    /// Resources that Kafka lacks, such as MQTT topics, are pseudo-topics with a name prefix. A name without such a prefix gets all operations of topics.
     #[must_use]
     pub fn checked_actions(self) -> &'static [Action] {
         use Action::*;
-        let begins = |prefix| self.name.starts_with(prefix);
+        let has_prefix = |prefix| self.name.starts_with(prefix);
         match self.kind {
             // Nodes are known by their certificates, and there are no two-phase commits.
             ResourceKind::Cluster => {
                 &[Create, Alter, Describe, DescribeConfigs, AlterConfigs, IdempotentWrite]
             }
             ResourceKind::TransactionalId => &[Write, Describe],
-            ResourceKind::Topic if begins(NAMES) => &[Read, Write],
-            ResourceKind::Topic if begins(SUBJECTS) => &[Read, Write, Alter],
-            ResourceKind::Topic if begins(AMQP) => &[Read, Write, Create],
-            ResourceKind::Topic if begins(APPS) => &[Read, Write, Delete, Alter, Describe],
-            ResourceKind::Topic if begins(SCHEMAS) => {
+            ResourceKind::Topic if has_prefix(NAMES) => &[Read, Write],
+            ResourceKind::Topic if has_prefix(SUBJECTS) => &[Read, Write, Alter],
+            ResourceKind::Topic if has_prefix(AMQP) => &[Read, Write, Create],
+            ResourceKind::Topic if has_prefix(APPS) => &[Read, Write, Delete, Alter, Describe],
+            ResourceKind::Topic if has_prefix(SCHEMAS) => {
                 &[Read, Write, Delete, Describe, DescribeConfigs, AlterConfigs]
             }
-            ResourceKind::Topic if begins(PURGES) || begins(COPIES) => &[Read],
+            ResourceKind::Topic if has_prefix(PURGES) || has_prefix(COPIES) => &[Read],
             ResourceKind::Topic if self.name == MANAGEMENT => &[Alter, Describe],
             ResourceKind::Topic if self.exchange().is_some() => {
                 &[Read, Write, Create, Delete, Describe]
@@ -161,81 +172,84 @@ impl Resource<'_> {
         }
     }
 
-    /// Whether a request can be about a resource with this name.
+    /// Whether a request can be about a resource with this name. A topic resource is either a valid Kafka topic, or a pseudo-topic whose name prefix makes it stand for something else, such as an MQTT filter or an AMQP exchange.
     #[must_use]
     pub fn can_exist(self) -> bool {
         let name = self.name;
         match self.kind {
-            ResourceKind::User => name.starts_with(USER),
+            ResourceKind::User => name.starts_with(USER_PREFIX),
             ResourceKind::Topic => {
                 if let Some(rest) = name.strip_prefix(AMQP) {
-                    return rest.split_once('/').is_some_and(|(host, _)| is_escaped(host));
+                    return rest.split_once('/').is_some_and(|(vhost, _)| is_escaped_vhost(vhost));
                 }
                 if let Some(topic) = name.strip_prefix(PURGES).or(name.strip_prefix(COPIES)) {
-                    return is_topic(topic);
+                    return is_valid_topic_name(topic);
                 }
-                [NAMES, SUBJECTS, APPS, SCHEMAS].iter().any(|family| name.starts_with(family))
+                [NAMES, SUBJECTS, APPS, SCHEMAS].iter().any(|prefix| name.starts_with(prefix))
                     || name == MANAGEMENT
-                    || self.exchange().is_some_and(|(host, _)| is_escaped(host))
-                    || is_topic(name)
+                    || self.exchange().is_some_and(|(vhost, _)| is_escaped_vhost(vhost))
+                    || is_valid_topic_name(name)
             }
             _ => true,
         }
     }
 
-    /// Whether the name of a resource can begin with this name.
-    fn can_begin_name(self) -> bool {
-        let completes = |ending: &str| {
-            Resource { kind: self.kind, name: &format!("{}{ending}", self.name) }.can_exist()
+    /// Whether some valid resource name begins with this name, so that a prefixed ACL on it can match anything.
+    fn is_possible_prefix(self) -> bool {
+        let is_valid_with_suffix = |suffix: &str| {
+            Resource { kind: self.kind, name: &format!("{}{suffix}", self.name) }.can_exist()
         };
-        let families: &[&str] = match self.kind {
-            ResourceKind::User => &[USER],
+        let kind_prefixes: &[&str] = match self.kind {
+            ResourceKind::User => &[USER_PREFIX],
             _ => &[APPS, SCHEMAS, PURGES, COPIES],
         };
-        let ends_inside_host =
-            self.name.starts_with('@') && ["/", "0/", "00/"].into_iter().any(completes);
+        // An AMQP exchange is named `@VHOST/NAME`. The prefix may end inside a `-XX` escape of the virtual host.
+        let ends_inside_vhost =
+            self.name.starts_with('@') && ["/", "0/", "00/"].into_iter().any(is_valid_with_suffix);
 
-        ["", "a"].into_iter().any(completes)
-            || ends_inside_host
-            || families.iter().any(|family| family.starts_with(self.name))
+        ["", "a"].into_iter().any(is_valid_with_suffix)
+            || ends_inside_vhost
+            || kind_prefixes.iter().any(|prefix| prefix.starts_with(self.name))
     }
 }
 
-fn is_topic(name: &str) -> bool {
+fn is_valid_topic_name(name: &str) -> bool {
     let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     !matches!(name, "" | "." | "..") && name.len() <= TOPIC_BYTES_MAX && name.bytes().all(is_legal)
 }
 
 /// Whether a virtual host is written as ACLs need it: each byte other than a letter, a digit or a
 /// dot is `-` and two hexadecimal digits.
-fn is_escaped(host: &str) -> bool {
+fn is_escaped_vhost(vhost: &str) -> bool {
     let is_plain =
         |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'.');
-    let is_code = |code: &str| code.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'A'..=b'F'));
-    let mut parts = host.split('-');
+    let is_hex = |code: &str| code.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'A'..=b'F'));
+    let mut parts = vhost.split('-');
     parts.next().is_some_and(is_plain)
-        && parts.all(|part| part.get(..2).is_some_and(is_code) && is_plain(part))
+        && parts.all(|part| part.get(..2).is_some_and(is_hex) && is_plain(part))
 }
 
 impl Acl {
-    /// Why this ACL misses what it seems to be about, in a cluster with these `super.users`.
+    /// Finds a likely mistake in this ACL, such as a name or host that can never match. `super_users` are the principals in `super.users`, to whom no denial applies.
     #[must_use]
+    #[deprecated = "RN:pub:2749559:defect:find_mistake"]
     pub fn defect(&self, super_users: &[String]) -> Option<Defect> {
         let is_unspecified = self.host.parse().is_ok_and(|host: IpAddr| host.is_unspecified());
         let denies_super_user = !self.allows && super_users.contains(&self.principal);
-        let defects = [
-            self.defect_of_name(),
-            self.defect_of_action(),
+        let mistakes = [
+            self.mistake_in_name(),
+            self.mistake_in_action(),
             is_unspecified.then(|| Defect::UnspecifiedHost(self.host.clone())),
             denies_super_user.then(|| Defect::SuperUser(self.principal.clone())),
             Defect::of_principal(&self.principal),
         ];
 
-        // An odd name must not hide that the ACL matches nothing.
-        defects.into_iter().flatten().min_by_key(|defect| !defect.matches_nothing())
+        // Prefer a mistake that makes the ACL match nothing over one that is only an odd name.
+        mistakes.into_iter().flatten().min_by_key(|mistake| !mistake.matches_nothing())
     }
 
-    fn defect_of_name(&self) -> Option<Defect> {
+    /// Finds a likely mistake in the ACL's resource name, such as a wildcard character that would be taken literally. The name may be an MQTT filter, a NATS subject or an AMQP regex, which have different wildcards.
+    fn mistake_in_name(&self) -> Option<Defect> {
         let resource = Resource { kind: self.kind, name: &self.name };
         if self.name == WILDCARD && !self.is_prefix {
             return None;
@@ -243,63 +257,68 @@ impl Acl {
 
         let has_literal_star = match resource.names() {
             Some(filter) => filter.ends_with('*'),
-            None if self.name.starts_with(ESCAPED_QUEUE) => self.name.contains(ESCAPED_STAR),
+            None if self.name.starts_with(ESCAPED_QUEUE_PREFIX) => self.name.contains(ESCAPED_STAR),
             None => self.name.contains('*') && self.subjects().is_none() && self.amqp().is_none(),
         };
         let is_possible =
-            if self.is_prefix { resource.can_begin_name() } else { resource.can_exist() };
+            if self.is_prefix { resource.is_possible_prefix() } else { resource.can_exist() };
         let has_mqtt_prefix = resource.names().is_some_and(|filter| {
             ["$share/", "$queue/", "$delayed/"].iter().any(|prefix| filter.starts_with(prefix))
         });
 
         if has_literal_star {
             Some(Defect::LiteralStar(self.name.clone()))
-        } else if self.subjects().is_some_and(|filter| filter.split('.').any(|it| it == "#")) {
+        } else if self.subjects().is_some_and(|filter| filter.split('.').any(|token| token == "#"))
+        {
             Some(Defect::LiteralHash(self.name.clone()))
         } else if !is_possible {
             Some(Defect::ImpossibleName(self.name.clone()))
         } else if has_mqtt_prefix {
             Some(Defect::MqttPrefix)
         } else if self.amqp().is_some() {
+            // Blanks may be deliberate in a regular expression.
             None
         } else {
-            blanks(&self.name)
+            check_surrounding_blanks(&self.name)
         }
     }
 
-    fn defect_of_action(&self) -> Option<Defect> {
+    /// Reports an ACL that has no effect, because the broker never checks its operation on its resource, or ignores its permission type there.
+    fn mistake_in_action(&self) -> Option<Defect> {
         let checked = Resource { kind: self.kind, name: &self.name }.checked_actions();
-        if !checked.iter().any(|action| self.has_action(*action)) {
+        if !checked.iter().any(|action| self.covers_action(*action)) {
             return Some(Defect::UncheckedAction { action: self.action, checked });
         }
 
-        let ignored = if self.allows { PURGES } else { COPIES };
-        let is_ignored = self.kind == ResourceKind::Topic && self.name.starts_with(ignored);
+        // The pseudo-topic `@purge:TOPIC` counts only in a deny ACL, and `@copies:TOPIC` only in an allow ACL.
+        let ignored_prefix = if self.allows { PURGES } else { COPIES };
+        let is_ignored = self.kind == ResourceKind::Topic && self.name.starts_with(ignored_prefix);
         is_ignored.then_some(Defect::WrongEffect)
     }
 }
 
 impl Entity {
-    /// Why a quota for this entity misses the clients that it seems to be for.
+    /// Finds a likely mistake in the names of this quota entity, such as `*` used as if it were a wildcard.
     #[must_use]
+    #[deprecated = "RN:pub:8157679:defect:find_mistake"]
     pub fn defect(&self) -> Option<Defect> {
         self.parts().find_map(|(kind, name)| match name? {
             name @ (WILDCARD | DEFAULT_ENTITY) => Some(Defect::LiteralDefault(name.to_owned())),
-            name if kind == "user" => defect_of_user(name),
+            name if kind == "user" => mistake_in_user_name(name),
             name if name.parse().is_ok_and(|address: IpAddr| address.is_unspecified()) => {
                 Some(Defect::UnspecifiedHost(name.to_owned()))
             }
-            name => defect_of_client(name),
+            name => mistake_in_client_name(name),
         })
     }
 
-    /// The entity that a person means by these names: `*` and `<default>` are the default, and
-    /// neither blanks nor `User:` are part of a name.
+    /// Normalizes the names of a quota entity that a person typed: `*` and `<default>` become the default entity, and surrounding blanks and `User:` are removed.
     #[must_use]
+    #[deprecated = "RN:pub:1557641:as_meant:normalized"]
     pub fn as_meant(&self) -> Entity {
         let parts = self.parts().map(|(kind, name)| {
             let name = name.map(str::trim).map(|name| match kind {
-                "user" => name.strip_prefix(USER).unwrap_or(name),
+                "user" => name.strip_prefix(USER_PREFIX).unwrap_or(name),
                 _ => name,
             });
             (kind, name.filter(|name| !matches!(*name, WILDCARD | DEFAULT_ENTITY)))
@@ -307,16 +326,17 @@ impl Entity {
         Entity::from_parts(parts).unwrap_or_default()
     }
 
-    /// The entity that a person means by these names, or the reason not to save a quota for it.
+    /// Normalizes the names of a quota entity that a person typed. Fails with a message for that person if a quota for it would not match the intended clients.
+    #[deprecated = "RN:pub:1449157:to_effective:normalize_and_check"]
     pub fn to_effective(&self) -> Result<Entity, String> {
-        let meant = self.as_meant();
+        let entity = self.as_meant();
         // An operator who writes `User:user:7` means that name.
         let user = self.user.as_ref().and_then(Name::text);
-        let is_spelled_out = user.is_some_and(|name| name.starts_with(USER));
-        match meant.defect() {
-            None => Ok(meant),
-            Some(Defect::PrincipalAsName(_)) if is_spelled_out => Ok(meant),
-            Some(defect) => Err(format!("The quota of {meant} would not work: {defect}.")),
+        let has_user_prefix = user.is_some_and(|name| name.starts_with(USER_PREFIX));
+        match entity.defect() {
+            None => Ok(entity),
+            Some(Defect::PrincipalAsName(_)) if has_user_prefix => Ok(entity),
+            Some(mistake) => Err(format!("The quota of {entity} would not work: {mistake}.")),
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::scram::{Credential, Hash};
 use crate::secret::Secret;
 
 /// RabbitMQ hashes the salt and then the password. Each scheme has the length of its digest.
-const RABBITMQ: [(&str, usize); 3] = [
+const RABBITMQ_SCHEMES: [(&str, usize); 3] = [
     ("rabbit_password_hashing_sha256", 32),
     ("rabbit_password_hashing_sha512", 64),
     ("rabbit_password_hashing_md5", 16),
@@ -24,12 +24,17 @@ const MOSQUITTO_SHA512: &str = "6";
 const MOSQUITTO_PBKDF2: &str = "7";
 
 impl Credential {
-    /// Reads `password_hash` of a definitions file. If the file names no algorithm, the length of the hash identifies it.
+    /// Parses a `password_hash` from a RabbitMQ definitions file. If the file names no algorithm, the length of the hash identifies it.
+    #[deprecated = "RN:pub:7677151:of_rabbitmq:from_rabbitmq_hash"]
     pub fn of_rabbitmq(text: &str, algorithm: Option<&str>) -> Result<Credential, &'static str> {
         let bytes = STANDARD.decode(text.trim()).map_err(|_| "its hash is not in Base64")?;
         let (salt, digest) = bytes.split_at(bytes.len().min(RABBITMQ_SALT_BYTES));
-        let is_named = |name: &str| algorithm.is_none_or(|it| name.ends_with(&it.to_lowercase()));
-        let scheme = RABBITMQ.iter().find(|it| it.1 == digest.len() && is_named(it.0));
+        let is_named = |name: &str| {
+            algorithm.is_none_or(|algorithm| name.ends_with(&algorithm.to_lowercase()))
+        };
+        let scheme = RABBITMQ_SCHEMES
+            .iter()
+            .find(|(name, digest_len)| *digest_len == digest.len() && is_named(name));
         let (scheme, _) = scheme.ok_or("its hash is not RabbitMQ's SHA-256, SHA-512 or MD5")?;
         Ok(Credential::imported(scheme, salt, 1, digest))
     }
@@ -38,11 +43,14 @@ impl Credential {
     /// from one.
     #[must_use]
     pub fn to_rabbitmq(&self) -> Option<(String, &'static str)> {
-        let (scheme, _) = RABBITMQ.iter().find(|it| self.server_key.expose() == it.0.as_bytes())?;
+        let (scheme, _) = RABBITMQ_SCHEMES
+            .iter()
+            .find(|(name, _)| self.server_key.expose() == name.as_bytes())?;
         Some((STANDARD.encode([&self.salt, self.stored_key.expose()].concat()), scheme))
     }
 
-    /// Reads what follows the user's name in a password file of Mosquitto.
+    /// Parses the hash that follows the user name in a Mosquitto password file: `$6$SALT$DIGEST` or `$7$ITERATIONS$SALT$DIGEST`.
+    #[deprecated = "RN:pub:9559542:of_mosquitto:from_mosquitto_hash"]
     pub fn of_mosquitto(text: &str) -> Result<Credential, &'static str> {
         let (scheme, iterations, salt, digest) = match Vec::from_iter(text.split('$'))[..] {
             ["", scheme @ MOSQUITTO_SHA512, salt, digest] => (scheme, "1", salt, digest),
@@ -57,9 +65,10 @@ impl Credential {
             }
         };
 
-        let iterations = iterations.parse().ok().filter(|it| IMPORTED_ITERATIONS.contains(it));
+        let iterations =
+            iterations.parse().ok().filter(|count| IMPORTED_ITERATIONS.contains(count));
         let iterations = iterations.ok_or("its hash needs 1 to 250,000 iterations")?;
-        match [salt, digest].map(|it| STANDARD.decode(it)) {
+        match [salt, digest].map(|encoded| STANDARD.decode(encoded)) {
             [Ok(salt), Ok(digest)] if !salt.is_empty() && digest.len() == 64 => {
                 Ok(Credential::imported(scheme, &salt, iterations, &digest))
             }
@@ -73,29 +82,35 @@ impl Credential {
         Credential { salt: salt.to_vec(), iterations, stored_key, server_key }
     }
 
-    /// Whether `password` matches this imported hash. The check takes at least as long as a native one. So guessing is no faster, and
-    /// timing does not reveal that the user exists.
-    pub(crate) fn accepts_as_imported(&self, password: &[u8]) -> bool {
+    /// Whether `password` matches this hash that was imported from RabbitMQ or Mosquitto. For such a hash, `server_key` holds the name of the scheme, and `stored_key` holds the digest.
+    ///
+    /// The check takes at least as long as a SCRAM one. So guessing is no faster, and timing does not reveal that the user exists.
+    pub(crate) fn verify_imported_password(&self, password: &[u8]) -> bool {
         let salt = &self.salt[..];
-        let mut spent = 0;
+        let mut iterations_done = 0;
         let digest = match self.server_key.expose_text() {
             MOSQUITTO_SHA512 => Hash::Sha512.digest(&[password, salt].concat()),
             MOSQUITTO_PBKDF2 => {
-                spent = self.iterations;
-                Hash::Sha512.salted(password, salt, spent)
+                iterations_done = self.iterations;
+                Hash::Sha512.salted(password, salt, iterations_done)
             }
-            scheme if scheme == RABBITMQ[0].0 => Hash::Sha256.digest(&[salt, password].concat()),
-            scheme if scheme == RABBITMQ[1].0 => Hash::Sha512.digest(&[salt, password].concat()),
-            scheme if scheme == RABBITMQ[2].0 => {
+            scheme if scheme == RABBITMQ_SCHEMES[0].0 => {
+                Hash::Sha256.digest(&[salt, password].concat())
+            }
+            scheme if scheme == RABBITMQ_SCHEMES[1].0 => {
+                Hash::Sha512.digest(&[salt, password].concat())
+            }
+            scheme if scheme == RABBITMQ_SCHEMES[2].0 => {
                 Secret::new(Md5::digest([salt, password].concat()))
             }
             _ => return false,
         };
 
+        // Spend the rest of the iterations that a SCRAM check would take.
         std::hint::black_box(Hash::Sha512.salted(
             password,
             salt,
-            ITERATIONS.start().saturating_sub(spent),
+            ITERATIONS.start().saturating_sub(iterations_done),
         ));
         digest == self.stored_key && !password.is_empty()
     }

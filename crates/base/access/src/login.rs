@@ -1,4 +1,4 @@
-//! Resolves every kind of login to a user, and decides when a login has ended.
+//! Resolves every kind of credential to a user, and decides when an authenticated session has ended.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +17,7 @@ pub struct Login {
 
 /// The credential of a login, which the node has verified.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:2207433:Method:AuthMethod"]
 pub enum Method {
     /// A password that the cluster stores, with its incarnation at the time of the login.
     Password(Incarnation),
@@ -59,7 +60,7 @@ impl From<LoginEnded> for Invalid {
 }
 
 impl Login {
-    /// Finds the user that a verified credential for the name `user` belongs to.
+    /// Creates the session of a client whose credential for the name `user` is verified. Fails if the user is deleted, if the credential is revoked, or if it may belong to an earlier, deleted user with the same name.
     pub fn new(policy: &Policy, user: &str, method: Method) -> Result<Login, LoginEnded> {
         let id = policy.user_id(user).ok_or(LoginEnded::Deleted)?;
         if let Some(deletion) = policy.deletions().get(user)
@@ -73,16 +74,19 @@ impl Login {
         Ok(login)
     }
 
-    /// Fails if `policy` has ended this login.
+    /// Checks that this authenticated session is still valid under the current users and credentials. Fails if the user was deleted, or the password, token or certificate key was revoked.
     pub fn check(&self, policy: &Policy) -> Result<(), LoginEnded> {
         if policy.user_id(&self.user) != Some(self.id) {
             return Err(LoginEnded::Deleted);
         }
 
         let is_valid = match &self.method {
-            Method::Password(incarnation) => policy.incarnation(&self.user) == Some(*incarnation),
+            Method::Password(password_version) => {
+                policy.incarnation(&self.user) == Some(*password_version)
+            }
             Method::Token(id) => policy.tokens().contains_key(id),
             Method::Certificate { key_id, .. } => !policy.revoked_keys().contains_key(key_id),
+            // The cluster does not store these credentials, so it cannot revoke them.
             Method::Bearer { .. } | Method::Jaas => true,
         };
         if is_valid { Ok(()) } else { Err(LoginEnded::Revoked) }
@@ -108,7 +112,7 @@ impl Login {
 }
 
 impl Method {
-    /// Whether the credential is known to be newer than a deletion of its name.
+    /// Whether the credential is known to have been issued after an earlier user with the same name was deleted at `deleted_ms`.
     fn is_newer_than(&self, deleted_ms: i64) -> bool {
         match *self {
             // The deletion has removed the older ones.

@@ -17,7 +17,7 @@ use crate::limits::{
     ACLS_MAX, ENTRIES_MAX, IMPORTED_ITERATIONS, ITERATIONS, KEY_ID_DIGITS, NAME_BYTES_MAX,
     RENEWERS_MAX, TOKENS_PER_REQUESTER_MAX,
 };
-use crate::principal::DELETED;
+use crate::principal::DELETED_SUFFIX;
 use crate::principal::principal_of;
 use crate::quota::{Entity, QuotaKind, Rate};
 use crate::regex::Regex;
@@ -29,7 +29,7 @@ use crate::user_id::{Deletion, UserId};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
     users: Arc<BTreeMap<String, BTreeMap<Hash, Credential>>>,
-    incarnations: Arc<BTreeMap<String, Incarnation>>,
+    password_versions: Arc<BTreeMap<String, Incarnation>>,
     deletions: Arc<BTreeMap<String, Deletion>>,
     acls: Arc<Acls>,
     quotas: Arc<BTreeMap<Entity, BTreeMap<QuotaKind, Rate>>>,
@@ -40,9 +40,9 @@ pub struct Policy {
     admin_passwords: Arc<AdminPasswords>,
 }
 
-/// Tells the current logins with a stored password from ended ones. Both numbers are 0 for a user
-/// of an earlier release. The user itself has a [`UserId`], which outlasts its password.
+/// The version of a user's stored password. It tells the current sessions from revoked ones. Both numbers are 0 for a user of an earlier release. The user itself has a [`UserId`], which outlasts its password.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:8513808:Incarnation:PasswordVersion"]
 pub struct Incarnation {
     /// A random number, chosen when a user without a password gets one.
     pub birth: u64,
@@ -52,6 +52,7 @@ pub struct Incarnation {
 
 /// A delegation token. Its secret is derived from its id, and is not stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:8427642:Token:DelegationToken"]
 pub struct Token {
     /// Its id, from [`Token::new_id`].
     pub id: String,
@@ -94,7 +95,7 @@ impl Token {
     /// Whether a principal may renew the token or end it.
     #[must_use]
     pub fn belongs_to(&self, principal: &str) -> bool {
-        self.principals().any(|it| it == principal)
+        self.principals().any(|member| member == principal)
     }
 
     /// The owner, the requester and the renewers.
@@ -105,6 +106,7 @@ impl Token {
 
 /// A change of the policy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:239544:Change:PolicyChange"]
 pub enum Change {
     /// Adds an ACL.
     AddAcl(Acl),
@@ -179,6 +181,7 @@ pub enum Change {
 impl Change {
     /// The changes that give a user a password for both SCRAM mechanisms. `salt` has to be random.
     #[must_use]
+    #[deprecated = "RN:pub:1717357:password:set_password"]
     pub fn password(user: &str, password: &str, salt: impl AsRef<[u8]>) -> Vec<Change> {
         let change = |hash| Change::SetCredential {
             user: user.to_owned(),
@@ -188,16 +191,20 @@ impl Change {
         Hash::ALL.map(change).into()
     }
 
-    /// The changes that record a value of `admin.password`, and then make it the user's password.
+    /// Returns the changes that record a value of the `admin.password` setting, and then make it the user's password.
     #[must_use]
-    pub fn admin_password(value: &AdminPassword) -> Vec<Change> {
+    #[deprecated = "RN:pub:7676806:admin_password:set_admin_password"]
+    pub fn admin_password(admin_password: &AdminPassword) -> Vec<Change> {
         let credentials =
-            value.credentials.iter().map(|(hash, credential)| Change::SetCredential {
-                user: value.user.clone(),
+            admin_password.credentials.iter().map(|(hash, credential)| Change::SetCredential {
+                user: admin_password.user.clone(),
                 hash: *hash,
                 credential: Some(credential.clone()),
             });
-        [Change::RecordAdminPassword(value.clone())].into_iter().chain(credentials).collect()
+        [Change::RecordAdminPassword(admin_password.clone())]
+            .into_iter()
+            .chain(credentials)
+            .collect()
     }
 
     /// Whether it revokes a certificate's key or removes a token.
@@ -223,8 +230,8 @@ impl fmt::Display for Change {
                 write!(f, "remove {} of {entity}", kind.name())
             }
             Change::AddToken(token) => write!(f, "add token {} for {}", token.id, token.owner),
-            Change::SetTokenExpiry { id, expires_ms: Some(at) } => {
-                write!(f, "let token {id} expire at {at}")
+            Change::SetTokenExpiry { id, expires_ms: Some(expires_ms) } => {
+                write!(f, "let token {id} expire at {expires_ms}")
             }
             Change::SetTokenExpiry { id, expires_ms: None } => write!(f, "remove token {id}"),
             Change::MarkSecured => f.write_str("remember that the cluster demands logins"),
@@ -232,7 +239,7 @@ impl fmt::Display for Change {
                 write!(f, "apply the read denials of {source} to {target}")
             }
             Change::RevokeKey { id, .. } => write!(f, "revoke the key {id}"),
-            Change::RecordAdminPassword(value) => match value.node() {
+            Change::RecordAdminPassword(admin_password) => match admin_password.node() {
                 Some(node) => write!(f, "remember the admin.password of node {node}"),
                 None => f.write_str("remember a former password"),
             },
@@ -246,8 +253,9 @@ impl fmt::Display for Change {
     }
 }
 
-/// Why a change is refused.
+/// Why a change is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[deprecated = "RN:pub:3463611:Invalid:PolicyError"]
 pub enum Invalid {
     /// A value is not allowed. The text states the requirement.
     #[error("{0}")]
@@ -275,29 +283,33 @@ impl Policy {
         })
     }
 
-    /// The current incarnation of a user. `None` if there is no such user.
+    /// The current version of a user's stored password. `None` if the user has none.
     #[must_use]
+    #[deprecated = "RN:pub:7460946:incarnation:password_version"]
     pub fn incarnation(&self, user: &str) -> Option<Incarnation> {
-        let known = self.incarnations.get(user).copied();
-        known.or_else(|| self.users.contains_key(user).then(Incarnation::default))
+        let stored = self.password_versions.get(user).copied();
+        stored.or_else(|| self.users.contains_key(user).then(Incarnation::default))
     }
 
-    /// Whether a login that the `earlier` policy accepted may be invalid under this one, or expire sooner: a user was removed,
-    /// recreated or had its logins revoked, a token was removed or shortened, or a key was revoked.
+    /// Whether a session that was valid under the `earlier` policy may be invalid under this one, or expire sooner: a user was removed, recreated or had its sessions revoked, a token was removed or shortened, or a certificate's key was revoked.
     #[must_use]
+    #[deprecated = "RN:pub:3289038:ends_logins_of:may_end_sessions_of"]
     pub fn ends_logins_of(&self, earlier: &Policy) -> bool {
+        // Clones of a policy share their unchanged maps, so equal pointers save the comparison.
         let keeps_users = (Arc::ptr_eq(&self.users, &earlier.users)
-            && Arc::ptr_eq(&self.incarnations, &earlier.incarnations))
-            || earlier.users.keys().all(|it| self.incarnation(it) == earlier.incarnation(it));
-        let lasts = |old: &Token| {
-            self.tokens.get(&old.id).is_some_and(|it| it.expires_ms >= old.expires_ms)
+            && Arc::ptr_eq(&self.password_versions, &earlier.password_versions))
+            || earlier.users.keys().all(|user| self.incarnation(user) == earlier.incarnation(user));
+        let is_not_shortened = |old_token: &Token| {
+            self.tokens
+                .get(&old_token.id)
+                .is_some_and(|token| token.expires_ms >= old_token.expires_ms)
         };
-        let keeps_tokens =
-            Arc::ptr_eq(&self.tokens, &earlier.tokens) || earlier.tokens.values().all(lasts);
-        let keeps_others = Arc::ptr_eq(&self.deletions, &earlier.deletions)
+        let keeps_tokens = Arc::ptr_eq(&self.tokens, &earlier.tokens)
+            || earlier.tokens.values().all(is_not_shortened);
+        let revocations_unchanged = Arc::ptr_eq(&self.deletions, &earlier.deletions)
             && Arc::ptr_eq(&self.revoked_keys, &earlier.revoked_keys);
-        let has_others = !self.deletions.is_empty() || !self.revoked_keys.is_empty();
-        !keeps_users || !keeps_tokens || (has_others && !keeps_others)
+        let has_revocations = !self.deletions.is_empty() || !self.revoked_keys.is_empty();
+        !keeps_users || !keeps_tokens || (has_revocations && !revocations_unchanged)
     }
 
     /// Whether a node of the cluster has ever demanded logins.
@@ -312,9 +324,10 @@ impl Policy {
         &self.admin_passwords
     }
 
-    /// Forgets the sources of a deleted topic.
+    /// Forgets which topics' messages were copied into a topic that is now deleted.
+    #[deprecated = "RN:pub:6515591:forget_copies_in:remove_copy_sources"]
     pub fn forget_copies_in(&mut self, topic: &str) {
-        Arc::make_mut(&mut self.acls).copies.remove(topic);
+        Arc::make_mut(&mut self.acls).copy_sources.remove(topic);
     }
 
     /// The ACLs.
@@ -347,43 +360,49 @@ impl Policy {
         &self.node_keys
     }
 
-    /// Finds the most specific quota of this kind for a client. Returns the entity whose clients share the quota, and the rate.
-    /// `client` has everything that is known of the client.
+    /// Finds the most specific quota of this kind for a client, in Kafka's order of precedence. `client` has the client's user, client id or address. Returns the entity whose clients share the quota, and the rate per second.
     #[must_use]
+    #[deprecated = "RN:pub:333648:quota:find_quota"]
     pub fn quota(&self, client: &Entity, kind: QuotaKind) -> Option<(Entity, f64)> {
         client.candidates().find_map(|entity| {
             let rate = self.quotas.get(&entity)?.get(&kind)?.get();
             // A default quota is not shared: each user, client id or address gets the full rate for itself.
-            let sharing = Entity {
+            let shared_by = Entity {
                 user: entity.user.and(client.user.clone()),
                 client: entity.client.and(client.client.clone()),
                 ip: entity.ip.and(client.ip.clone()),
             };
-            Some((sharing, rate))
+            Some((shared_by, rate))
         })
     }
 
-    /// Decides whether a change may be made.
+    /// Validates a change of users, ACLs, quotas or tokens against the current policy and its size limits.
     pub fn check(&self, change: &Change) -> Result<(), Invalid> {
-        let exists = |found: bool| found.then_some(()).ok_or(Invalid::NotFound);
-        let room = |count: usize, max| (count < max).then_some(()).ok_or(Invalid::Full(max));
+        let ensure_exists = |exists: bool| exists.then_some(()).ok_or(Invalid::NotFound);
+        let ensure_below_limit =
+            |count: usize, max| (count < max).then_some(()).ok_or(Invalid::Full(max));
         match change {
-            Change::AddAcl(acl) => check_acl(acl).and(room(self.acls.count(), ACLS_MAX)),
+            Change::AddAcl(acl) => {
+                check_acl(acl).and(ensure_below_limit(self.acls.count(), ACLS_MAX))
+            }
             Change::RemoveAcl(_)
             | Change::MarkSecured
             | Change::AddCopy { .. }
             | Change::SetNodeKey(..)
             | Change::RecordAdminPassword(_) => Ok(()),
-            Change::SetCredential { user, hash, credential: None } => {
-                exists(self.users.get(user).is_some_and(|all| all.contains_key(hash)))
-            }
+            Change::SetCredential { user, hash, credential: None } => ensure_exists(
+                self.users.get(user).is_some_and(|credentials| credentials.contains_key(hash)),
+            ),
             Change::SetCredential { user, hash, credential: Some(credential) } => {
                 check_name("A user's name", user.as_bytes())?;
-                require(!user.ends_with(DELETED), "A user's name cannot end with ' (deleted)'.")?;
+                ensure(
+                    !user.ends_with(DELETED_SUFFIX),
+                    "A user's name cannot end with ' (deleted)'.",
+                )?;
                 check_name("A salt", &credential.salt)?;
                 let is_imported = *hash == Hash::Imported;
                 let iterations = if is_imported { IMPORTED_ITERATIONS } else { ITERATIONS };
-                require(
+                ensure(
                     iterations.contains(&credential.iterations),
                     &format!(
                         "A credential needs {} to {} iterations.",
@@ -391,73 +410,93 @@ impl Policy {
                         iterations.end()
                     ),
                 )?;
-                require(
-                    !is_imported || self.users.get(user).is_none_or(|all| all.contains_key(hash)),
+                ensure(
+                    !is_imported
+                        || self
+                            .users
+                            .get(user)
+                            .is_none_or(|credentials| credentials.contains_key(hash)),
                     "An imported hash cannot replace a password that was set here.",
                 )?;
-                room(self.users.len() - usize::from(self.users.contains_key(user)), ENTRIES_MAX)
+                // An entry that is only updated does not count against the limit.
+                ensure_below_limit(
+                    self.users.len() - usize::from(self.users.contains_key(user)),
+                    ENTRIES_MAX,
+                )
             }
             Change::SetQuota { entity, kind, rate } => {
                 check_quota(entity, *kind, *rate)?;
-                room(self.quotas.len() - usize::from(self.quotas.contains_key(entity)), ENTRIES_MAX)
+                ensure_below_limit(
+                    self.quotas.len() - usize::from(self.quotas.contains_key(entity)),
+                    ENTRIES_MAX,
+                )
             }
             Change::AddToken(token) => {
-                require(
-                    token.key_id().is_none_or(|it| !self.revoked_keys.contains_key(it)),
+                ensure(
+                    token.key_id().is_none_or(|key_id| !self.revoked_keys.contains_key(key_id)),
                     "The key of the requester's certificate is revoked.",
                 )?;
                 let owner = token.owner.strip_prefix("User:").unwrap_or_default();
-                require(self.user_id(owner).is_some(), "The token's owner is deleted.")?;
-                require(
+                ensure(self.user_id(owner).is_some(), "The token's owner is deleted.")?;
+                ensure(
                     token.renewers.len() <= RENEWERS_MAX,
                     &format!("A token has at most {RENEWERS_MAX} renewers."),
                 )?;
                 let mut principals = token.renewers.iter().chain([&token.owner]);
-                principals.try_for_each(|it| check_name("A principal", it.as_bytes()))?;
-                let of_requester =
-                    self.tokens.values().filter(|it| it.requester == token.requester);
-                room(of_requester.count(), TOKENS_PER_REQUESTER_MAX)
-                    .and(room(self.tokens.len(), ENTRIES_MAX))
+                principals
+                    .try_for_each(|principal| check_name("A principal", principal.as_bytes()))?;
+                let requester_tokens =
+                    self.tokens.values().filter(|other| other.requester == token.requester);
+                ensure_below_limit(requester_tokens.count(), TOKENS_PER_REQUESTER_MAX)
+                    .and(ensure_below_limit(self.tokens.len(), ENTRIES_MAX))
             }
-            Change::SetTokenExpiry { id, .. } => exists(self.tokens.contains_key(id)),
+            Change::SetTokenExpiry { id, .. } => ensure_exists(self.tokens.contains_key(id)),
             Change::RevokeKey { id, subject } => {
                 check_revocation(id, subject)?;
-                let others =
+                let other_keys =
                     self.revoked_keys.len() - usize::from(self.revoked_keys.contains_key(id));
-                room(others, ENTRIES_MAX)
+                ensure_below_limit(other_keys, ENTRIES_MAX)
             }
             Change::SetBirth(..) | Change::SetDeletion(..) => {
-                require(false, "Only the controller creates a user.")
+                Err(Invalid::Value("Only the controller creates a user.".to_owned()))
             }
             Change::DeleteUser { user, .. } => self.check_deletion(user),
-            Change::EndLogins(user, _) => exists(self.users.contains_key(user)),
+            Change::EndLogins(user, _) => ensure_exists(self.users.contains_key(user)),
         }
     }
 
-    /// Makes a change.
+    /// Applies a committed change of users, ACLs, quotas or tokens. It never fails, because `check` has validated the change.
     pub fn apply(&mut self, change: &Change) {
         match change {
             Change::AddAcl(acl) => Arc::make_mut(&mut self.acls).insert(acl.clone()),
             Change::RemoveAcl(acl) => Arc::make_mut(&mut self.acls).remove(acl),
             Change::SetCredential { user, hash, credential } => {
-                let mut lost = self.users.get(user).cloned().unwrap_or_default();
-                set(Arc::make_mut(&mut self.users), user, *hash, credential.clone());
+                let mut replaced = self.users.get(user).cloned().unwrap_or_default();
+                set_nested(Arc::make_mut(&mut self.users), user, *hash, credential.clone());
+                // A SCRAM credential replaces a hash imported from another broker.
                 if credential.is_some() && *hash != Hash::Imported {
-                    set(Arc::make_mut(&mut self.users), user, Hash::Imported, None);
+                    set_nested(Arc::make_mut(&mut self.users), user, Hash::Imported, None);
                 }
+                // The user's last credential is gone, so its sessions and tokens end too.
                 if !self.users.contains_key(user) {
-                    Arc::make_mut(&mut self.incarnations).remove(user);
+                    Arc::make_mut(&mut self.password_versions).remove(user);
                     self.remove_tokens_of(user);
                 }
 
-                if let Some(kept) = self.users.get(user) {
-                    lost.retain(|key, old| kept.get(key) != Some(&*old));
+                if let Some(current) = self.users.get(user) {
+                    replaced
+                        .retain(|key, old_credential| current.get(key) != Some(&*old_credential));
                 }
                 let admin_passwords = Arc::make_mut(&mut self.admin_passwords);
-                admin_passwords.credential_changed(user, *hash, credential.as_ref(), lost);
+                admin_passwords.record_credential_change(
+                    user,
+                    *hash,
+                    credential.as_ref(),
+                    replaced,
+                );
             }
-            Change::RecordAdminPassword(value) => {
-                Arc::make_mut(&mut self.admin_passwords).record(value.clone());
+            Change::RecordAdminPassword(admin_password) => {
+                Arc::make_mut(&mut self.admin_passwords).record(admin_password.clone());
             }
             Change::DeleteUser { user, at_ms, successor } => {
                 self.delete_user(user, *at_ms, *successor);
@@ -472,22 +511,25 @@ impl Policy {
             Change::RevokeKey { id, subject } => {
                 let keys = Arc::make_mut(&mut self.revoked_keys);
                 keys.entry(id.clone()).or_insert_with(|| subject.clone());
-                Arc::make_mut(&mut self.tokens).retain(|_, it| it.key_id() != Some(id.as_str()));
+                Arc::make_mut(&mut self.tokens)
+                    .retain(|_, token| token.key_id() != Some(id.as_str()));
             }
             Change::AddCopy { source, target } => {
                 Arc::make_mut(&mut self.acls).add_copy(source, target);
             }
             Change::SetBirth(user, birth) => {
-                Arc::make_mut(&mut self.incarnations).entry(user.clone()).or_default().birth =
+                Arc::make_mut(&mut self.password_versions).entry(user.clone()).or_default().birth =
                     *birth;
             }
             Change::EndLogins(user, logins) => {
-                Arc::make_mut(&mut self.incarnations).entry(user.clone()).or_default().logins =
-                    *logins;
+                Arc::make_mut(&mut self.password_versions)
+                    .entry(user.clone())
+                    .or_default()
+                    .logins = *logins;
                 self.remove_tokens_of(user);
             }
             Change::SetQuota { entity, kind, rate } => {
-                set(Arc::make_mut(&mut self.quotas), entity, *kind, *rate);
+                set_nested(Arc::make_mut(&mut self.quotas), entity, *kind, *rate);
             }
             Change::AddToken(token) => {
                 Arc::make_mut(&mut self.tokens).insert(token.id.clone(), token.clone());
@@ -504,31 +546,34 @@ impl Policy {
     fn remove_tokens_of(&mut self, user: &str) {
         let principal = principal_of(user);
         Arc::make_mut(&mut self.tokens)
-            .retain(|_, it| it.owner != principal && it.requester != principal);
+            .retain(|_, token| token.owner != principal && token.requester != principal);
     }
 
-    /// The changes that lead from an empty policy to this one.
+    /// Returns the changes that rebuild this policy from an empty one, for a metadata snapshot.
     pub fn to_changes(&self) -> impl Iterator<Item = Change> {
-        let users = self.users.iter().flat_map(|(user, all)| {
-            all.iter().map(|(hash, it)| Change::SetCredential {
+        let users = self.users.iter().flat_map(|(user, entries)| {
+            entries.iter().map(|(hash, credential)| Change::SetCredential {
                 user: user.clone(),
                 hash: *hash,
-                credential: Some(it.clone()),
+                credential: Some(credential.clone()),
             })
         });
-        let quotas = self.quotas.iter().flat_map(|(entity, all)| {
-            all.iter().map(|(kind, rate)| Change::SetQuota {
+        let quotas = self.quotas.iter().flat_map(|(entity, entries)| {
+            entries.iter().map(|(kind, rate)| Change::SetQuota {
                 entity: entity.clone(),
                 kind: *kind,
                 rate: Some(*rate),
             })
         });
         let acls = self.acls.iter().cloned().map(Change::AddAcl);
-        let incarnations = self.incarnations.iter().flat_map(|(user, it)| {
-            [Change::SetBirth(user.clone(), it.birth), Change::EndLogins(user.clone(), it.logins)]
+        let password_versions = self.password_versions.iter().flat_map(|(user, version)| {
+            [
+                Change::SetBirth(user.clone(), version.birth),
+                Change::EndLogins(user.clone(), version.logins),
+            ]
         });
         let tokens = self.tokens.values().cloned().map(Change::AddToken);
-        let copies = self.acls.copies.iter().flat_map(|(target, sources)| {
+        let copy_sources = self.acls.copy_sources.iter().flat_map(|(target, sources)| {
             sources
                 .iter()
                 .map(|source| Change::AddCopy { source: source.clone(), target: target.clone() })
@@ -542,11 +587,11 @@ impl Policy {
         let node_keys =
             self.node_keys.iter().map(|(node, id)| Change::SetNodeKey(*node, Some(id.clone())));
         let secured = self.is_secured.then_some(Change::MarkSecured);
-        // These have to follow the users, whose credentials would withdraw them.
+        // The recorded values of `admin.password` have to follow the users, because setting a credential marks them as withdrawn.
         let admin_passwords = self.admin_passwords.iter().cloned().map(Change::RecordAdminPassword);
 
-        // Incarnations and revocations come before the tokens, because applying one searches all tokens.
-        incarnations
+        // Password versions and revocations come before the tokens, because applying one searches all tokens.
+        password_versions
             .chain(revocations)
             .chain(deletions)
             .chain(node_keys)
@@ -554,47 +599,48 @@ impl Policy {
             .chain(quotas)
             .chain(acls)
             .chain(tokens)
-            .chain(copies)
+            .chain(copy_sources)
             .chain(secured)
             .chain(admin_passwords)
     }
 }
 
 /// Sets or removes a value in a map of maps, and leaves no empty map behind.
-fn set<K: Ord + Clone, L: Ord, V>(
-    all: &mut BTreeMap<K, BTreeMap<L, V>>,
-    owner: &K,
-    key: L,
+fn set_nested<K: Ord + Clone, L: Ord, V>(
+    map: &mut BTreeMap<K, BTreeMap<L, V>>,
+    outer_key: &K,
+    inner_key: L,
     value: Option<V>,
 ) {
-    let values = all.entry(owner.clone()).or_default();
+    let inner_map = map.entry(outer_key.clone()).or_default();
     match value {
-        Some(value) => values.insert(key, value),
-        None => values.remove(&key),
+        Some(value) => inner_map.insert(inner_key, value),
+        None => inner_map.remove(&inner_key),
     };
-    if values.is_empty() {
-        all.remove(owner);
+    if inner_map.is_empty() {
+        map.remove(outer_key);
     }
 }
 
-fn require(holds: bool, rule: &str) -> Result<(), Invalid> {
-    if holds { Ok(()) } else { Err(Invalid::Value(rule.to_owned())) }
+fn ensure(condition: bool, message: &str) -> Result<(), Invalid> {
+    if condition { Ok(()) } else { Err(Invalid::Value(message.to_owned())) }
 }
 
-fn check_name(what: &str, name: &[u8]) -> Result<(), Invalid> {
-    require(
+fn check_name(label: &str, name: &[u8]) -> Result<(), Invalid> {
+    ensure(
         (1..=NAME_BYTES_MAX).contains(&name.len()),
-        &format!("{what} needs 1 to {NAME_BYTES_MAX} bytes."),
+        &format!("{label} needs 1 to {NAME_BYTES_MAX} bytes."),
     )
 }
 
-fn check_revocation(id: &str, subject: &str) -> Result<(), Invalid> {
-    let is_hexadecimal = id.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
-    require(
-        id.len() == KEY_ID_DIGITS && is_hexadecimal,
+/// Validates the key id and the subject of a certificate that is to be revoked.
+fn check_revocation(key_id: &str, subject: &str) -> Result<(), Invalid> {
+    let is_hexadecimal = key_id.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
+    ensure(
+        key_id.len() == KEY_ID_DIGITS && is_hexadecimal,
         &format!("The id of a key has {KEY_ID_DIGITS} hexadecimal digits."),
     )?;
-    require(
+    ensure(
         subject.len() <= NAME_BYTES_MAX,
         &format!("A subject has at most {NAME_BYTES_MAX} bytes. Revoke the key by its id."),
     )
@@ -605,28 +651,29 @@ fn check_acl(acl: &Acl) -> Result<(), Invalid> {
     check_name("The name of a resource", acl.name.as_bytes())?;
     check_name("A principal", acl.principal.as_bytes())?;
     check_name("A host", acl.host.as_bytes())?;
-    require(acl.principal.contains(':'), "A principal has the form User:NAME.")?;
+    ensure(acl.principal.contains(':'), "A principal has the form User:NAME.")?;
 
-    let is_host = acl.has_host(Ipv4Addr::LOCALHOST.into()).is_some();
-    require(is_host, "A host is an IP address, a network such as 10.0.0.0/8, or *.")?;
-    require(
-        acl.names().is_none_or(|it| !acl.is_prefix && names::Pattern::is_valid(it)),
+    // Any address will do: the result is `None` only if the host does not parse.
+    let is_valid_host = acl.matches_host(Ipv4Addr::LOCALHOST.into()).is_some();
+    ensure(is_valid_host, "A host is an IP address, a network such as 10.0.0.0/8, or *.")?;
+    ensure(
+        acl.names().is_none_or(|filter| !acl.is_prefix && names::Pattern::is_valid(filter)),
         "An ACL for MQTT topics is literal, and has a filter such as plant/%c/#. Each of +, #, %u and %c is a whole level.",
     )?;
 
-    let is_token = |it: &str| {
-        matches!(it, "%u" | "*" | ">")
-            || !["%u", "%c", "*", ">"].iter().any(|mark| it.contains(mark))
+    let is_valid_token = |token: &str| {
+        matches!(token, "%u" | "*" | ">")
+            || !["%u", "%c", "*", ">"].iter().any(|wildcard| token.contains(wildcard))
     };
-    require(
-        acl.subjects().is_none_or(|it| {
-            !acl.is_prefix && subjects::is_filter(it) && it.split('.').all(is_token)
+    ensure(
+        acl.subjects().is_none_or(|filter| {
+            !acl.is_prefix && subjects::is_filter(filter) && filter.split('.').all(is_valid_token)
         }),
         "An ACL for subjects is literal, and has a filter such as news.%u.>. Each of *, > and %u is a whole token.",
     )?;
 
     if let Some((_, regex)) = acl.amqp() {
-        require(
+        ensure(
             acl.allows
                 && !acl.is_prefix
                 && matches!(acl.action, Action::Create | Action::Write | Action::Read),
@@ -635,26 +682,26 @@ fn check_acl(acl: &Acl) -> Result<(), Invalid> {
         Regex::from(regex.to_owned()).check().map_err(Invalid::Value)?;
     }
 
-    let is_named = acl.kind != ResourceKind::Cluster || acl.name == Resource::CLUSTER.name;
-    require(is_named, "The name of the cluster resource is kafka-cluster.")
+    let has_valid_name = acl.kind != ResourceKind::Cluster || acl.name == Resource::CLUSTER.name;
+    ensure(has_valid_name, "The name of the cluster resource is kafka-cluster.")
 }
 
 /// Checks that the entity is valid and fits the kind of quota, and that the rate is a positive number.
 fn check_quota(entity: &Entity, kind: QuotaKind, rate: Option<Rate>) -> Result<(), Invalid> {
     let is_address = entity.ip.is_some();
     let is_client = entity.user.is_some() || entity.client.is_some();
-    require(is_address != is_client, "A quota is for a user, a client id, both, or an address.")?;
-    require(
+    ensure(is_address != is_client, "A quota is for a user, a client id, both, or an address.")?;
+    ensure(
         is_address == (kind == QuotaKind::Connections),
         "connection_creation_rate is for addresses, and is their only quota.",
     )?;
     for name in entity.parts().filter_map(|(_, name)| name) {
         check_name("A name", name.as_bytes())?;
-        require(!is_address || name.parse::<IpAddr>().is_ok(), "The name is not an IP address.")?;
+        ensure(!is_address || name.parse::<IpAddr>().is_ok(), "The name is not an IP address.")?;
     }
 
-    require(
-        rate.is_none_or(|it| it.get().is_finite() && it.get() > 0.0),
+    ensure(
+        rate.is_none_or(|rate| rate.get().is_finite() && rate.get() > 0.0),
         "A quota is a number above 0.",
     )
 }

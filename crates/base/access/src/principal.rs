@@ -10,10 +10,10 @@ pub fn principal_of(user: &str) -> String {
 pub const ANONYMOUS: &str = "User:ANONYMOUS";
 
 /// No user can log in with a name that ends like this.
-pub(crate) const DELETED: &str = " (deleted)";
+pub(crate) const DELETED_SUFFIX: &str = " (deleted)";
 
 /// The principal that keeps the ACLs which have to outlast the deletion of `principal`.
 #[must_use]
 pub fn deleted_principal(principal: &str) -> String {
-    format!("{principal}{DELETED}")
+    format!("{principal}{DELETED_SUFFIX}")
 }

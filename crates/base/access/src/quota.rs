@@ -40,6 +40,7 @@ impl QuotaKind {
 
     /// The kind with this name in Kafka.
     #[must_use]
+    #[deprecated = "RN:pub:550189:named:from_name"]
     pub fn named(name: &str) -> Option<QuotaKind> {
         Self::ALL.into_iter().find(|kind| kind.name() == name)
     }
@@ -65,6 +66,7 @@ impl Rate {
 
 /// One part of an [`Entity`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[deprecated = "RN:pub:2060357:Name:EntityName"]
 pub enum Name {
     /// Every user, client id or address that has no quota of its own.
     Default,
@@ -91,6 +93,7 @@ impl Name {
 
 /// The clients that share a quota: a user, a client id, both together, or an address.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[deprecated = "RN:pub:5538718:Entity:QuotaEntity"]
 pub struct Entity {
     /// The user, without `User:`.
     pub user: Option<Name>,
@@ -103,6 +106,7 @@ pub struct Entity {
 impl Entity {
     /// The entity of an address.
     #[must_use]
+    #[deprecated = "RN:pub:1136403:address:from_address"]
     pub fn address(address: IpAddr) -> Entity {
         Entity {
             ip: Some(Name::Named(address.to_canonical().to_string().into())),
@@ -110,21 +114,24 @@ impl Entity {
         }
     }
 
-    /// An entity of parts with Kafka's type names. `None` if a type is unknown or comes twice.
+    /// Builds a quota entity from Kafka's pairs of entity type and name. A name of `None` is the default entity. Returns `None` if a type is unknown or comes twice.
     pub fn from_parts<'a>(
         parts: impl IntoIterator<Item = (&'a str, Option<&'a str>)>,
     ) -> Option<Entity> {
         let mut entity = Entity::default();
-        for (kind, name) in parts {
-            let (part, normal) = match kind {
+        for (entity_type, name) in parts {
+            let (part, canonical_name) = match entity_type {
                 "user" => (&mut entity.user, None),
                 "client-id" => (&mut entity.client, None),
-                "ip" => (&mut entity.ip, name.and_then(|it| Entity::address(it.parse().ok()?).ip)),
+                "ip" => {
+                    (&mut entity.ip, name.and_then(|text| Entity::address(text.parse().ok()?).ip))
+                }
                 _ => return None,
             };
-            if part.replace(normal.unwrap_or_else(|| Name::new(name))).is_some() {
+            if part.is_some() {
                 return None;
             }
+            *part = Some(canonical_name.unwrap_or_else(|| Name::new(name)));
         }
         Some(entity)
     }
@@ -135,16 +142,22 @@ impl Entity {
         all.into_iter().filter_map(|(kind, name)| Some((kind, name.as_ref()?.text())))
     }
 
-    /// The entities whose quota may apply to a client that is this one, the most specific first.
+    /// Lists the entities whose quota may apply to this client, in Kafka's order of precedence. Each part is tried with its name, then as the default, then left out.
     pub(crate) fn candidates(&self) -> impl Iterator<Item = Entity> {
-        let forms = |part: &Option<Name>| {
-            let named = part.clone().into_iter().flat_map(|name| [Some(name), Some(Name::Default)]);
-            named.chain([None])
+        let alternatives = |part: &Option<Name>| {
+            let name_then_default =
+                part.clone().into_iter().flat_map(|name| [Some(name), Some(Name::Default)]);
+            name_then_default.chain([None])
         };
-        let pairs = forms(&self.user)
-            .flat_map(move |user| forms(&self.client).map(move |client| (user.clone(), client)));
+        let pairs = alternatives(&self.user).flat_map(move |user| {
+            alternatives(&self.client).map(move |client| (user.clone(), client))
+        });
         pairs.flat_map(move |(user, client)| {
-            forms(&self.ip).map(move |ip| Entity { user: user.clone(), client: client.clone(), ip })
+            alternatives(&self.ip).map(move |ip| Entity {
+                user: user.clone(),
+                client: client.clone(),
+                ip,
+            })
         })
     }
 }

@@ -28,10 +28,10 @@ impl Regex {
     #[must_use]
     pub fn is_match(&self, name: &str) -> bool {
         self.as_str() == ".*"
-            || self.compiled().as_ref().is_ok_and(|it| it.is_match(name).unwrap_or(false))
+            || self.compiled().as_ref().is_ok_and(|regex| regex.is_match(name).unwrap_or(false))
     }
 
-    /// The compiled expression, or why it is invalid or too large. It is compiled at the first call.
+    /// Returns the compiled expression, or why it is invalid or too large. The first call compiles it and caches the result.
     fn compiled(&self) -> &Result<fancy_regex::Regex, String> {
         self.0.1.get_or_init(|| {
             let text = self.as_str();
@@ -41,7 +41,7 @@ impl Regex {
 
             // The size limit applies to each part of the expression separately, and each group or escape can begin a part.
             let parts = 1 + text.matches(['(', '\\']).count();
-            let mut builder = RegexBuilder::new(&as_in_pcre(text));
+            let mut builder = RegexBuilder::new(&translate_pcre(text));
             builder
                 .backtrack_limit(REGEX_STEPS_MAX)
                 .delegate_size_limit(REGEX_BYTES_MAX / parts.min(16));
@@ -51,14 +51,14 @@ impl Regex {
 }
 
 /// Rewrites an expression so that it means what it does in RabbitMQ's PCRE: `\w` and `\d` cover only ASCII, and `\Q…\E` quotes text.
-fn as_in_pcre(mut text: &str) -> String {
+fn translate_pcre(mut text: &str) -> String {
     let mut rewritten = String::new();
     while let Some((before, rest)) = text.split_once('\\') {
-        let mut letters = rest.chars();
+        let mut chars = rest.chars();
         rewritten += before;
-        let letter = letters.next();
-        text = letters.as_str();
-        match letter {
+        let escaped = chars.next();
+        text = chars.as_str();
+        match escaped {
             Some('w') => rewritten += "[[:word:]]",
             Some('W') => rewritten += "[[:^word:]]",
             Some('d') => rewritten += "[[:digit:]]",

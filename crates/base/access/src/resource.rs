@@ -32,14 +32,14 @@ macro_rules! numbered {
             /// The variant with this number.
             #[must_use]
             pub fn numbered(number: i8) -> Option<$enum> {
-                Self::ALL.iter().copied().find(|it| it.number() == number)
+                Self::ALL.iter().copied().find(|variant| variant.number() == number)
             }
 
             /// The variant with this name, in any case, with or without `-` and `_`.
             #[must_use]
             pub fn named(name: &str) -> Option<$enum> {
                 let bare = |name: &str| name.replace(['-', '_'], "").to_ascii_lowercase();
-                Self::ALL.iter().copied().find(|it| bare(it.name()) == bare(name))
+                Self::ALL.iter().copied().find(|variant| bare(variant.name()) == bare(name))
             }
         }
     };
@@ -98,7 +98,7 @@ numbered! {
 }
 
 impl ResourceKind {
-    /// The actions that apply to such a resource.
+    /// The ACL operations that Kafka defines for this kind of resource.
     #[must_use]
     pub const fn actions(self) -> &'static [Action] {
         use Action::*;
@@ -135,21 +135,29 @@ impl Action {
 }
 
 /// The pseudo-topic `mqtt:PATTERN` stands for MQTT topics. No real topic has a colon, and Kafka's tools can manage such ACLs.
+#[deprecated = "RN:pub:1131823:NAMES:MQTT_ACL_PREFIX"]
 pub const NAMES: &str = "mqtt:";
 /// The pseudo-topic `nats:PATTERN` stands for NATS subjects.
+#[deprecated = "RN:pub:1862110:SUBJECTS:NATS_ACL_PREFIX"]
 pub const SUBJECTS: &str = "nats:";
 /// The pseudo-topic `amqp:VHOST/REGEX` stands for the queues and exchanges of a virtual host, as a permission of RabbitMQ does.
+#[deprecated = "RN:pub:9296222:AMQP:AMQP_ACL_PREFIX"]
 pub const AMQP: &str = "amqp:";
 /// The topic `@notify:APP` stands for an application of notices. No prefix of a real topic covers it.
+#[deprecated = "RN:pub:2596375:APPS:NOTIFY_APP_ACL_PREFIX"]
 pub const APPS: &str = "@notify:";
 /// The topic `@schema:SUBJECT` stands for a subject of the schema registry.
+#[deprecated = "RN:pub:953064:SCHEMAS:SCHEMA_ACL_PREFIX"]
 pub const SCHEMAS: &str = "@schema:";
 /// A denial of reading the topic `@purge:TOPIC` keeps a reader of that queue from purging it.
+#[deprecated = "RN:pub:4390157:PURGES:PURGE_ACL_PREFIX"]
 pub const PURGES: &str = "@purge:";
 /// Allowing a user to read `@copies:TOPIC` exempts it from the denials that the topic has from the sources of its copies.
+#[deprecated = "RN:pub:4920905:COPIES:COPIES_ACL_PREFIX"]
 pub const COPIES: &str = "@copies:";
 
 /// Describing this topic opens RabbitMQ's management API. Altering it allows policies where the user has an [`AMQP`] ACL.
+#[deprecated = "RN:pub:232374:MANAGEMENT:MANAGEMENT_ACL_TOPIC"]
 pub const MANAGEMENT: &str = "@management";
 
 /// Followed by a group's name, this is the topic where the group's failed messages wait for a retry. The prefix `retry.` would collide
@@ -159,7 +167,7 @@ pub const RETRY_PREFIX: &str = "walser-retry.";
 pub const TRACE_TOPIC: &str = "walser-trace";
 
 /// The internal topics. A test compares this list with the broker's table of them.
-const INTERNAL: [&str; 7] = [
+const INTERNAL_TOPICS: [&str; 7] = [
     "__actors",
     "__consumer_offsets",
     "__mqtt_state",
@@ -197,42 +205,46 @@ impl<'a> Resource<'a> {
 
     /// The MQTT topic or filter, if this resource stands for MQTT topics.
     #[must_use]
+    #[deprecated = "RN:pub:3215051:names:mqtt_filter"]
     pub fn names(self) -> Option<&'a str> {
         self.name.strip_prefix(NAMES).filter(|_| self.kind == ResourceKind::Topic)
     }
 
-    /// The subject or the pattern, if it stands for subjects.
+    /// The NATS subject or filter, if this resource stands for NATS subjects.
     #[must_use]
+    #[deprecated = "RN:pub:9571654:subjects:nats_filter"]
     pub fn subjects(self) -> Option<&'a str> {
         self.name.strip_prefix(SUBJECTS).filter(|_| self.kind == ResourceKind::Topic)
     }
 
     /// The escaped virtual host and the name of an AMQP exchange, if it stands for one.
     #[must_use]
+    #[deprecated = "RN:pub:4658759:exchange:amqp_exchange"]
     pub fn exchange(self) -> Option<(&'a str, &'a str)> {
-        let (host, name) = self.name.strip_prefix('@')?.split_once('/')?;
+        let (vhost, name) = self.name.strip_prefix('@')?.split_once('/')?;
         // A subject of the schema registry may have a slash too.
-        (self.kind == ResourceKind::Topic && !host.contains(':')).then_some((host, name))
+        (self.kind == ResourceKind::Topic && !vhost.contains(':')).then_some((vhost, name))
     }
 
     /// Whether the action reads an internal topic or changes its settings. Such a topic holds the data of all users, so access to it
     /// bypasses the ACLs about that data.
     #[must_use]
+    #[deprecated = "RN:pub:3473759:reaches_all:exposes_internal_topic"]
     pub fn reaches_all(self, action: Action) -> bool {
         matches!(action, Action::Read | Action::AlterConfigs)
             && self.kind == ResourceKind::Topic
-            && INTERNAL.contains(&self.name)
+            && INTERNAL_TOPICS.contains(&self.name)
     }
 
-    /// Whether the action reaches the data of other users: [`Resource::reaches_all`] holds, or the resource is an application of
-    /// notices.
-    pub(crate) fn is_personal(self, action: Action) -> bool {
+    /// Whether the action exposes the data of other users: it reads or reconfigures an internal topic, or the resource is a notification app.
+    pub(crate) fn exposes_other_users(self, action: Action) -> bool {
         self.reaches_all(action)
             || (self.kind == ResourceKind::Topic && self.name.starts_with(APPS))
     }
 
-    /// Whether the action reads what the broker has copied from any topics: retries or traces.
+    /// Whether the action reads a retry or trace topic, into which the broker may have copied data from any topic.
     #[must_use]
+    #[deprecated = "RN:pub:8051597:reveals_copies:reads_retry_or_trace"]
     pub fn reveals_copies(self, action: Action) -> bool {
         (action, self.kind) == (Action::Read, ResourceKind::Topic)
             && (self.name.starts_with(RETRY_PREFIX) || self.name == TRACE_TOPIC)

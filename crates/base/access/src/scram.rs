@@ -14,6 +14,7 @@ use crate::secret::Secret;
 
 /// The hash function of a mechanism. The numbers are Kafka's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[deprecated = "RN:pub:5313353:Hash:ScramHash"]
 pub enum Hash {
     /// SCRAM-SHA-256.
     Sha256 = 1,
@@ -29,6 +30,7 @@ impl Hash {
 
     /// The hash with this number.
     #[must_use]
+    #[deprecated = "RN:pub:7946306:numbered:from_number"]
     pub fn numbered(number: i8) -> Option<Hash> {
         Hash::ALL.into_iter().find(|hash| *hash as i8 == number)
     }
@@ -51,6 +53,7 @@ impl Hash {
 
     /// The salted password, from which all keys are derived.
     #[must_use]
+    #[deprecated = "RN:pub:1942253:salted:salted_password"]
     pub fn salted(self, password: &[u8], salt: &[u8], iterations: u32) -> Secret {
         let (hmac, pbkdf2) = self.algorithms();
         let mut salted = vec![0; hmac.digest_algorithm().output_len()];
@@ -99,8 +102,9 @@ impl Mechanism {
 
     /// The mechanism with this name, in any case.
     #[must_use]
+    #[deprecated = "RN:pub:4557230:named:from_name"]
     pub fn named(name: &str) -> Option<Mechanism> {
-        Self::ALL.into_iter().find(|it| it.name().eq_ignore_ascii_case(name))
+        Self::ALL.into_iter().find(|mechanism| mechanism.name().eq_ignore_ascii_case(name))
     }
 }
 
@@ -116,19 +120,20 @@ pub struct Credential {
 }
 
 impl Credential {
-    /// The credential for a result of [`Hash::salted`].
+    /// Derives SCRAM's `StoredKey` and `ServerKey` from the salted password.
     #[must_use]
-    pub fn new(hash: Hash, salted: &Secret, salt: &[u8], iterations: u32) -> Credential {
+    pub fn new(hash: Hash, salted_password: &Secret, salt: &[u8], iterations: u32) -> Credential {
         Credential {
             salt: salt.to_vec(),
             iterations,
-            stored_key: hash.digest(hash.sign(salted, CLIENT_KEY).expose()),
-            server_key: hash.sign(salted, b"Server Key"),
+            stored_key: hash.digest(hash.sign(salted_password, CLIENT_KEY).expose()),
+            server_key: hash.sign(salted_password, b"Server Key"),
         }
     }
 
     /// The credential for a password, with Kafka's default number of iterations.
     #[must_use]
+    #[deprecated = "RN:pub:9268546:of_password:from_password"]
     pub fn of_password(hash: Hash, password: &[u8], salt: &[u8]) -> Credential {
         let iterations = *ITERATIONS.start();
         Credential::new(hash, &hash.salted(password, salt, iterations), salt, iterations)
@@ -136,9 +141,10 @@ impl Credential {
 
     /// Whether this is the credential of `password`. Takes about a millisecond.
     #[must_use]
+    #[deprecated = "RN:pub:8456318:accepts:verify_password"]
     pub fn accepts(&self, hash: Hash, password: &[u8]) -> bool {
         if hash == Hash::Imported {
-            return self.accepts_as_imported(password);
+            return self.verify_imported_password(password);
         }
         let salted = hash.salted(password, &self.salt, self.iterations);
         Credential::new(hash, &salted, &self.salt, self.iterations) == *self
@@ -153,14 +159,14 @@ impl Credential {
 
 const CLIENT_KEY: &[u8] = b"Client Key";
 
-/// Splits off the header that SCRAM and OAUTHBEARER begin with (RFC 5801). Returns the user that the client
-/// wants to act as, if it names one, and the rest.
+/// Splits off the GS2 header that SCRAM and OAUTHBEARER begin with (RFC 5801). Returns the authorization identity, if the client names one, and the rest of the message. Returns `None` if the header is malformed or demands channel binding.
 #[must_use]
+#[deprecated = "RN:pub:7575444:split_header:split_gs2_header"]
 pub fn split_header(message: &str) -> Option<(Option<String>, &str)> {
     let rest = message.strip_prefix("n,").or_else(|| message.strip_prefix("y,"))?;
     match rest.split_once(',')? {
         ("", rest) => Some((None, rest)),
-        (named, rest) => Some((Some(unescape(named.strip_prefix("a=")?)?), rest)),
+        (authzid, rest) => Some((Some(unescape(authzid.strip_prefix("a=")?)?), rest)),
     }
 }
 
@@ -171,8 +177,8 @@ pub struct ScramClientFirst {
     pub user: String,
     /// Whether the client logs in with a delegation token.
     pub is_token: bool,
-    header: String,
-    bare: String,
+    gs2_header: String,
+    client_first_bare: String,
     nonce: String,
 }
 
@@ -180,71 +186,78 @@ impl ScramClientFirst {
     /// Parses a client's first message. `None` if it is malformed, or if the client wants to act as another user.
     #[must_use]
     pub fn parse(message: &str) -> Option<ScramClientFirst> {
-        let (acts_as, bare) = split_header(message)?;
+        let (authzid, bare) = split_header(message)?;
         let mut fields = bare.split(',');
         let user = unescape(fields.next()?.strip_prefix("n=")?)?;
         let nonce = fields.next()?.strip_prefix("r=")?;
-        let is_nonce = !nonce.is_empty() && nonce.bytes().all(|byte| byte.is_ascii_graphic());
+        let is_valid_nonce = !nonce.is_empty() && nonce.bytes().all(|byte| byte.is_ascii_graphic());
         let header = message.strip_suffix(bare)?.to_owned();
-        (is_nonce && acts_as.is_none_or(|other| other == user)).then(|| ScramClientFirst {
-            user,
-            is_token: fields.any(|field| field == "tokenauth=true"),
-            header,
-            bare: bare.to_owned(),
-            nonce: nonce.to_owned(),
+        (is_valid_nonce && authzid.is_none_or(|requested_user| requested_user == user)).then(|| {
+            ScramClientFirst {
+                user,
+                is_token: fields.any(|field| field == "tokenauth=true"),
+                gs2_header: header,
+                client_first_bare: bare.to_owned(),
+                nonce: nonce.to_owned(),
+            }
         })
     }
 
-    /// The server's first message. `own_nonce` has to be random, printable and without commas.
+    /// Builds SCRAM's server-first message. `server_nonce` has to be random, printable and without commas.
     #[must_use]
-    pub fn challenge(&self, credential: &Credential, own_nonce: &str) -> String {
+    #[deprecated = "RN:pub:5699084:challenge:server_first_message"]
+    pub fn challenge(&self, credential: &Credential, server_nonce: &str) -> String {
         format!(
-            "r={}{own_nonce},s={},i={}",
+            "r={}{server_nonce},s={},i={}",
             self.nonce,
             STANDARD.encode(&credential.salt),
             credential.iterations
         )
     }
 
-    /// Checks the client's answer to [`ScramClientFirst::challenge`]. Returns the server's last message, or `None` if the answer is
-    /// malformed or its proof is wrong.
+    /// Verifies SCRAM's client-final message (RFC 5802). Returns the server-final message, or `None` if the client's message is malformed or its proof is wrong.
     #[must_use]
     pub fn verify(
         &self,
         hash: Hash,
         credential: &Credential,
-        own_nonce: &str,
-        answer: &str,
+        server_nonce: &str,
+        client_final: &str,
     ) -> Option<String> {
-        let (signed, proof) = answer.rsplit_once(",p=")?;
-        let mut fields = signed.split(',');
+        let (without_proof, proof) = client_final.rsplit_once(",p=")?;
+        let mut fields = without_proof.split(',');
         let header = STANDARD.decode(fields.next()?.strip_prefix("c=")?).ok()?;
-        let nonce = fields.next()?.strip_prefix("r=")?.strip_suffix(own_nonce)?;
+        let client_nonce = fields.next()?.strip_prefix("r=")?.strip_suffix(server_nonce)?;
 
         // librdkafka before 2.6.1 sends its own nonce twice.
-        if header != self.header.as_bytes()
-            || (nonce != self.nonce && nonce != self.nonce.repeat(2))
+        if header != self.gs2_header.as_bytes()
+            || (client_nonce != self.nonce && client_nonce != self.nonce.repeat(2))
         {
             return None;
         }
 
-        let exchange = format!("{},{},{signed}", self.bare, self.challenge(credential, own_nonce));
-        let signature = hash.sign(&credential.stored_key, exchange.as_bytes());
+        let auth_message = format!(
+            "{},{},{without_proof}",
+            self.client_first_bare,
+            self.challenge(credential, server_nonce)
+        );
+        let signature = hash.sign(&credential.stored_key, auth_message.as_bytes());
         let client_key = xor(&STANDARD.decode(proof).ok()?, signature.expose())?;
         (hash.digest(&client_key) == credential.stored_key)
-            .then(|| farewell(hash, credential, &exchange))
+            .then(|| server_final_message(hash, credential, &auth_message))
     }
 
-    /// The first message of a client. `nonce` has to be random, printable and without commas.
+    /// Builds SCRAM's client-first message. `is_token` says that `user` is the id of a delegation token. `nonce` has to be random, printable and without commas.
     #[must_use]
     pub fn new(user: &str, is_token: bool, nonce: &str) -> ScramClientFirst {
-        let name = user.replace('=', "=3D").replace(',', "=2C");
-        let bare = format!("n={name},r={nonce}{}", if is_token { ",tokenauth=true" } else { "" });
+        let escaped_user = user.replace('=', "=3D").replace(',', "=2C");
+        let bare =
+            format!("n={escaped_user},r={nonce}{}", if is_token { ",tokenauth=true" } else { "" });
         ScramClientFirst {
             user: user.to_owned(),
             is_token,
-            header: "n,,".to_owned(),
-            bare,
+            gs2_header: "n,,".to_owned(),
+            client_first_bare: bare,
             nonce: nonce.to_owned(),
         }
     }
@@ -252,46 +265,55 @@ impl ScramClientFirst {
     /// The message as it is sent.
     #[must_use]
     pub fn message(&self) -> String {
-        format!("{}{}", self.header, self.bare)
+        format!("{}{}", self.gs2_header, self.client_first_bare)
     }
 
-    /// The client's answer to a challenge. `None` if the challenge is malformed or too weak.
+    /// Computes SCRAM's client-final message (RFC 5802) from the server-first message. Returns `None` if that is malformed, or its iteration count is out of range.
     #[must_use]
-    pub fn prove(&self, hash: Hash, password: &[u8], challenge: &str) -> Option<Proof> {
-        let mut fields = challenge.split(',');
-        let nonce = fields.next()?.strip_prefix("r=").filter(|it| it.starts_with(&self.nonce))?;
+    #[deprecated = "RN:pub:3291050:prove:client_final"]
+    pub fn prove(&self, hash: Hash, password: &[u8], server_first: &str) -> Option<Proof> {
+        let mut fields = server_first.split(',');
+        let nonce =
+            fields.next()?.strip_prefix("r=").filter(|nonce| nonce.starts_with(&self.nonce))?;
         let salt = STANDARD.decode(fields.next()?.strip_prefix("s=")?).ok()?;
-        let iterations =
-            fields.next()?.strip_prefix("i=")?.parse().ok().filter(|it| ITERATIONS.contains(it))?;
-        let salted = hash.salted(password, &salt, iterations);
-        let credential = Credential::new(hash, &salted, &salt, iterations);
-        let signed = format!("c={},r={nonce}", STANDARD.encode(&self.header));
-        let exchange = format!("{},{challenge},{signed}", self.bare);
-        let signature = hash.sign(&credential.stored_key, exchange.as_bytes());
-        let proof = xor(hash.sign(&salted, CLIENT_KEY).expose(), signature.expose())?;
+        let iterations = fields
+            .next()?
+            .strip_prefix("i=")?
+            .parse()
+            .ok()
+            .filter(|count| ITERATIONS.contains(count))?;
+        let salted_password = hash.salted(password, &salt, iterations);
+        let credential = Credential::new(hash, &salted_password, &salt, iterations);
+        let without_proof = format!("c={},r={nonce}", STANDARD.encode(&self.gs2_header));
+        let auth_message = format!("{},{server_first},{without_proof}", self.client_first_bare);
+        let signature = hash.sign(&credential.stored_key, auth_message.as_bytes());
+        let proof = xor(hash.sign(&salted_password, CLIENT_KEY).expose(), signature.expose())?;
         Some(Proof {
-            answer: format!("{signed},p={}", STANDARD.encode(proof)),
-            farewell: Secret::new(farewell(hash, &credential, &exchange)),
+            answer: format!("{without_proof},p={}", STANDARD.encode(proof)),
+            farewell: Secret::new(server_final_message(hash, &credential, &auth_message)),
             credential,
         })
     }
 }
 
-/// The client's result of a SCRAM challenge: its answer, and what it expects from the server.
+/// The client's result of a SCRAM challenge: its final message, and what it expects from the server.
 #[derive(Debug)]
+#[deprecated = "RN:pub:5655920:Proof:ScramClientFinal"]
 pub struct Proof {
     /// The client's last message.
+    #[deprecated = "RN:pub:5649755:answer:message"]
     pub answer: String,
     /// The last message that the server must send to prove that it has the credential.
+    #[deprecated = "RN:pub:6600307:farewell:expected_server_final"]
     pub farewell: Secret,
     /// The credential that the client has derived from its password.
     pub credential: Credential,
 }
 
-fn farewell(hash: Hash, credential: &Credential, exchange: &str) -> String {
+fn server_final_message(hash: Hash, credential: &Credential, auth_message: &str) -> String {
     format!(
         "v={}",
-        STANDARD.encode(hash.sign(&credential.server_key, exchange.as_bytes()).expose())
+        STANDARD.encode(hash.sign(&credential.server_key, auth_message.as_bytes()).expose())
     )
 }
 
@@ -299,6 +321,7 @@ fn xor(a: &[u8], b: &[u8]) -> Option<Vec<u8>> {
     (a.len() == b.len()).then(|| a.iter().zip(b).map(|(a, b)| a ^ b).collect())
 }
 
+/// Decodes a SASL name, in which `=2C` is a comma and `=3D` an equals sign. Returns `None` if the name is empty or malformed.
 fn unescape(name: &str) -> Option<String> {
     let mut escapes = name.split('=').skip(1);
     let is_valid = escapes.all(|rest| rest.starts_with("2C") || rest.starts_with("3D"));

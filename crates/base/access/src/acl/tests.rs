@@ -93,7 +93,7 @@ fn hosts_are_addresses_or_networks() {
         ("localhost", "127.0.0.1", None),
     ] {
         let acl = Acl { host: host.to_owned(), ..rule("+read a") };
-        assert_eq!(acl.has_host(address.parse().unwrap()), expected, "{address} in {host}");
+        assert_eq!(acl.matches_host(address.parse().unwrap()), expected, "{address} in {host}");
     }
 }
 

@@ -7,20 +7,20 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Change, Invalid, Policy, check_name, require};
+use super::{Change, Invalid, Policy, check_name, ensure};
 use crate::acl::{Acl, WILDCARD};
 use crate::limits::ENTRIES_MAX;
-use crate::principal::{ANONYMOUS, DELETED, deleted_principal, principal_of};
+use crate::principal::{ANONYMOUS, DELETED_SUFFIX, deleted_principal, principal_of};
 use crate::quota::{Entity, Name};
 use crate::user_id::{Deletion, UserId};
 
 impl Policy {
-    /// The id of the user that has this name now. `None` if it is deleted.
+    /// Returns the id of the user that has this name now, or `None` if the user is deleted. The first user with a name has the default id, and each deletion assigns a new id to the next one.
     #[must_use]
     pub fn user_id(&self, user: &str) -> Option<UserId> {
         match self.deletions.get(user) {
-            // An earlier release may have stored a password for such a name.
-            None if user.ends_with(DELETED) && !self.users.contains_key(user) => None,
+            // Names with this suffix are reserved for deleted users, but an earlier release may have stored a password for one.
+            None if user.ends_with(DELETED_SUFFIX) && !self.users.contains_key(user) => None,
             None => Some(UserId::default()),
             Some(deletion) => deletion.has_successor.then_some(deletion.successor),
         }
@@ -32,17 +32,17 @@ impl Policy {
         &self.deletions
     }
 
-    /// The ACLs that end with a user.
+    /// The ACLs that are removed when the user is deleted.
     pub fn acls_of(&self, user: &str) -> impl Iterator<Item = &Acl> {
-        let principal = (!is_shared(user)).then(|| principal_of(user));
+        let principal = (!is_wildcard_or_anonymous(user)).then(|| principal_of(user));
         self.acls.iter().filter(move |acl| Some(&acl.principal) == principal.as_ref())
     }
 
-    /// The ACLs that outlast a user, under its [`deleted_principal`].
+    /// Returns the ACLs that have to survive the deletion of a user, rewritten to its [`deleted_principal`], `User:NAME (deleted)`.
     ///
-    /// Its denials still restrict its routes and its delayed messages. With `allows_without_acl`,
-    /// the last ACL on a resource stays too, or the deletion would open that resource to everybody.
+    /// Denials stay, because they still restrict what the broker does on the user's behalf: its routes and its delayed messages. If `allow.everyone.if.no.acl.found` is set (`allows_without_acl`), the last ACL on a resource stays too, or the deletion would open that resource to everybody.
     #[must_use]
+    #[deprecated = "RN:pub:2683079:acls_outlasting:acls_surviving_deletion"]
     pub fn acls_outlasting(&self, user: &str, allows_without_acl: bool) -> Vec<Acl> {
         let has_other_user = |acl: &Acl| {
             self.acls.iter().any(|other| {
@@ -51,20 +51,22 @@ impl Policy {
                         == (acl.kind, &acl.name, acl.is_prefix)
             })
         };
-        let kept = self
+        let surviving = self
             .acls_of(user)
             .filter(|acl| !acl.allows || (allows_without_acl && !has_other_user(acl)));
-        kept.map(|acl| {
-            let name = match acl.names() {
-                Some(_) => acl.name.replace("%u", user),
-                None => acl.name.clone(),
-            };
-            Acl { principal: deleted_principal(&acl.principal), name, ..acl.clone() }
-        })
-        .collect()
+        surviving
+            .map(|acl| {
+                // In an MQTT filter, `%u` has to keep standing for the original user name.
+                let name = match acl.names() {
+                    Some(_) => acl.name.replace("%u", user),
+                    None => acl.name.clone(),
+                };
+                Acl { principal: deleted_principal(&acl.principal), name, ..acl.clone() }
+            })
+            .collect()
     }
 
-    /// The entities whose quotas end with a user.
+    /// The entities whose quotas are removed when the user is deleted.
     pub fn quota_entities_of(&self, user: &str) -> impl Iterator<Item = &Entity> {
         let name = Name::Named(user.into());
         self.quotas.keys().filter(move |entity| entity.user.as_ref() == Some(&name))
@@ -72,6 +74,7 @@ impl Policy {
 
     /// Whether a password, an ACL, a quota or a delegation token names the user.
     #[must_use]
+    #[deprecated = "RN:pub:611622:mentions:references_user"]
     pub fn mentions(&self, user: &str) -> bool {
         let principal = principal_of(user);
         self.users.contains_key(user)
@@ -80,11 +83,11 @@ impl Policy {
             || self.tokens.values().any(|token| token.belongs_to(&principal))
     }
 
-    /// The change of the deletions that has to precede `change`, if any.
+    /// Returns the update of the deleted users' tombstones that has to precede `change`, if any.
     ///
-    /// A password or an allowing ACL for a deleted name creates the next user. At the limit, a
-    /// deletion replaces the oldest one whose name is unused, so that it is never refused.
+    /// A password or an allow ACL for a deleted name creates a new user with that name. If the tombstones are at their limit, deleting a user evicts the oldest tombstone whose name was not reused, so that a deletion is never rejected.
     #[must_use]
+    #[deprecated = "RN:pub:2647752:deletion_update_for:tombstone_update_for"]
     pub fn deletion_update_for(&self, change: &Change) -> Option<Change> {
         let user = match change {
             Change::SetCredential { user, credential: Some(_), .. } => user,
@@ -93,22 +96,24 @@ impl Policy {
                 if self.deletions.len() < ENTRIES_MAX || self.deletions.contains_key(user) {
                     return None;
                 }
-                let unused = self.deletions.iter().filter(|(_, deletion)| !deletion.has_successor);
-                let (oldest, _) = unused.min_by_key(|(_, deletion)| deletion.at_ms)?;
+                let not_reused =
+                    self.deletions.iter().filter(|(_, deletion)| !deletion.has_successor);
+                let (oldest, _) = not_reused.min_by_key(|(_, deletion)| deletion.at_ms)?;
                 return Some(Change::SetDeletion(oldest.clone(), None));
             }
             _ => return None,
         };
 
-        let closed = self.deletions.get(user).filter(|deletion| !deletion.has_successor)?;
-        let reopened = Deletion { has_successor: true, ..*closed };
-        Some(Change::SetDeletion(user.to_owned(), Some(reopened)))
+        let tombstone = self.deletions.get(user).filter(|deletion| !deletion.has_successor)?;
+        let reused = Deletion { has_successor: true, ..*tombstone };
+        Some(Change::SetDeletion(user.to_owned(), Some(reused)))
     }
 
+    /// Checks that a user can be deleted. Fails for `*` and `ANONYMOUS` unless they have a password, and for a user who is already deleted and no longer referenced.
     pub(super) fn check_deletion(&self, user: &str) -> Result<(), Invalid> {
         check_name("A user's name", user.as_bytes())?;
-        require(
-            !is_shared(user) || self.users.contains_key(user),
+        ensure(
+            !is_wildcard_or_anonymous(user) || self.users.contains_key(user),
             &format!("'{user}' is no user, so it cannot be deleted. Remove its ACLs instead."),
         )?;
         if self.user_id(user).is_none() && !self.mentions(user) {
@@ -117,12 +122,14 @@ impl Policy {
         Ok(())
     }
 
+    /// Removes a user's credentials, ACLs, quotas and delegation tokens, and stores a tombstone. `successor` is the id for the next user with the same name.
     pub(super) fn delete_user(&mut self, user: &str, at_ms: i64, successor: UserId) {
         let credentials = self.users.get(user).cloned().unwrap_or_default();
         for hash in credentials.into_keys() {
             self.apply(&Change::SetCredential { user: user.to_owned(), hash, credential: None });
         }
-        if is_shared(user) {
+        // `*` and `ANONYMOUS` stand for many clients, so they lose only their password.
+        if is_wildcard_or_anonymous(user) {
             return;
         }
 
@@ -133,7 +140,7 @@ impl Policy {
             Arc::make_mut(&mut self.quotas).remove(&entity);
         }
 
-        // A renewer could read a token's secret.
+        // Tokens that the user may only renew go too, because a renewer could read a token's secret.
         let principal = principal_of(user);
         Arc::make_mut(&mut self.tokens).retain(|_, token| !token.belongs_to(&principal));
 
@@ -142,6 +149,7 @@ impl Policy {
         self.set_deletion(user, Some(Deletion { at_ms, successor, has_successor: false }));
     }
 
+    /// Stores the tombstone of a deleted user, or removes it for `None`.
     pub(super) fn set_deletion(&mut self, user: &str, deletion: Option<Deletion>) {
         let deletions = Arc::make_mut(&mut self.deletions);
         match deletion {
@@ -152,6 +160,6 @@ impl Policy {
 }
 
 /// Whether ACLs use this name for many clients. Kafka's API can still give it a password.
-fn is_shared(user: &str) -> bool {
+fn is_wildcard_or_anonymous(user: &str) -> bool {
     user == WILDCARD || principal_of(user) == ANONYMOUS
 }

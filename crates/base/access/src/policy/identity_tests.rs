@@ -7,7 +7,7 @@ const DELETED_MS: i64 = 1_000;
 
 fn decide(policy: &mut Policy, change: &Change) {
     policy.check(change).unwrap();
-    policy.deletion_update_for(change).iter().chain([change]).for_each(|it| policy.apply(it));
+    policy.deletion_update_for(change).iter().chain([change]).for_each(|step| policy.apply(step));
 
     let mut restored = Policy::default();
     policy.to_changes().for_each(|change| restored.apply(&change));
@@ -37,7 +37,8 @@ fn a_deletion_ends_every_login_and_the_next_user_gets_none_of_them() {
     ];
     let new = [certificate(DELETED_MS + 1), Method::Bearer { issued_ms: Some(DELETED_MS + 1) }];
     let log_in = |policy: &Policy, method: &Method| Login::new(policy, "app", method.clone());
-    let open = Vec::from_iter(old.iter().chain(&new).map(|it| log_in(&policy, it).unwrap()));
+    let open =
+        Vec::from_iter(old.iter().chain(&new).map(|method| log_in(&policy, method).unwrap()));
 
     let before = policy.clone();
     decide(&mut policy, &deletion("app"));
@@ -62,7 +63,9 @@ fn acls_and_quotas_end_with_their_user_but_not_with_its_password() {
         decide(&mut policy, &Change::SetQuota { entity, kind: QuotaKind::Produce, rate });
         decide(&mut policy, &Change::AddAcl(reading(&principal_of(user))));
     }
-    Change::password("app", "secret", b"salt").iter().for_each(|it| decide(&mut policy, it));
+    Change::password("app", "secret", b"salt")
+        .iter()
+        .for_each(|change| decide(&mut policy, change));
     let login = Login::new(&policy, "app", certificate(0)).unwrap();
 
     for hash in Hash::ALL {

@@ -56,8 +56,11 @@ fn malformed_first_messages_are_rejected() {
 fn a_correct_proof_does_not_excuse_another_nonce_or_header() {
     let (hello, credential) = example();
     let is_accepted = |signed: String, password: &[u8], extra: &[u8]| {
-        let exchange =
-            format!("{},{},{signed}", hello.bare, hello.challenge(&credential, OWN_NONCE));
+        let exchange = format!(
+            "{},{},{signed}",
+            hello.client_first_bare,
+            hello.challenge(&credential, OWN_NONCE)
+        );
         let key = HASH.sign(&HASH.salted(password, &credential.salt, 4096), CLIENT_KEY);
         let proof =
             xor(key.expose(), HASH.sign(&credential.stored_key, exchange.as_bytes()).expose())
