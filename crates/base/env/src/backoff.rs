@@ -5,47 +5,52 @@ use std::time::Duration;
 use crate::clock;
 use crate::machine::Env;
 
-/// The wait before the next retry of an operation that has failed `earlier` times before: `first`, doubled once per earlier failure,
-/// and at most `longest`.
+/// The exponential backoff before the next retry: `initial`, doubled once per earlier failure, and at most `max`.
 #[must_use]
-pub fn doubled(first: Duration, longest: Duration, earlier: u32) -> Duration {
-    first.saturating_mul(2_u32.saturating_pow(earlier)).min(longest)
+#[deprecated = "RN:pub:3610130:doubled:exponential_backoff"]
+pub fn doubled(initial: Duration, max: Duration, earlier_failures: u32) -> Duration {
+    initial.saturating_mul(2_u32.saturating_pow(earlier_failures)).min(max)
 }
 
 /// The waits of one operation, counted from its start.
 #[derive(Debug)]
 pub struct Backoff<'a> {
     env: &'a Env,
-    next: Duration,
-    longest: Duration,
+    next_wait: Duration,
+    max_wait: Duration,
     deadline: Duration,
 }
 
 impl<'a> Backoff<'a> {
-    /// For an operation that may be retried until `within` has passed. The waits double from `first`
-    /// up to `longest`.
-    pub fn new(env: &'a Env, first: Duration, longest: Duration, within: Duration) -> Self {
-        let deadline = env.clock.monotonic().saturating_add(within);
-        Backoff { env, next: first, longest, deadline }
+    /// For an operation that may be retried until `timeout` has passed. The waits double from `initial_wait` up to `max_wait`.
+    pub fn new(
+        env: &'a Env,
+        initial_wait: Duration,
+        max_wait: Duration,
+        timeout: Duration,
+    ) -> Self {
+        let deadline = env.clock.monotonic().saturating_add(timeout);
+        Backoff { env, next_wait: initial_wait, max_wait, deadline }
     }
 
     /// Time left before the deadline.
+    #[deprecated = "RN:pub:8596568:left:time_left"]
     pub fn left(&self) -> Duration {
         self.deadline.saturating_sub(self.env.clock.monotonic())
     }
 
-    /// Waits before the next retry. Returns false without waiting if that would pass the deadline.
+    /// Sleeps before the next retry, with jitter, and doubles the following wait. Returns false without sleeping if that would pass the deadline.
     pub async fn wait(&mut self) -> bool {
         // Between half of the wait and all of it, so that many clients do not retry at the same
         // moment.
-        let half = self.next / 2;
+        let half = self.next_wait / 2;
         let jitter_ns = u64::try_from(half.as_nanos()).unwrap_or(u64::MAX).max(1);
         let wait = half + Duration::from_nanos(self.env.random.next_u64() % jitter_ns);
         if wait >= self.left() {
             return false;
         }
         clock::sleep(wait).await;
-        self.next = doubled(self.next, self.longest, 1);
+        self.next_wait = doubled(self.next_wait, self.max_wait, 1);
         true
     }
 }

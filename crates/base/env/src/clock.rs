@@ -48,8 +48,10 @@ impl Clock for SystemClock {
     fn wall_ms(&self) -> i64 {
         let now = SystemTime::now();
         match now.duration_since(SystemTime::UNIX_EPOCH) {
-            Ok(since) => i64::try_from(since.as_millis()).unwrap_or(i64::MAX),
-            Err(before) => -i64::try_from(before.duration().as_millis()).unwrap_or(i64::MAX),
+            Ok(since_epoch) => i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX),
+            Err(before_epoch) => {
+                -i64::try_from(before_epoch.duration().as_millis()).unwrap_or(i64::MAX)
+            }
         }
     }
 
@@ -146,14 +148,15 @@ impl Timer {
     /// Returns `Ready` once the timer is due, until it is reset. Otherwise the task is woken when
     /// it becomes due.
     pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        // This task's waker is already registered, so a look at the timer is enough.
         if self.waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
             return if self.sleep.is_elapsed() { Poll::Ready(()) } else { Poll::Pending };
         }
         // Without `unconstrained`, `Pending` could also mean that the task has used up its budget.
         // Then no waker would be registered.
-        let polled = pin!(tokio::task::unconstrained(self.sleep.as_mut())).poll(context);
-        self.waker = polled.is_pending().then(|| context.waker().clone());
-        polled
+        let poll_result = pin!(tokio::task::unconstrained(self.sleep.as_mut())).poll(context);
+        self.waker = poll_result.is_pending().then(|| context.waker().clone());
+        poll_result
     }
 }
 

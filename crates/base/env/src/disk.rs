@@ -47,6 +47,7 @@ pub struct DirEntry {
 
 /// The space on a file system, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:2486520:Space:DiskSpace"]
 pub struct Space {
     /// The size of the file system.
     pub total: u64,
@@ -80,10 +81,11 @@ pub trait Disk: Send + Sync + Debug {
     /// Makes created, renamed and deleted names in a directory durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
     /// Makes all earlier changes in the directory `path` and below it durable, and reports write
-    /// errors. Needs a free descriptor, except on Linux 5.8 and later after [`Disk::watch`].
+    /// errors. Needs a free descriptor, except on Linux 5.8 and later after [`Disk::watch_write_errors`].
     fn sync_all(&self, path: &Path) -> io::Result<()>;
     /// After this call, [`Disk::sync_all`] with the same path reports every failed write-back, even
     /// one that another caller's sync has already reported.
+    #[deprecated = "RN:pub:2646922:watch:watch_write_errors"]
     fn watch(&self, _path: &Path) -> io::Result<()> {
         Ok(())
     }
@@ -112,6 +114,7 @@ pub trait Disk: Send + Sync + Debug {
     /// The space on the file system that holds `path`.
     fn space(&self, path: &Path) -> io::Result<Space>;
     /// The number of files that may be kept open for a long time.
+    #[deprecated = "RN:pub:7578598:handles_max:open_files_max"]
     fn handles_max(&self) -> usize;
     /// The useful number of threads for work on many files. A disk for reproducible runs returns 1.
     fn threads_max(&self) -> usize {
@@ -159,6 +162,7 @@ pub trait File: Send + Sync + Debug {
     fn modified_ms(&self) -> io::Result<i64>;
     /// When the file was created, in nanoseconds since 1970, if the file system knows. On Linux, no program can set
     /// this time, so it tells a file from a copy of it.
+    #[deprecated = "RN:pub:5112168:born_ns:created_ns"]
     fn born_ns(&self) -> Option<i128> {
         None
     }
@@ -171,17 +175,17 @@ pub trait File: Send + Sync + Debug {
 impl dyn File + '_ {
     /// Reads exactly `bytes.len()` bytes, or fails with `UnexpectedEof`.
     pub fn read_exact_at(&self, bytes: &mut [u8], position: u64) -> io::Result<()> {
-        exactly(bytes, position, |bytes, position| self.read_at(bytes, position))
+        read_exact_with(bytes, position, |bytes, position| self.read_at(bytes, position))
     }
 
     /// Reads exactly `bytes.len()` bytes with [`File::read_uncached`], or fails with `UnexpectedEof`.
     pub fn read_exact_uncached(&self, bytes: &mut [u8], position: u64) -> io::Result<()> {
-        exactly(bytes, position, |bytes, position| self.read_uncached(bytes, position))
+        read_exact_with(bytes, position, |bytes, position| self.read_uncached(bytes, position))
     }
 }
 
 /// Calls `read` until `bytes` is full, and retries after interruptions. Fails with `UnexpectedEof` if the file ends first.
-fn exactly(
+fn read_exact_with(
     mut bytes: &mut [u8],
     mut position: u64,
     read: impl Fn(&mut [u8], u64) -> io::Result<usize>,
@@ -189,9 +193,9 @@ fn exactly(
     while !bytes.is_empty() {
         match read(bytes, position) {
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-            Ok(read) => {
-                bytes = &mut bytes[read..];
-                position += read as u64;
+            Ok(len) => {
+                bytes = &mut bytes[len..];
+                position += len as u64;
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
@@ -265,36 +269,38 @@ impl dyn Disk + '_ {
     /// and syncs a temporary file, renames it, and syncs the directory. If the disk is full, the
     /// temporary file is deleted.
     pub fn replace(&self, path: &Path, content: &[u8]) -> io::Result<()> {
-        self.replace_in_mode(path, content, OpenMode::Create)
+        self.replace_with_mode(path, content, OpenMode::Create)
     }
 
     /// Like `replace`, for a file that only its owner may read.
     pub fn replace_secret(&self, path: &Path, content: &[u8]) -> io::Result<()> {
-        self.replace_in_mode(path, content, OpenMode::CreateSecret)
+        self.replace_with_mode(path, content, OpenMode::CreateSecret)
     }
 
-    /// Implements `replace` and `replace_secret`. The temporary file is opened with `mode`.
-    fn replace_in_mode(&self, path: &Path, content: &[u8], mode: OpenMode) -> io::Result<()> {
-        let beside = PathBuf::from(format!("{}.tmp", path.display()));
-        if mode == OpenMode::CreateSecret && self.exists(&beside) {
-            self.remove_file(&beside)?;
+    /// Replaces a file atomically: writes and syncs a temporary file, renames it, and syncs the directory. The temporary file is opened with `mode`.
+    fn replace_with_mode(&self, path: &Path, content: &[u8], mode: OpenMode) -> io::Result<()> {
+        let temp_path = PathBuf::from(format!("{}.tmp", path.display()));
+        // `CreateSecret` fails if the file exists, and a crash may have left one.
+        if mode == OpenMode::CreateSecret && self.exists(&temp_path) {
+            self.remove_file(&temp_path)?;
         }
 
-        let file = self.open(&beside, mode)?;
+        let file = self.open(&temp_path, mode)?;
         if mode == OpenMode::CreateSecret {
-            self.copy_owner(path, &beside);
+            // The node must still be able to read a secret that root has replaced.
+            self.copy_owner(path, &temp_path);
         }
         file.set_len(0)?;
         if let Err(error) = file.write_all_at(&[IoSlice::new(content)], 0) {
             if error.kind() == io::ErrorKind::StorageFull {
                 // Remove the temporary file, because it would occupy the last free space.
-                let _ = self.remove_file(&beside);
+                let _ = self.remove_file(&temp_path);
             }
             return Err(error);
         }
 
         file.sync_data()?;
-        self.rename(&beside, path)?;
+        self.rename(&temp_path, path)?;
         match path.parent() {
             Some(dir) => self.sync_dir(dir),
             None => Ok(()),

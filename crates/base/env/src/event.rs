@@ -21,7 +21,9 @@ pub struct Event {
 }
 
 impl Event {
-    /// Creates an event. Call this within the runtime of the task that will wait for it.
+    /// Creates a notification that a thread outside the runtime can send to a task. It uses an `eventfd` where there is one, and tokio's `Notify` elsewhere and in a simulation.
+    ///
+    /// Call this within the runtime of the task that will wait for it.
     #[must_use]
     #[expect(deprecated, reason = "it is sound for an `OwnedFd`, and its successor needs `unsafe`")]
     pub fn new(net: &Net) -> Event {
@@ -30,7 +32,7 @@ impl Event {
                 os::event_fd().and_then(|fd| AsyncFd::with_interest(fd, Interest::READABLE)).ok()
             }
             Net::Simulated(_) => None,
-            Net::Layered(below, _) => return Event::new(below),
+            Net::Layered(inner, _) => return Event::new(inner),
         };
         Event { descriptor, fallback: Notify::new() }
     }
@@ -50,7 +52,7 @@ impl Event {
             self.fallback.notified().await;
             return true;
         };
-        // Each write is an edge, so nobody has to read the counter.
+        // The `eventfd` is polled edge-triggered and each write is an edge, so nobody has to read its counter.
         descriptor.readable().await.map(|mut ready| ready.clear_ready()).is_ok()
     }
 }

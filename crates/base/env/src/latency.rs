@@ -1,4 +1,4 @@
-//! The recent latency of one kind of operation. A cluster compares these figures to find a slow node.
+//! The recent latency of one kind of operation. A cluster compares these values to find a slow node.
 //!
 //! All times are those of the monotonic clock. The lock is held for a few instructions.
 
@@ -10,19 +10,19 @@ const SAMPLES: usize = 12;
 /// The average uses only this many of the quickest samples, so that a single pause does not count.
 const SAMPLES_COUNTED: u32 = 9;
 /// Older samples say nothing about the present.
-const VALID_FOR: Duration = Duration::from_secs(10);
+const SAMPLE_TTL: Duration = Duration::from_secs(10);
 
 /// The last operations, and those that are under way.
 #[derive(Debug, Default)]
-pub struct Latency(Mutex<State>);
+pub struct Latency(Mutex<LatencyState>);
 
 #[derive(Debug, Default)]
-struct State {
+struct LatencyState {
     samples: [Duration; SAMPLES],
     oldest: usize,
-    under_way: usize,
+    in_flight: usize,
     /// When an operation last ended, or the first one after a pause began.
-    progress_at: Duration,
+    last_progress_at: Duration,
 }
 
 /// The latencies of one disk.
@@ -35,46 +35,49 @@ pub struct DiskLatency {
 }
 
 impl Latency {
-    /// Records that an operation begins. [`Latency::end`] has to follow.
+    /// Records that an operation begins. If none was in flight, the time without progress counts from `now`. [`Latency::end`] has to follow.
     pub fn begin(&self, now: Duration) {
         let mut state = self.0.lock();
-        if state.under_way == 0 {
-            state.progress_at = now;
+        if state.in_flight == 0 {
+            state.last_progress_at = now;
         }
-        state.under_way += 1;
+        state.in_flight += 1;
     }
 
-    /// Records that an operation has ended after `took`. A caller that does not use [`Latency::stalled_for`] need not call
-    /// [`Latency::begin`].
-    pub fn end(&self, took: Duration, now: Duration) {
+    /// Records that an operation has ended after `duration`. A caller that does not use [`Latency::stalled_for`] need not call [`Latency::begin`].
+    pub fn end(&self, duration: Duration, now: Duration) {
         let state = &mut *self.0.lock();
-        state.samples[state.oldest] = took;
+        state.samples[state.oldest] = duration;
         state.oldest = (state.oldest + 1) % SAMPLES;
-        state.under_way = state.under_way.saturating_sub(1);
-        state.progress_at = now;
+        state.in_flight = state.in_flight.saturating_sub(1);
+        state.last_progress_at = now;
     }
 
     /// How long operations have been under way without any of them ending.
     #[must_use]
     pub fn stalled_for(&self, now: Duration) -> Duration {
         let state = self.0.lock();
-        if state.under_way == 0 { Duration::ZERO } else { now.saturating_sub(state.progress_at) }
+        if state.in_flight == 0 {
+            Duration::ZERO
+        } else {
+            now.saturating_sub(state.last_progress_at)
+        }
     }
 
     /// The trimmed mean of the last operations, or `None` if there were none lately. Missing samples count as zero, so it is too low at
     /// first.
     #[must_use]
     pub fn average(&self, now: Duration) -> Option<Duration> {
-        let State { mut samples, progress_at, .. } = *self.0.lock();
+        let LatencyState { mut samples, last_progress_at: progress_at, .. } = *self.0.lock();
         samples.sort_unstable();
 
         let sum: Duration = samples.iter().take(SAMPLES_COUNTED as usize).sum();
-        (!progress_at.is_zero() && now < progress_at + VALID_FOR).then(|| sum / SAMPLES_COUNTED)
+        (!progress_at.is_zero() && now < progress_at + SAMPLE_TTL).then(|| sum / SAMPLES_COUNTED)
     }
 }
 
 impl DiskLatency {
-    /// How long the disk has not answered.
+    /// How long the disk has not responded.
     #[must_use]
     pub fn stalled_for(&self, now: Duration) -> Duration {
         self.syncs.stalled_for(now).max(self.probes.stalled_for(now))
@@ -102,7 +105,7 @@ mod tests {
             latency.end(Duration::from_millis(ms), SECOND);
         }
         assert_eq!(latency.average(SECOND), Some(Duration::from_millis(2)));
-        assert_eq!(latency.average(SECOND + VALID_FOR), None);
+        assert_eq!(latency.average(SECOND + SAMPLE_TTL), None);
     }
 
     #[test]

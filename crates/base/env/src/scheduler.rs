@@ -33,11 +33,12 @@ pub fn install(scheduler: &'static dyn Scheduler) {
 /// Chooses the value of a limit that has no setting: `usual` in production, and `tiny` in some simulated runs, so that a light load
 /// reaches it.
 #[must_use]
+#[deprecated = "RN:pub:4825330:limit:limit_or_tiny"]
 pub fn limit<T>(usual: T, tiny: T) -> T {
     if installed().is_some_and(Scheduler::has_tiny_limits) { tiny } else { usual }
 }
 
-/// Whether a simulation has taken out the link's check, to show that it finds late requests.
+/// Whether a simulation has switched off the check that rejects late requests between nodes, to show that it detects the resulting bugs.
 #[inline]
 #[must_use]
 pub fn accepts_late_requests() -> bool {
@@ -57,7 +58,7 @@ pub(crate) fn installed() -> Option<&'static dyn Scheduler> {
 }
 
 impl dyn Scheduler {
-    pub(crate) fn wait<T>(&self, future: impl Future<Output = T>) -> T {
+    pub(crate) fn wait_for<T>(&self, future: impl Future<Output = T>) -> T {
         let mut output = None;
         self.block_on(pin!(async { output = Some(future.await) }));
         output.expect("a scheduler polls a future to its end")

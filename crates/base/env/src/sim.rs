@@ -32,7 +32,7 @@ pub struct Sim {
 }
 
 impl Sim {
-    /// Creates a new machine. `seed` determines all its random numbers.
+    /// Creates a simulated machine for tests. `seed` determines all its random numbers.
     #[must_use]
     pub fn new(seed: u64) -> Sim {
         let clock = Arc::new(SimClock::default());
@@ -44,7 +44,7 @@ impl Sim {
         }
     }
 
-    /// Returns the environment of a new process, which lives until the next crash of the disk.
+    /// Returns the environment of a new simulated process, which lives until the next simulated crash of the disk.
     #[must_use]
     pub fn env(&self) -> Env {
         Env {
@@ -70,6 +70,7 @@ impl SimRandom {
 }
 
 impl Random for SimRandom {
+    /// Fills `bytes` from a SplitMix64 sequence, which is the same for the same seed.
     fn fill(&self, bytes: &mut [u8]) {
         let mut state = self.0.lock();
         for chunk in bytes.chunks_mut(8) {

@@ -40,7 +40,7 @@ impl Supervisor {
         tokio::spawn(self.supervise(Box::pin(task), Location::caller()))
     }
 
-    /// Starts a thread that the node needs.
+    /// Starts a thread that the node cannot run without. If it panics, the node stops.
     pub fn spawn_thread(
         &self,
         name: String,
@@ -50,33 +50,32 @@ impl Supervisor {
         Thread::spawn(name, Box::new(work))
     }
 
-    /// Asserts an invariant of durable state. If `holds` is false, stops the node and panics with the text from `breach`. So the node
-    /// stops even if the caller is the unsupervised task of a connection.
+    /// Asserts an invariant of durable state. If `condition` is false, stops the node and panics with the text from `message`. So the node stops even if the caller is the unsupervised task of a connection.
     #[inline]
     #[track_caller]
-    pub fn assert(&self, holds: bool, breach: impl FnOnce() -> String) {
-        if !holds {
-            let breach = breach();
-            self.fail(breach.clone());
-            panic!("{breach}");
+    pub fn assert(&self, condition: bool, message: impl FnOnce() -> String) {
+        if !condition {
+            let message = message();
+            self.fail(message.clone());
+            panic!("{message}");
         }
     }
 
-    /// Wraps blocking work so that a panic in it is caught and recorded as a failure of the node. `part` names the work in the message.
+    /// Wraps blocking work so that a panic in it is caught and recorded as a failure, which stops the node. `description` names the work in the message.
     pub(crate) fn supervise_work<W: FnOnce()>(
         &self,
-        part: String,
+        description: String,
         work: W,
     ) -> impl FnOnce() + use<W> {
         let supervisor = self.clone();
         move || {
             if let Err(panic) = catch_unwind(AssertUnwindSafe(work)) {
-                supervisor.note_panic(&part, &*panic);
+                supervisor.record_panic(&description, &*panic);
             }
         }
     }
 
-    /// Wraps a task that the node needs, for a caller that starts it in its own way.
+    /// Wraps a task so that a panic in it is recorded as a failure, which stops the node. The panic then goes on unwinding. `origin` is where the task was started, for the message.
     #[must_use]
     pub fn supervise<T: 'static>(
         &self,
@@ -86,16 +85,16 @@ impl Supervisor {
         let supervisor = self.clone();
         Box::pin(poll_fn(move |context| {
             catch_unwind(AssertUnwindSafe(|| task.as_mut().poll(context))).unwrap_or_else(|panic| {
-                supervisor.note_panic(&format!("the task from {origin}"), &*panic);
+                supervisor.record_panic(&format!("the task from {origin}"), &*panic);
                 resume_unwind(panic)
             })
         }))
     }
 
-    fn note_panic(&self, part: &str, panic: &(dyn Any + Send)) {
+    fn record_panic(&self, description: &str, panic: &(dyn Any + Send)) {
         let formatted = panic.downcast_ref::<String>().map(String::as_str);
         let message = formatted.or(panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
-        self.fail(format!("{part} has panicked: {message}"));
+        self.fail(format!("{description} has panicked: {message}"));
     }
 }
 

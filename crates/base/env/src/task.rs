@@ -1,7 +1,6 @@
 //! Starts tasks, and work that blocks its thread.
 //!
-//! tokio's code for a task is compiled once for each type of future and of result. So these functions box what they
-//! hand to tokio, and `clippy.toml` refuses its `JoinSet` and `spawn_blocking`. Only [`spawn`] keeps the type of its result.
+//! tokio's code for a task is compiled once for each type of future and of result. So these functions box what they hand to tokio, and `clippy.toml` forbids its `JoinSet` and `spawn_blocking`. Only [`spawn`] keeps the type of its result.
 
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "this file wraps them")]
 
@@ -17,7 +16,7 @@ use crate::scheduler;
 use crate::supervisor::{Supervisor, Task};
 
 /// A result of any type.
-type Erased = Box<dyn Any + Send>;
+type AnyResult = Box<dyn Any + Send>;
 
 /// Runs a future as a task.
 pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
@@ -40,7 +39,7 @@ impl Supervisor {
 /// The result of [`blocking`]. It is an error if the work panics, or if the runtime ends before the work begins.
 #[derive(Debug)]
 pub struct Blocking<T> {
-    work: JoinHandle<Erased>,
+    work: JoinHandle<AnyResult>,
     result: PhantomData<fn() -> T>,
 }
 
@@ -48,27 +47,28 @@ impl<T: 'static> Future for Blocking<T> {
     type Output = Result<T, JoinError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.work).poll(context).map_ok(restore)
+        Pin::new(&mut self.work).poll(context).map_ok(downcast_result)
     }
 }
 
+/// Runs blocking work on tokio's blocking pool or, in a simulation, on a thread of the deterministic scheduler.
 // Inlining would compile tokio's code in each crate again.
 #[inline(never)]
-fn start_blocking(work: Box<dyn FnOnce() -> Erased + Send>) -> JoinHandle<Erased> {
+fn start_blocking(work: Box<dyn FnOnce() -> AnyResult + Send>) -> JoinHandle<AnyResult> {
     let Some(scheduler) = scheduler::installed() else { return tokio::task::spawn_blocking(work) };
 
-    let (done, result) = tokio::sync::oneshot::channel();
-    let thread = scheduler.spawn(Box::new(|| _ = done.send(work())));
+    let (result_sender, result_receiver) = tokio::sync::oneshot::channel();
+    let thread = scheduler.spawn(Box::new(|| _ = result_sender.send(work())));
     spawn(async {
         thread.await;
-        result.await.expect("the blocking work has panicked")
+        result_receiver.await.expect("the blocking work has panicked")
     })
 }
 
 /// Tasks that are aborted when the set is dropped. The methods behave like those of [`tokio::task::JoinSet`].
 #[derive(Debug)]
 pub struct JoinSet<T> {
-    tasks: tokio::task::JoinSet<Erased>,
+    tasks: tokio::task::JoinSet<AnyResult>,
     supervisor: Option<Supervisor>,
     result: PhantomData<fn(T) -> T>,
 }
@@ -100,11 +100,11 @@ impl<T: Send + 'static> JoinSet<T> {
 
     #[track_caller]
     fn spawn_boxed(&mut self, task: Task<T>) -> AbortHandle {
-        let mut task: Task<Erased> = Box::pin(async { Box::new(task.await) as Erased });
+        let mut task: Task<AnyResult> = Box::pin(async { Box::new(task.await) as AnyResult });
         if let Some(supervisor) = &self.supervisor {
             task = supervisor.supervise(task, Location::caller());
         }
-        start_in(&mut self.tasks, task)
+        spawn_into(&mut self.tasks, task)
     }
 
     /// The number of tasks whose results have not been taken.
@@ -121,17 +121,17 @@ impl<T: Send + 'static> JoinSet<T> {
 
     /// Waits for the next task that ends. `None` if the set is empty. Cancelling it loses no result.
     pub async fn join_next(&mut self) -> Option<Result<T, JoinError>> {
-        Some(self.tasks.join_next().await?.map(restore))
+        Some(self.tasks.join_next().await?.map(downcast_result))
     }
 
     /// The result of a task that has ended, if there is one.
     pub fn try_join_next(&mut self) -> Option<Result<T, JoinError>> {
-        Some(self.tasks.try_join_next()?.map(restore))
+        Some(self.tasks.try_join_next()?.map(downcast_result))
     }
 
     /// Waits for all tasks, and returns the results in the order of their ends. It passes on a task's panic.
     pub async fn join_all(self) -> Vec<T> {
-        self.tasks.join_all().await.into_iter().map(restore).collect()
+        self.tasks.join_all().await.into_iter().map(downcast_result).collect()
     }
 
     /// Aborts all tasks, and waits until they have ended.
@@ -151,11 +151,11 @@ impl<T: Send + 'static, F: Future<Output = T> + Send + 'static> FromIterator<F> 
 }
 
 #[inline(never)]
-fn start_in(tasks: &mut tokio::task::JoinSet<Erased>, task: Task<Erased>) -> AbortHandle {
+fn spawn_into(tasks: &mut tokio::task::JoinSet<AnyResult>, task: Task<AnyResult>) -> AbortHandle {
     tasks.spawn(task)
 }
 
-fn restore<T: 'static>(result: Erased) -> T {
+fn downcast_result<T: 'static>(result: AnyResult) -> T {
     *result.downcast().expect("a result has the type that its task was started with")
 }
 

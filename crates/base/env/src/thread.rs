@@ -28,15 +28,17 @@ impl Thread {
         }))
     }
 
-    /// Waits until the thread has ended. Returns at once if the thread calls this on its own handle.
+    /// Waits until the thread has ended. Returns at once if the thread calls this on its own handle. In a simulation, it also returns at once if the caller is an async task.
     pub fn join(self) {
         match self.0 {
             Handle::System(thread) if thread.thread().id() == std::thread::current().id() => {}
             Handle::System(thread) => _ = thread.join(),
             // A task cannot wait here, because the thread runs only when the task has yielded.
             Handle::Scheduled(task) => {
-                if let Some(scheduler) = scheduler::installed().filter(|it| it.owns_this_thread()) {
-                    _ = scheduler.wait(task);
+                if let Some(scheduler) =
+                    scheduler::installed().filter(|scheduler| scheduler.owns_this_thread())
+                {
+                    _ = scheduler.wait_for(task);
                 }
             }
         }
@@ -47,7 +49,7 @@ impl Thread {
 #[derive(Debug, Default)]
 pub struct Condvar {
     system: parking_lot::Condvar,
-    scheduled: Notify,
+    simulated: Notify,
 }
 
 impl Condvar {
@@ -55,34 +57,34 @@ impl Condvar {
     #[inline]
     pub fn notify_one(&self) {
         match scheduler::installed() {
-            Some(_) => self.scheduled.notify_waiters(),
+            Some(_) => self.simulated.notify_waiters(),
             None => _ = self.system.notify_one(),
         }
     }
 
     /// Wakes all waiting threads.
     pub fn notify_all(&self) {
-        self.scheduled.notify_waiters();
+        self.simulated.notify_waiters();
         self.system.notify_all();
     }
 
-    /// Releases the lock until the next notification.
+    /// Releases the lock until the next notification. In a simulation, the thread waits through the deterministic scheduler.
     pub fn wait<T>(&self, guard: &mut MutexGuard<'_, T>) {
         match scheduler::installed() {
             Some(scheduler) => {
-                MutexGuard::unlocked(guard, || scheduler.wait(self.scheduled.notified()));
+                MutexGuard::unlocked(guard, || scheduler.wait_for(self.simulated.notified()));
             }
             None => self.system.wait(guard),
         }
     }
 
-    /// Releases the lock until the next notification, but not for longer than `time`.
-    pub fn wait_for<T>(&self, guard: &mut MutexGuard<'_, T>, time: Duration) {
+    /// Releases the lock until the next notification, but not for longer than `duration`. In a simulation, the thread waits through the deterministic scheduler.
+    pub fn wait_for<T>(&self, guard: &mut MutexGuard<'_, T>, duration: Duration) {
         match scheduler::installed() {
             Some(scheduler) => MutexGuard::unlocked(guard, || {
-                _ = scheduler.wait(timeout(time, self.scheduled.notified()));
+                _ = scheduler.wait_for(timeout(duration, self.simulated.notified()));
             }),
-            None => _ = self.system.wait_for(guard, time),
+            None => _ = self.system.wait_for(guard, duration),
         }
     }
 }
@@ -130,9 +132,11 @@ pub struct Receiver<T> {
 }
 
 impl<T> Receiver<T> {
-    /// Waits for the next item. [`Duration::MAX`] sets no limit.
-    pub fn recv_timeout(&self, time: Duration) -> Result<T, mpsc::RecvTimeoutError> {
-        let Some(scheduler) = scheduler::installed() else { return self.queue.recv_timeout(time) };
+    /// Waits for the next item. [`Duration::MAX`] sets no limit. In a simulation, the thread waits through the deterministic scheduler instead of blocking.
+    pub fn recv_timeout(&self, duration: Duration) -> Result<T, mpsc::RecvTimeoutError> {
+        let Some(scheduler) = scheduler::installed() else {
+            return self.queue.recv_timeout(duration);
+        };
         loop {
             match self.queue.try_recv() {
                 Ok(item) => return Ok(item),
@@ -142,7 +146,7 @@ impl<T> Receiver<T> {
                 Err(mpsc::TryRecvError::Empty) => {}
             }
             scheduler
-                .wait(timeout(time, self.sent.notified()))
+                .wait_for(timeout(duration, self.sent.notified()))
                 .ok_or(mpsc::RecvTimeoutError::Timeout)?;
         }
     }
@@ -166,13 +170,14 @@ impl LongLock {
 /// Waits for a future inside [`crate::blocking`].
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     match scheduler::installed() {
-        Some(scheduler) => scheduler.wait(future),
+        Some(scheduler) => scheduler.wait_for(future),
         None => tokio::runtime::Handle::current().block_on(future),
     }
 }
 
 /// Gives the calling thread the lowest priority, so that it runs only when others are idle. The I/O
 /// scheduler may follow that priority too. If the system refuses, the thread keeps its priority.
+#[deprecated = "RN:pub:4780797:yield_to_others:lower_priority"]
 pub fn yield_to_others() {
     // A simulation waits for each thread that runs.
     if scheduler::installed().is_none() {
@@ -186,10 +191,11 @@ pub fn yield_now() {
 }
 
 /// Sleeps, to leave processor and disk to others. For work that nobody waits for.
-pub fn rest(time: Duration) {
+#[deprecated = "RN:pub:9564011:rest:pause"]
+pub fn rest(duration: Duration) {
     match scheduler::installed() {
-        _ if time.is_zero() => {}
-        Some(scheduler) => scheduler.wait(sleep(time)),
-        None => std::thread::sleep(time),
+        _ if duration.is_zero() => {}
+        Some(scheduler) => scheduler.wait_for(sleep(duration)),
+        None => std::thread::sleep(duration),
     }
 }

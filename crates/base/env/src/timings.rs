@@ -1,4 +1,4 @@
-//! Counts events and records how long they take, for metrics. No decision depends on these figures.
+//! Counts events and records how long they take, for metrics. No decision depends on these values.
 //!
 //! Reading the clock costs more than counting. So while events follow each other closely, only some are timed,
 //! and each of those stands for the untimed ones before it. The count is always exact.
@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 /// The inclusive upper bounds of the buckets, in microseconds.
+#[deprecated = "RN:pub:7126442:BOUNDS_US:BUCKET_BOUNDS_US"]
 pub const BOUNDS_US: [u64; 14] = [
     100,
     250,
@@ -28,12 +29,13 @@ pub const BOUNDS_US: [u64; 14] = [
 ];
 
 /// If timed events follow each other more closely than this, the stride (the number of events per timed one) grows.
-const DENSE_US: u64 = 20_000;
+const SAMPLE_INTERVAL_US: u64 = 20_000;
 
 /// The longest stride. It is a prime, so that the timed events do not fall in step with a client's pipeline.
 const STRIDE_MAX: u64 = 61;
 
 /// The file syncs of this process.
+#[deprecated = "RN:pub:6079870:SYNCS:FSYNC_TIMINGS"]
 pub static SYNCS: Timings = Timings::new();
 
 static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -60,6 +62,7 @@ pub struct Stopwatch<'a> {
 
 /// The sum of some [`Timings`].
 #[derive(Clone, Debug, Default)]
+#[deprecated = "RN:pub:6526884:Totals:TimingTotals"]
 pub struct Totals {
     /// The number of events.
     pub count: u64,
@@ -70,7 +73,7 @@ pub struct Totals {
 }
 
 impl Timings {
-    /// No events yet.
+    /// Creates an empty latency histogram.
     #[must_use]
     pub const fn new() -> Timings {
         Timings {
@@ -86,18 +89,22 @@ impl Timings {
     /// Counts an event. Returns a stopwatch if this one is timed.
     #[inline]
     pub fn begin(&self) -> Option<Stopwatch<'_>> {
-        let number = self.count.fetch_add(1, Relaxed) + 1;
-        (number >= self.next_timed.load(Relaxed)).then(|| self.stopwatch(number))
+        let sequence = self.count.fetch_add(1, Relaxed) + 1;
+        (sequence >= self.next_timed.load(Relaxed)).then(|| self.start_sample(sequence))
     }
 
-    /// Starts timing the event with this number, weighted by the events since the last timed one, and chooses the next event to time.
+    /// Starts timing one sampled event for a latency histogram. `sequence` is its position among all events. The sample is weighted by the number of events since the previous sample.
+    ///
+    /// Also chooses the next event to sample, so that the clock is read about once per `SAMPLE_INTERVAL_US` under load.
     #[cold]
-    fn stopwatch(&self, number: u64) -> Stopwatch<'_> {
+    fn start_sample(&self, sequence: u64) -> Stopwatch<'_> {
         let began_us = now_us();
-        let weight = number.saturating_sub(self.last_timed.fetch_max(number, Relaxed));
+        let weight = sequence.saturating_sub(self.last_timed.fetch_max(sequence, Relaxed));
         let gap_us = began_us.saturating_sub(self.last_timed_us.swap(began_us, Relaxed));
-        let stride = (weight * DENSE_US / gap_us.max(1)).min(weight + 1).clamp(1, STRIDE_MAX);
-        self.next_timed.store(number + stride, Relaxed);
+        // The stride is the number of events per sample. It grows by at most one each time.
+        let stride =
+            (weight * SAMPLE_INTERVAL_US / gap_us.max(1)).min(weight + 1).clamp(1, STRIDE_MAX);
+        self.next_timed.store(sequence + stride, Relaxed);
         Stopwatch { timings: self, began_us, weight }
     }
 }
@@ -112,10 +119,11 @@ impl Drop for Stopwatch<'_> {
 }
 
 impl Totals {
-    /// Adds up the current figures.
-    pub fn of<'a>(all: impl IntoIterator<Item = &'a Timings>) -> Totals {
+    /// Adds up the counts, durations and buckets of several latency histograms.
+    #[deprecated = "RN:pub:7089276:of:sum"]
+    pub fn of<'a>(histograms: impl IntoIterator<Item = &'a Timings>) -> Totals {
         let mut totals = Totals::default();
-        for timings in all {
+        for timings in histograms {
             totals.count += timings.count.load(Relaxed);
             totals.sum_us += timings.sum_us.load(Relaxed);
             for (total, bucket) in totals.buckets.iter_mut().zip(&timings.buckets) {

@@ -17,25 +17,25 @@ use super::{DirEntry, Disk, File, Lock, OpenMode, PAGE_BYTES, Space};
 use crate::os;
 
 /// The mode of an ordinary file, before the umask applies. No umask lets other users change it.
-const FILE: u32 = 0o664;
+const FILE_MODE: u32 = 0o664;
 
 /// The mode of an ordinary directory, before the umask applies.
-const DIR: u32 = 0o775;
+const DIR_MODE: u32 = 0o775;
 
 /// The mode of a file with secrets.
-const OWNER_ONLY: u32 = 0o600;
+const SECRET_FILE_MODE: u32 = 0o600;
 
 /// The mode of a directory with secrets.
-const OWNER_ONLY_DIR: u32 = 0o700;
+const SECRET_DIR_MODE: u32 = 0o700;
 
 /// The mode of a private directory, before the umask applies.
-const PRIVATE_DIR: u32 = 0o770;
+const PRIVATE_DIR_MODE: u32 = 0o770;
 
 /// The bits of a mode that apply to users other than the owner and the group.
-const OTHERS: u32 = 0o007;
+const OTHER_USERS_BITS: u32 = 0o007;
 
 /// Our own limit on open files if the system sets none.
-const HANDLES_MAX: usize = 200_000;
+const OPEN_FILES_MAX: usize = 200_000;
 
 /// More threads than this only wait for each other in the file system.
 const THREADS_MAX: usize = 4;
@@ -46,19 +46,19 @@ pub struct SystemDisk {
     /// Directories kept open for `sync_all`. The kernel reports a failed write-back once to every
     /// descriptor that was open before it. A descriptor opened later sees it only if nobody else
     /// has.
-    watched: Mutex<BTreeMap<PathBuf, Arc<Tree>>>,
+    watched_dirs: Mutex<BTreeMap<PathBuf, Arc<WatchedDir>>>,
 }
 
 /// A directory that is synced with all that is below it.
 #[derive(Debug)]
-struct Tree {
+struct WatchedDir {
     dir: std::fs::File,
     synced: Mutex<SyncedTree>,
 }
 
-impl Tree {
-    fn new(dir: std::fs::File) -> Arc<Tree> {
-        Arc::new(Tree { dir, synced: Mutex::default() })
+impl WatchedDir {
+    fn new(dir: std::fs::File) -> Arc<WatchedDir> {
+        Arc::new(WatchedDir { dir, synced: Mutex::default() })
     }
 }
 
@@ -67,18 +67,18 @@ struct SystemFile {
     file: std::fs::File,
     /// The file system cannot say what is in memory. It is a tmpfs, which keeps everything there,
     /// or an old file system.
-    silent: AtomicBool,
+    cached_reads_unsupported: AtomicBool,
     /// Writes bypass the page cache.
-    direct: AtomicBool,
+    uses_direct_io: AtomicBool,
     /// The kernel reads ahead after each read.
     reads_ahead: AtomicBool,
 }
 
 impl SystemFile {
-    fn read_nothing_ahead(&self) {
+    fn disable_read_ahead(&self) {
         if self.reads_ahead.load(Ordering::Relaxed) {
             self.reads_ahead.store(false, Ordering::Relaxed);
-            os::read_nothing_ahead(&self.file);
+            os::disable_read_ahead(&self.file);
         }
     }
 }
@@ -87,42 +87,41 @@ impl SystemFile {
 impl Disk for SystemDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let mut options = std::fs::OpenOptions::new();
-        options.read(true).mode(FILE);
+        options.read(true).mode(FILE_MODE);
         match mode {
             OpenMode::Read => &mut options,
             OpenMode::Write => options.write(true),
             OpenMode::Create | OpenMode::Direct => options.write(true).create(true).truncate(false),
             OpenMode::CreateNew => options.write(true).create_new(true),
-            OpenMode::CreateSecret => options.write(true).create_new(true).mode(OWNER_ONLY),
+            OpenMode::CreateSecret => options.write(true).create_new(true).mode(SECRET_FILE_MODE),
         };
 
         let file = options.open(path)?;
-        // A file system without support for this fails here or at the first write.
-        let is_enabled = true;
-        let direct = mode == OpenMode::Direct && os::set_direct(&file, is_enabled).is_ok();
+        // A file system without direct I/O fails here or at the first write. Writes then use the page cache.
+        let direct = mode == OpenMode::Direct && os::enable_direct_io(&file).is_ok();
         Ok(Arc::new(SystemFile {
             file,
-            silent: AtomicBool::new(false),
-            direct: AtomicBool::new(direct),
+            cached_reads_unsupported: AtomicBool::new(false),
+            uses_direct_io: AtomicBool::new(direct),
             reads_ahead: AtomicBool::new(true),
         }))
     }
 
     fn make_secret(&self, path: &Path) -> io::Result<()> {
-        std::fs::set_permissions(path, std::fs::Permissions::from_mode(OWNER_ONLY))
+        std::fs::set_permissions(path, std::fs::Permissions::from_mode(SECRET_FILE_MODE))
     }
 
     fn copy_owner(&self, from: &Path, to: &Path) {
         use std::os::unix::fs::{MetadataExt, lchown};
 
-        if let Ok(old) = std::fs::symlink_metadata(from) {
+        if let Ok(metadata) = std::fs::symlink_metadata(from) {
             // Only root may give a file away.
-            let _ = lchown(to, Some(old.uid()), Some(old.gid()));
+            let _ = lchown(to, Some(metadata.uid()), Some(metadata.gid()));
         }
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        std::fs::DirBuilder::new().recursive(true).mode(DIR).create(path)
+        std::fs::DirBuilder::new().recursive(true).mode(DIR_MODE).create(path)
     }
 
     fn create_secret_dir(&self, path: &Path) -> io::Result<()> {
@@ -130,45 +129,46 @@ impl Disk for SystemDisk {
             self.create_dir_all(parent)?;
         }
         // With `recursive`, an existing directory is no error.
-        std::fs::DirBuilder::new().recursive(true).mode(OWNER_ONLY_DIR).create(path)
+        std::fs::DirBuilder::new().recursive(true).mode(SECRET_DIR_MODE).create(path)
     }
 
     fn create_private_dir(&self, path: &Path) -> io::Result<()> {
-        std::fs::DirBuilder::new().recursive(true).mode(PRIVATE_DIR).create(path)
+        std::fs::DirBuilder::new().recursive(true).mode(PRIVATE_DIR_MODE).create(path)
     }
 
     fn make_private(&self, path: &Path) -> io::Result<()> {
         let mode = std::fs::metadata(path)?.permissions().mode();
-        if mode & OTHERS == 0 {
+        if mode & OTHER_USERS_BITS == 0 {
             return Ok(());
         }
-        std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode & !OTHERS))
+        std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode & !OTHER_USERS_BITS))
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         std::fs::File::open(path)?.sync_all()
     }
 
+    /// Makes all changes in the directory `path` and below it durable. Uses `syncfs`, and then also syncs file by file if this kernel's `syncfs` does not report write errors.
     fn sync_all(&self, path: &Path) -> io::Result<()> {
-        let watched = self.watched.lock().get(path).cloned();
-        let tree = match watched {
-            Some(tree) => tree,
-            None => Tree::new(std::fs::File::open(path)?),
+        let already_open = self.watched_dirs.lock().get(path).cloned();
+        let watched_dir = match already_open {
+            Some(watched_dir) => watched_dir,
+            None => WatchedDir::new(std::fs::File::open(path)?),
         };
 
         // Even where it hides errors, this writes the files much faster than one sync after another.
-        os::sync_file_system(&tree.dir)?;
+        os::sync_file_system(&watched_dir.dir)?;
         if os::file_system_sync_reports_errors() {
             return Ok(());
         }
-        tree.synced.lock().sync(&tree.dir, path)
+        watched_dir.synced.lock().sync(&watched_dir.dir, path)
     }
 
     fn watch(&self, path: &Path) -> io::Result<()> {
-        // The first call opens a file, which may be impossible when the answer is needed.
+        // Fill the cache of this check now. Its first call opens a file, which may be impossible when the result is needed.
         os::file_system_sync_reports_errors();
-        let tree = Tree::new(std::fs::File::open(path)?);
-        self.watched.lock().insert(path.to_owned(), tree);
+        let watched_dir = WatchedDir::new(std::fs::File::open(path)?);
+        self.watched_dirs.lock().insert(path.to_owned(), watched_dir);
         Ok(())
     }
 
@@ -179,7 +179,7 @@ impl Disk for SystemDisk {
     fn copy(&self, from: &Path, to: &Path) -> io::Result<()> {
         std::fs::copy(from, to)?;
         let modified = std::fs::metadata(from)?.modified()?;
-        // It may be as read-only as the original is; its owner may set this all the same.
+        // The copy may be read-only like the original, but its owner can still set the time.
         std::fs::File::open(to)?.set_modified(modified)
     }
 
@@ -208,13 +208,14 @@ impl Disk for SystemDisk {
         path.exists()
     }
 
+    /// Takes an exclusive lock on a file, which is created if missing. Fails with `WouldBlock` if another process holds the lock.
     fn lock(&self, path: &Path) -> io::Result<Lock> {
         let file = std::fs::OpenOptions::new()
             .read(true)
             .write(true)
             .create(true)
             .truncate(false)
-            .mode(FILE)
+            .mode(FILE_MODE)
             .open(path)?;
         match file.try_lock() {
             Ok(()) => Ok(Box::new(file)),
@@ -232,10 +233,10 @@ impl Disk for SystemDisk {
     }
 
     fn handles_max(&self) -> usize {
-        // The rest is for connections and for files that are open only briefly.
+        // Use three fifths of the process's limit. The rest is for connections and for files that are open only briefly.
         let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-        let limit = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(HANDLES_MAX);
-        limit.min(HANDLES_MAX) / 5 * 3
+        let limit = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(OPEN_FILES_MAX);
+        limit.min(OPEN_FILES_MAX) / 5 * 3
     }
 
     fn threads_max(&self) -> usize {
@@ -252,17 +253,18 @@ impl File for SystemFile {
         std::os::unix::fs::FileExt::read_at(&self.file, bytes, position)
     }
 
+    /// Reads only from the page cache, and fails with `WouldBlock` instead of waiting for the disk. Falls back to an ordinary read on file systems that do not support this.
     fn read_in_memory_at(&self, bytes: &mut [u8], position: u64) -> io::Result<usize> {
-        if self.silent.load(Ordering::Relaxed) {
+        if self.cached_reads_unsupported.load(Ordering::Relaxed) {
             return self.read_at(bytes, position);
         }
         // With read-ahead, looking for a missing page would make the kernel start reading
         // megabytes, which costs this thread milliseconds.
-        self.read_nothing_ahead();
+        self.disable_read_ahead();
         match os::read_cached(&self.file, bytes, position) {
-            Ok(read) => Ok(read),
+            Ok(len) => Ok(len),
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
-                self.silent.store(true, Ordering::Relaxed);
+                self.cached_reads_unsupported.store(true, Ordering::Relaxed);
                 self.read_at(bytes, position)
             }
             Err(error) => Err(error.into()),
@@ -277,52 +279,52 @@ impl File for SystemFile {
         os::evict(&self.file, 0, 0);
     }
 
+    /// Reads without leaving new pages in the page cache. Uses direct I/O if the read is page-aligned, and otherwise evicts what it has read from the disk.
     fn read_uncached(&self, bytes: &mut [u8], position: u64) -> io::Result<usize> {
-        if is_in_pages(bytes, position)
-            && let Ok(direct) = os::reopen_direct(&self.file)
-            && let Ok(read) = std::os::unix::fs::FileExt::read_at(&direct, bytes, position)
+        if is_page_aligned(bytes, position)
+            && let Ok(direct_file) = os::reopen_direct(&self.file)
+            && let Ok(len) = std::os::unix::fs::FileExt::read_at(&direct_file, bytes, position)
         {
-            return Ok(read);
+            return Ok(len);
         }
 
         // Take what is in the page cache from there, and leave it for other readers.
         match os::read_cached(&self.file, bytes, position) {
-            Ok(read) if read > 0 => return Ok(read),
+            Ok(len) if len > 0 => return Ok(len),
             // Not in memory, at the end of the file, or unsupported by the file system.
             Ok(_) | Err(_) => {}
         }
 
         // Pages that were read ahead would be left in the page cache.
-        self.read_nothing_ahead();
-        let read = self.read_at(bytes, position)?;
-        os::evict(&self.file, position, read as u64);
-        Ok(read)
+        self.disable_read_ahead();
+        let len = self.read_at(bytes, position)?;
+        os::evict(&self.file, position, len as u64);
+        Ok(len)
     }
 
+    /// Writes all `parts` at `position`, and retries after short writes. Falls back to buffered writes if the file system rejects direct I/O.
     fn write_all_at(&self, parts: &[IoSlice<'_>], position: u64) -> io::Result<()> {
         let total: usize = parts.iter().map(|part| part.len()).sum();
         let mut written = 0;
         while written < total {
-            // Read this before the call: another thread may turn direct writes off while this one's
-            // write is refused.
-            let is_direct = self.direct.load(Ordering::Acquire);
+            // Read this before the call: another thread may turn direct writes off while this one's write is rejected.
+            let is_direct = self.uses_direct_io.load(Ordering::Acquire);
             // The first call takes all parts as they are. After a short write, the rest is sliced
             // again.
             let result = if written == 0 {
                 rustix::io::pwritev(&self.file, parts, position)
             } else {
-                let rest = rest_of(parts, written);
+                let rest = skip_bytes(parts, written);
                 rustix::io::pwritev(&self.file, &rest, position + written as u64)
             };
             match result {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(more) => written += more,
+                Ok(len) => written += len,
                 Err(Errno::INTR) => {}
                 // The file system does not support direct writes, or needs larger pages.
-                Err(error) if is_direct && refuses_direct(error) => {
-                    let is_enabled = false;
-                    os::set_direct(&self.file, is_enabled)?;
-                    self.direct.store(false, Ordering::Release);
+                Err(error) if is_direct && is_direct_io_unsupported(error) => {
+                    os::disable_direct_io(&self.file)?;
+                    self.uses_direct_io.store(false, Ordering::Release);
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -350,7 +352,7 @@ impl File for SystemFile {
     }
 
     fn born_ns(&self) -> Option<i128> {
-        os::born_ns(&self.file)
+        os::created_ns(&self.file)
     }
 
     fn set_modified_ms(&self, ms: i64) -> io::Result<()> {
@@ -365,19 +367,19 @@ impl File for SystemFile {
 
 /// Whether this error means that the file system does not support direct writes, or not in pages as
 /// small as ours. The same write then goes through the page cache. Disk errors are none of these.
-fn refuses_direct(error: Errno) -> bool {
+fn is_direct_io_unsupported(error: Errno) -> bool {
     [Errno::INVAL, Errno::OPNOTSUPP, Errno::NOSYS].contains(&error)
 }
 
 /// Whether the buffer and its position in the file are page-aligned.
-fn is_in_pages(bytes: &[u8], position: u64) -> bool {
+fn is_page_aligned(bytes: &[u8], position: u64) -> bool {
     position.is_multiple_of(PAGE_BYTES as u64)
         && bytes.len().is_multiple_of(PAGE_BYTES)
         && bytes.as_ptr().addr().is_multiple_of(PAGE_BYTES)
 }
 
 /// The rest of `parts` after the first `skip` bytes.
-fn rest_of<'a>(parts: &'a [IoSlice<'a>], mut skip: usize) -> Vec<IoSlice<'a>> {
+fn skip_bytes<'a>(parts: &'a [IoSlice<'a>], mut skip: usize) -> Vec<IoSlice<'a>> {
     let mut rest = Vec::with_capacity(parts.len());
     for part in parts {
         if skip >= part.len() {

@@ -17,21 +17,21 @@ const SETTLED_AFTER_SECONDS: i64 = 2;
 /// The files and directories of a tree, as they were when they were last synced.
 #[derive(Debug, Default)]
 pub(super) struct SyncedTree {
-    versions: BTreeMap<PathBuf, Version>,
+    versions: BTreeMap<PathBuf, FileVersion>,
 }
 
 /// Differs after every change of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Version {
+struct FileVersion {
     inode: u64,
     len: u64,
     changed_seconds: i64,
     changed_ns: i64,
 }
 
-impl Version {
-    fn of(metadata: &Metadata) -> Version {
-        Version {
+impl FileVersion {
+    fn from_metadata(metadata: &Metadata) -> FileVersion {
+        FileVersion {
             inode: metadata.ino(),
             len: metadata.len(),
             changed_seconds: metadata.ctime(),
@@ -44,25 +44,29 @@ impl SyncedTree {
     /// Syncs what has changed below `root`, which is open as `dir`.
     pub(super) fn sync(&mut self, dir: &File, root: &Path) -> io::Result<()> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let settled = now.as_secs().cast_signed() - SETTLED_AFTER_SECONDS;
-        self.each_changed(root, settled, &mut |path| Ok(rustix::fs::fsync(File::open(path)?)?))?;
+        let cutoff_seconds = now.as_secs().cast_signed() - SETTLED_AFTER_SECONDS;
+        self.sync_changed(root, cutoff_seconds, &mut |path| {
+            Ok(rustix::fs::fsync(File::open(path)?)?)
+        })?;
         // On macOS, only this call empties the cache of the drive.
         dir.sync_all()
     }
 
-    /// Calls `sync` for what has changed. Remembers only what changed before the second `settled`.
-    fn each_changed(
+    /// Calls `sync` for each file and directory below `root` that has changed since the last call.
+    ///
+    /// File times are coarse, so a file that changed at or after `cutoff_seconds` (Unix time) could change again unnoticed. It is not remembered, and the next call syncs it again.
+    fn sync_changed(
         &mut self,
         root: &Path,
-        settled: i64,
+        cutoff_seconds: i64,
         sync: &mut dyn FnMut(&Path) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut versions = BTreeMap::new();
-        each_below(root, &mut |path, version| {
+        walk_tree(root, &mut |path, version| {
             if self.versions.get(path) != Some(&version) {
                 sync(path)?;
             }
-            if version.changed_seconds < settled {
+            if version.changed_seconds < cutoff_seconds {
                 versions.insert(path.to_owned(), version);
             }
             Ok(())
@@ -74,25 +78,24 @@ impl SyncedTree {
 
 /// Visits the files and directories below `dir`, children first. It follows no link.
 ///
-/// Other threads may delete some of them meanwhile, and the root of a volume has some that belong
-/// to the system.
-fn each_below(
+/// Entries that are missing or not accessible are skipped, because other threads may delete some meanwhile, and the root of a volume has some that belong to the system.
+fn walk_tree(
     dir: &Path,
-    visit: &mut dyn FnMut(&Path, Version) -> io::Result<()>,
+    visit: &mut dyn FnMut(&Path, FileVersion) -> io::Result<()>,
 ) -> io::Result<()> {
     // The listing is closed before anything else is opened, so one free descriptor is enough.
     let entries = std::fs::read_dir(dir)?;
     let paths = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
     for path in paths {
-        let visited = path.symlink_metadata().and_then(|metadata| {
+        let result = path.symlink_metadata().and_then(|metadata| {
             if metadata.is_dir() {
-                each_below(&path, visit)?;
+                walk_tree(&path, visit)?;
             } else if !metadata.is_file() {
                 return Ok(());
             }
-            visit(&path, Version::of(&metadata))
+            visit(&path, FileVersion::from_metadata(&metadata))
         });
-        if let Err(error) = visited
+        if let Err(error) = result
             && !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied)
         {
             return Err(error);
@@ -127,7 +130,7 @@ mod tests {
             paths.push(path.strip_prefix(root).unwrap().display().to_string());
             Ok(())
         };
-        tree.each_changed(root, settled, &mut sync).unwrap();
+        tree.sync_changed(root, settled, &mut sync).unwrap();
         paths.sort();
         paths
     }
@@ -153,7 +156,7 @@ mod tests {
         let mut sync = |path: &Path| {
             if path.ends_with("deep") { Err(Errno::IO.into()) } else { Ok(()) }
         };
-        let failed = SyncedTree::default().each_changed(&root, i64::MAX, &mut sync);
+        let failed = SyncedTree::default().sync_changed(&root, i64::MAX, &mut sync);
         assert_eq!(failed.unwrap_err().raw_os_error(), Some(Errno::IO.raw_os_error()));
         std::fs::remove_dir_all(root).unwrap();
     }

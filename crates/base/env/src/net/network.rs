@@ -19,7 +19,7 @@ pub enum Net {
     System,
     /// Pipes inside this process.
     Simulated(Arc<SimNet>),
-    /// Another network, whose outgoing connections get a [`Layer`](crate::net::stream::Layer) from [`Net::shake_hands`].
+    /// Another network, whose outgoing connections get a [`Layer`](crate::net::stream::Layer) from [`Net::run_handshake`].
     Layered(Arc<Net>, Arc<dyn Handshake>),
 }
 
@@ -62,12 +62,13 @@ impl Net {
         match self {
             Net::System => None,
             Net::Simulated(net) => Some(net),
-            Net::Layered(below, _) => below.simulated(),
+            Net::Layered(inner, _) => inner.simulated(),
         }
     }
 
     /// Runs the handshake of a layered network, such as TLS, on a connection that [`Net::connect`] opened to an address of
     /// `host_and_port`. Other networks return the stream unchanged.
+    #[deprecated = "RN:pub:4838280:shake_hands:run_handshake"]
     pub async fn shake_hands(&self, stream: Stream, host_and_port: &str) -> io::Result<Stream> {
         let Net::Layered(_, handshake) = self else { return Ok(stream) };
         let host = host_and_port.rsplit_once(':').map_or(host_and_port, |(host, _)| host);
@@ -115,6 +116,8 @@ impl Net {
 
 impl Listener {
     /// Waits for the next connection. Returns it with the address of the peer.
+    ///
+    /// A `Pair` listens on the IPv4 and IPv6 loopback addresses as one listener.
     pub async fn accept(&mut self) -> io::Result<(Stream, SocketAddr)> {
         match self {
             Listener::Tcp(listener) => {
@@ -132,6 +135,7 @@ impl Listener {
                     accepted = Box::pin(first.accept()) => return accepted,
                     accepted = Box::pin(second.accept()) => accepted?,
                 };
+                // Report both loopback addresses as the first, so that a client cannot bypass an ACL or a quota by using the second.
                 if peer.ip() == second.local_address()?.ip() {
                     peer.set_ip(first.local_address()?.ip());
                 }

@@ -18,6 +18,7 @@ pub trait Layer: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>>;
 
     /// See [`Stream::unit_bytes`].
+    #[deprecated = "RN:pub:7113821:unit_bytes:record_bytes"]
     fn unit_bytes(&self) -> Option<usize> {
         None
     }
@@ -28,6 +29,7 @@ pub trait Layer: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {
     }
 
     /// The stream below it, if there is one. What is not flushed is dropped.
+    #[deprecated = "RN:pub:1609596:into_below:into_inner"]
     fn into_below(self: Box<Self>) -> Option<Stream> {
         None
     }
@@ -45,8 +47,7 @@ pub enum Stream {
 }
 
 impl Stream {
-    /// Whether a read may return data. Readers ask this before they allocate a buffer, so that an
-    /// idle connection holds none.
+    /// Whether a read may return data. Readers check this before they allocate a buffer, so that an idle connection holds none.
     pub fn poll_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Stream::Tcp(tcp) => tcp.stream().poll_read_ready(context),
@@ -55,9 +56,9 @@ impl Stream {
         }
     }
 
-    /// The size of the unit in which a layer sends, such as a TLS record. Written bytes then reach the socket only after a flush, and
-    /// the peer can read a write of at most this size either whole or not at all. `None` if writes go straight to the socket.
+    /// The size of the records in which a layer such as TLS sends. Written bytes then reach the socket only after a flush, and the peer can read a write of at most this size either completely or not at all. `None` if writes go straight to the socket.
     #[must_use]
+    #[deprecated = "RN:pub:2908196:unit_bytes:record_bytes"]
     pub fn unit_bytes(&self) -> Option<usize> {
         match self {
             Stream::Tcp(_) | Stream::Simulated(_) => None,
@@ -122,9 +123,10 @@ impl Stream {
                 stream.try_io(Interest::WRITABLE, || os::send_file(stream, fd, position, len))
             });
         }
+        // Without `sendfile`, as with TLS or a simulated file, copy through a buffer.
         let mut bytes = vec![0; len.min(COPY_BYTES)];
-        let read = file.read_at(&mut bytes, position)?;
-        Pin::new(self).poll_write(context, bytes.get(..read).unwrap_or_default())
+        let read_len = file.read_at(&mut bytes, position)?;
+        Pin::new(self).poll_write(context, bytes.get(..read_len).unwrap_or_default())
     }
 }
 
@@ -152,7 +154,7 @@ impl AsyncWrite for Stream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
-            Stream::Tcp(tcp) => tcp.poll_send(context, |it| it.try_write(bytes)),
+            Stream::Tcp(tcp) => tcp.poll_send(context, |socket| socket.try_write(bytes)),
             Stream::Simulated(stream) => Pin::new(stream).poll_write(context, bytes),
             Stream::Layered(stream) => Pin::new(stream).poll_write(context, bytes),
         }
@@ -164,7 +166,7 @@ impl AsyncWrite for Stream {
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
-            Stream::Tcp(tcp) => tcp.poll_send(context, |it| it.try_write_vectored(parts)),
+            Stream::Tcp(tcp) => tcp.poll_send(context, |socket| socket.try_write_vectored(parts)),
             Stream::Simulated(stream) => Pin::new(stream).poll_write_vectored(context, parts),
             Stream::Layered(stream) => Pin::new(stream).poll_write_vectored(context, parts),
         }
@@ -176,6 +178,7 @@ impl AsyncWrite for Stream {
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
+            // A plain socket buffers nothing in this process.
             Stream::Tcp(_) => Poll::Ready(Ok(())),
             Stream::Simulated(stream) => Pin::new(stream).poll_flush(context),
             Stream::Layered(stream) => Pin::new(stream).poll_flush(context),
@@ -184,7 +187,7 @@ impl AsyncWrite for Stream {
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Stream::Tcp(tcp) => Poll::Ready(tcp.end_writing()),
+            Stream::Tcp(tcp) => Poll::Ready(tcp.shut_down_write()),
             Stream::Simulated(stream) => Pin::new(stream).poll_shutdown(context),
             Stream::Layered(stream) => Pin::new(stream).poll_shutdown(context),
         }

@@ -17,7 +17,7 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 /// A TCP connection, as held by the task that owns it. It reads and writes without a lock.
 #[derive(Debug)]
 pub struct Tcp {
-    half: OwnedReadHalf,
+    read_half: OwnedReadHalf,
     pub(super) socket: Arc<Socket>,
 }
 
@@ -25,7 +25,7 @@ pub struct Tcp {
 #[derive(Debug)]
 pub struct Socket {
     /// Serves only as a second handle of the descriptor. `None` once the [`Tcp`] is dropped.
-    half: Mutex<Option<OwnedWriteHalf>>,
+    write_half: Mutex<Option<OwnedWriteHalf>>,
     received: AtomicU64,
     sent: AtomicU64,
 }
@@ -39,9 +39,12 @@ impl Socket {
 
     /// Whether the peer has closed or reset the connection. Bytes before that may still be unread.
     #[must_use]
+    #[deprecated = "RN:pub:8812860:has_ended:is_closed_by_peer"]
     pub fn has_ended(&self) -> bool {
-        let Some(half) = &*self.half.lock() else { return true };
-        let ready = pin!(half.as_ref().ready(Interest::READABLE));
+        // The handle is gone once the owner has dropped the connection.
+        let Some(write_half) = &*self.write_half.lock() else { return true };
+        let ready = pin!(write_half.as_ref().ready(Interest::READABLE));
+        // Poll once, without waiting.
         match ready.poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(Ok(ready)) => ready.is_read_closed(),
             Poll::Ready(Err(_)) => true,
@@ -51,32 +54,33 @@ impl Socket {
 
     /// Limits the unsent bytes that the kernel buffers, so that [`Socket::traffic`] shows how fast the peer reads.
     pub fn limit_unsent(&self, bytes: u32) {
-        if let Some(half) = &*self.half.lock() {
-            crate::os::limit_unsent(half.as_ref(), bytes);
+        if let Some(write_half) = &*self.write_half.lock() {
+            crate::os::limit_unsent(write_half.as_ref(), bytes);
         }
     }
 
     /// Shuts down both directions. The owner sees the same as when its peer has disconnected.
     pub fn shut_down(&self) {
-        if let Some(half) = &*self.half.lock() {
-            _ = shutdown(half.as_ref(), Shutdown::Both);
+        if let Some(write_half) = &*self.write_half.lock() {
+            _ = shutdown(write_half.as_ref(), Shutdown::Both);
         }
     }
 }
 
 /// Adds `bytes` to a traffic counter. Only the connection's owner changes it, so no atomic addition is needed.
-fn add(count: &AtomicU64, bytes: usize) {
+fn add_traffic(count: &AtomicU64, bytes: usize) {
     count.store(count.load(Relaxed) + bytes as u64, Relaxed);
 }
 
 impl Tcp {
+    /// Wraps a TCP connection, and turns off Nagle's algorithm. The write half goes into the shared `Socket`, with which other tasks can shut the connection down and read its byte counts.
     pub(super) fn new(stream: TcpStream) -> io::Result<Tcp> {
         stream.set_nodelay(true)?;
-        let (half, other) = stream.into_split();
+        let (read_half, write_half) = stream.into_split();
         Ok(Tcp {
-            half,
+            read_half,
             socket: Arc::new(Socket {
-                half: Mutex::new(Some(other)),
+                write_half: Mutex::new(Some(write_half)),
                 received: Default::default(),
                 sent: Default::default(),
             }),
@@ -84,17 +88,18 @@ impl Tcp {
     }
 
     pub(super) fn stream(&self) -> &TcpStream {
-        self.half.as_ref()
+        self.read_half.as_ref()
     }
 
+    /// Reads from the socket, and counts the bytes received.
     pub(super) fn poll_read(
         &mut self,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
-        ready!(Pin::new(&mut self.half).poll_read(context, buffer))?;
-        add(&self.socket.received, buffer.filled().len() - before);
+        let filled_before = buffer.filled().len();
+        ready!(Pin::new(&mut self.read_half).poll_read(context, buffer))?;
+        add_traffic(&self.socket.received, buffer.filled().len() - filled_before);
         Poll::Ready(Ok(()))
     }
 
@@ -109,15 +114,18 @@ impl Tcp {
             ready!(self.stream().poll_write_ready(context))?;
             match send(self.stream()) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                done => {
-                    return Poll::Ready(done.inspect(|sent| add(&self.socket.sent, *sent)));
+                result => {
+                    return Poll::Ready(
+                        result.inspect(|sent| add_traffic(&self.socket.sent, *sent)),
+                    );
                 }
             }
         }
     }
 
-    pub(super) fn end_writing(&self) -> io::Result<()> {
+    pub(super) fn shut_down_write(&self) -> io::Result<()> {
         match shutdown(self.stream(), Shutdown::Write) {
+            // The connection is already gone.
             Err(Errno::NOTCONN) => Ok(()),
             outcome => Ok(outcome?),
         }
@@ -127,6 +135,6 @@ impl Tcp {
 impl Drop for Tcp {
     fn drop(&mut self) {
         // Dropping the write half would shut down the writing direction with an extra system call.
-        self.socket.half.lock().take().into_iter().for_each(OwnedWriteHalf::forget);
+        self.socket.write_half.lock().take().into_iter().for_each(OwnedWriteHalf::forget);
     }
 }

@@ -18,10 +18,11 @@ pub struct UnixListener {
 }
 
 impl Net {
-    /// Listens at a path. It replaces the socket of a process that has died, and no other file.
+    /// Listens on a Unix socket. It replaces a stale socket file that a dead process has left, and no other file.
     pub async fn listen_unix(&self, path: &Path) -> io::Result<UnixListener> {
-        self.require_system()?;
-        let is_socket = path.symlink_metadata().is_ok_and(|it| it.file_type().is_socket());
+        self.ensure_not_simulated()?;
+        let is_socket =
+            path.symlink_metadata().is_ok_and(|metadata| metadata.file_type().is_socket());
         let is_refused = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
         if is_socket && UnixStream::connect(path).await.is_err_and(is_refused) {
             rustix::fs::unlink(path)?;
@@ -33,11 +34,11 @@ impl Net {
 
     /// Connects to the socket at a path.
     pub async fn connect_unix(&self, path: &Path) -> io::Result<Stream> {
-        self.require_system()?;
+        self.ensure_not_simulated()?;
         Ok(Stream::Layered(Box::new(UnixStream::connect(path).await?)))
     }
 
-    fn require_system(&self) -> io::Result<()> {
+    fn ensure_not_simulated(&self) -> io::Result<()> {
         self.simulated().map_or(Ok(()), |_| Err(io::ErrorKind::Unsupported.into()))
     }
 }

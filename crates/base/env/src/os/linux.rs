@@ -41,7 +41,7 @@ pub(crate) fn read_cached(file: &File, bytes: &mut [u8], position: u64) -> Resul
     rustix::io::preadv2(file, &mut [IoSliceMut::new(bytes)], position, ReadWriteFlags::NOWAIT)
 }
 
-pub(crate) fn read_nothing_ahead(file: &File) {
+pub(crate) fn disable_read_ahead(file: &File) {
     let _ = fadvise(file, 0, None, Advice::Random);
 }
 
@@ -61,18 +61,24 @@ pub(crate) fn allocate(file: &File, position: u64, len: u64) -> io::Result<()> {
     }
 }
 
-pub(crate) fn born_ns(file: &File) -> Option<i128> {
-    let found = rustix::fs::statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::BTIME).ok()?;
-    let born =
-        i128::from(found.stx_btime.tv_sec) * 1_000_000_000 + i128::from(found.stx_btime.tv_nsec);
-    StatxFlags::from_bits_retain(found.stx_mask).contains(StatxFlags::BTIME).then_some(born)
+/// The file's creation time in nanoseconds since 1970, or `None` if the file system does not store it.
+pub(crate) fn created_ns(file: &File) -> Option<i128> {
+    let stat = rustix::fs::statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::BTIME).ok()?;
+    let created =
+        i128::from(stat.stx_btime.tv_sec) * 1_000_000_000 + i128::from(stat.stx_btime.tv_nsec);
+    StatxFlags::from_bits_retain(stat.stx_mask).contains(StatxFlags::BTIME).then_some(created)
 }
 
-/// Makes writes to an open file bypass the page cache, or use it again.
-pub(crate) fn set_direct(file: &File, on: bool) -> io::Result<()> {
-    let mut flags = rustix::fs::fcntl_getfl(file)?;
-    flags.set(OFlags::DIRECT, on);
-    Ok(rustix::fs::fcntl_setfl(file, flags)?)
+/// Makes writes to an open file bypass the page cache.
+pub(crate) fn enable_direct_io(file: &File) -> io::Result<()> {
+    let flags = rustix::fs::fcntl_getfl(file)?;
+    Ok(rustix::fs::fcntl_setfl(file, flags | OFlags::DIRECT)?)
+}
+
+/// Makes writes to an open file use the page cache again.
+pub(crate) fn disable_direct_io(file: &File) -> io::Result<()> {
+    let flags = rustix::fs::fcntl_getfl(file)?;
+    Ok(rustix::fs::fcntl_setfl(file, flags - OFlags::DIRECT)?)
 }
 
 /// Opens the same file again to read it past the page cache. This works even if it has been renamed.

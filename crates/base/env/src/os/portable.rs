@@ -35,7 +35,7 @@ pub(crate) fn read_cached(_: &File, _: &mut [u8], _position: u64) -> Result<usiz
     Err(Errno::NOSYS)
 }
 
-pub(crate) fn read_nothing_ahead(_: &File) {}
+pub(crate) fn disable_read_ahead(_: &File) {}
 
 pub(crate) fn prefetch(_: &File, _position: u64, _len: u64) {}
 
@@ -45,12 +45,16 @@ pub(crate) fn allocate(_: &File, _position: u64, _len: u64) -> io::Result<()> {
     Ok(())
 }
 
-pub(crate) fn born_ns(file: &File) -> Option<i128> {
+pub(crate) fn created_ns(file: &File) -> Option<i128> {
     let since_1970 = file.metadata().ok()?.created().ok()?.duration_since(UNIX_EPOCH).ok()?;
     since_1970.as_nanos().try_into().ok()
 }
 
-pub(crate) fn set_direct(_: &File, _on: bool) -> io::Result<()> {
+pub(crate) fn enable_direct_io(_: &File) -> io::Result<()> {
+    Err(ErrorKind::Unsupported.into())
+}
+
+pub(crate) fn disable_direct_io(_: &File) -> io::Result<()> {
     Err(ErrorKind::Unsupported.into())
 }
 
@@ -62,6 +66,7 @@ pub(crate) fn send_more(stream: &TcpStream, parts: &[IoSlice<'_>]) -> io::Result
     stream.try_write_vectored(parts)
 }
 
+/// Stands in for `sendfile`: copies one chunk of a file through a buffer to the socket. Returns the bytes sent.
 pub(crate) fn send_file(
     stream: &TcpStream,
     file: BorrowedFd<'_>,
@@ -69,8 +74,8 @@ pub(crate) fn send_file(
     len: usize,
 ) -> io::Result<usize> {
     let mut bytes = vec![0; len.min(COPY_BYTES)];
-    let read = rustix::io::pread(file, &mut bytes, position)?;
-    stream.try_write(&bytes[..read])
+    let read_len = rustix::io::pread(file, &mut bytes, position)?;
+    stream.try_write(&bytes[..read_len])
 }
 
 pub(crate) fn limit_unsent(_: &impl AsFd, _bytes: u32) {}

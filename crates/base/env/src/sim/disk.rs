@@ -18,7 +18,7 @@
 //! durable too. Code that works here does not depend on that.
 
 mod content;
-mod dice;
+mod crash_random;
 mod faults;
 mod file;
 mod inject;
@@ -34,14 +34,14 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 
 pub use self::content::SECTOR_BYTES;
-use self::dice::CrashRandom;
-use self::faults::Faults;
+use self::crash_random::CrashRandom;
+use self::faults::InjectedFaults;
 pub use self::faults::Lie;
 use self::file::SimFile;
 use self::names::{Entry, Inode, NameChange};
 use self::stall::Stall;
 pub use self::stall::StallCallback;
-use self::state::{Outcome, State, io_error};
+use self::state::{ChangeOutcome, DiskState, io_error};
 use super::clock::SimClock;
 use crate::disk::{DirEntry, Disk, File, Lock, OpenMode, Space};
 
@@ -66,12 +66,12 @@ const SPACE_BYTES: u64 = 1 << 40;
 /// A disk in memory.
 #[derive(Debug, Default)]
 pub struct SimDisk {
-    state: Arc<Mutex<State>>,
-    stall: Arc<Stall>,
+    state: Arc<Mutex<DiskState>>,
+    sync_stall: Arc<Stall>,
     read_stall: Arc<Stall>,
     /// The generation of the process that uses this disk, and dies with it. `None` is the test
     /// itself, which outlives crashes.
-    process: Option<u64>,
+    process_generation: Option<u64>,
     /// The clock for modification times of files.
     clock: Arc<SimClock>,
 }
@@ -89,79 +89,80 @@ impl SimDisk {
         SimDisk { clock, ..SimDisk::default() }
     }
 
-    /// Returns the disk as a new process sees it. After the next crash, anything left of that
-    /// process, such as a thread, can no longer read or change the disk.
+    /// Returns this simulated disk as a new process sees it. Each simulated crash starts a new generation. After the next one, anything left of that process, such as a thread, can no longer read or change the disk.
     #[must_use]
+    #[deprecated = "RN:pub:9460826:of_process:for_new_process"]
     pub fn of_process(&self) -> SimDisk {
-        let process = Some(self.state.lock().generation);
-        let stall = self.stall.clone();
+        let process_generation = Some(self.state.lock().generation);
+        let sync_stall = self.sync_stall.clone();
         let read_stall = self.read_stall.clone();
         let clock = self.clock.clone();
-        SimDisk { state: self.state.clone(), stall, read_stall, process, clock }
+        SimDisk { state: self.state.clone(), sync_stall, read_stall, process_generation, clock }
     }
 
-    /// Fails if the limit on open files has been reached.
-    fn check_handles(&self, state: &State) -> io::Result<()> {
+    /// Fails with `EMFILE` if the limit on open files that a test has set is exceeded.
+    fn check_open_file_limit(&self, state: &DiskState) -> io::Result<()> {
         // Every open handle holds a reference to the state, and hardly anything else does.
         match state.faults.handles {
-            Some(most) if Arc::strong_count(&self.state) > most / 3 * 5 => {
+            // As on the real disk, the limit for long-lived files is three fifths of the kernel's.
+            Some(long_lived_max) if Arc::strong_count(&self.state) > long_lived_max / 3 * 5 => {
                 Err(io::Error::from_raw_os_error(EMFILE))
             }
             _ => Ok(()),
         }
     }
 
-    /// Locks the state of the disk. Fails if the process that uses this handle has died in a crash.
-    fn alive(&self) -> io::Result<MutexGuard<'_, State>> {
+    /// Locks the state of the simulated disk. Fails if the process that uses this handle has died in a simulated crash, which starts a new generation.
+    fn lock_if_alive(&self) -> io::Result<MutexGuard<'_, DiskState>> {
         let state = self.state.lock();
-        match self.process {
-            Some(process) if process != state.generation => {
+        match self.process_generation {
+            Some(generation) if generation != state.generation => {
                 Err(io::Error::other("the process died in a crash"))
             }
             _ => Ok(state),
         }
     }
 
-    /// Simulates a power loss or the death of the process. Whatever `loss` leaves is durable
-    /// afterwards, except with [`CrashLoss::Nothing`], where unsynced data stays unsynced. Handles
-    /// and locks become invalid, and pending faults are dropped.
+    /// Simulates a power loss or the death of the process. Whatever `loss` leaves is durable afterwards, except with [`CrashLoss::Nothing`], where unsynced data stays unsynced. Handles and locks become invalid, and injected faults that are still pending are dropped.
     pub fn crash(&self, loss: CrashLoss) {
         let mut state = self.state.lock();
         state.generation += 1;
         state.locks.clear();
         state.watched.clear();
-        state.faults = Faults::default();
+        state.faults = InjectedFaults::default();
 
-        let mut dice = match loss {
+        let mut rng = match loss {
             CrashLoss::Nothing => return,
             CrashLoss::Everything => None,
             CrashLoss::Random(seed) => Some(CrashRandom(seed)),
         };
         for file in state.files.values_mut() {
-            file.crash(dice.as_mut());
+            file.crash(rng.as_mut());
         }
 
-        state.names.crash(dice.as_mut());
-        let named = state.names.inodes();
-        state.files.retain(|inode, _| named.contains(inode));
+        state.names.crash(rng.as_mut());
+        // A file without a directory entry does not survive.
+        let linked_inodes = state.names.inodes();
+        state.files.retain(|inode, _| linked_inodes.contains(inode));
     }
 
     /// The number of changes requested so far: writes, syncs and changes of names.
     #[must_use]
+    #[deprecated = "RN:pub:6233823:changes:change_count"]
     pub fn changes(&self) -> u64 {
         self.state.lock().changes
     }
 
-    /// Copies the whole disk, without pending faults.
+    /// Copies the complete simulated disk, without the injected faults that are still pending.
     #[must_use]
     pub fn duplicate(&self) -> SimDisk {
         let state = self.state.lock();
-        let copy = State {
+        let copy = DiskState {
             last_inode: state.last_inode,
             files: state.files.clone(),
             names: state.names.clone(),
             lie: state.lie,
-            ..State::default()
+            ..DiskState::default()
         };
         let clock = self.clock.clone();
         SimDisk { state: Arc::new(Mutex::new(copy)), clock, ..SimDisk::default() }
@@ -169,7 +170,7 @@ impl SimDisk {
 }
 
 struct SimLock {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<DiskState>>,
     generation: u64,
     path: PathBuf,
 }
@@ -177,6 +178,7 @@ struct SimLock {
 impl Drop for SimLock {
     fn drop(&mut self) {
         let mut state = self.state.lock();
+        // A simulated crash has already released the lock, and a new process may hold it now.
         if state.generation == self.generation {
             state.locks.remove(&self.path);
         }
@@ -185,15 +187,15 @@ impl Drop for SimLock {
 
 impl Disk for SimDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        let mut state = self.alive()?;
-        self.check_handles(&state)?;
-        let found = state.file_at(path);
-        let missing = matches!(&found, Err(error) if error.kind() == io::ErrorKind::NotFound);
+        let mut state = self.lock_if_alive()?;
+        self.check_open_file_limit(&state)?;
+        let existing = state.file_at(path);
+        let is_missing = matches!(&existing, Err(error) if error.kind() == io::ErrorKind::NotFound);
         let inode = match mode {
-            OpenMode::Read | OpenMode::Write => found?,
-            OpenMode::Create | OpenMode::Direct if missing => state.create(path)?,
-            OpenMode::Create | OpenMode::Direct => found?,
-            OpenMode::CreateNew | OpenMode::CreateSecret if missing => state.create(path)?,
+            OpenMode::Read | OpenMode::Write => existing?,
+            OpenMode::Create | OpenMode::Direct if is_missing => state.create(path)?,
+            OpenMode::Create | OpenMode::Direct => existing?,
+            OpenMode::CreateNew | OpenMode::CreateSecret if is_missing => state.create(path)?,
             OpenMode::CreateNew | OpenMode::CreateSecret => {
                 return Err(io::ErrorKind::AlreadyExists.into());
             }
@@ -201,7 +203,7 @@ impl Disk for SimDisk {
 
         Ok(Arc::new(SimFile {
             state: self.state.clone(),
-            stall: self.stall.clone(),
+            stall: self.sync_stall.clone(),
             read_stall: self.read_stall.clone(),
             generation: state.generation,
             inode,
@@ -211,8 +213,9 @@ impl Disk for SimDisk {
         }))
     }
 
+    /// Creates a directory and its missing parents on the simulated disk. Each creation counts as one change, at which a test can inject a fault.
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.alive()?;
+        let mut state = self.lock_if_alive()?;
         let mut missing: Vec<PathBuf> = Vec::new();
         for dir in path.ancestors() {
             match state.names.get(dir) {
@@ -230,63 +233,68 @@ impl Disk for SimDisk {
         Ok(())
     }
 
+    /// Makes the entries of a directory durable on the simulated disk. A test can delay this sync, fail it, or make it report success without any effect.
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        let state = self.alive()?;
-        self.check_handles(&state)?;
-        let changes = state.names.changes();
+        let state = self.lock_if_alive()?;
+        self.check_open_file_limit(&state)?;
+        // The sync covers only the changes from before it began. The lock is released during a delay, so that the test can make more.
+        let change_count = state.names.changes();
         drop(state);
-        self.stall.wait(path);
+        self.sync_stall.wait(path);
 
-        let mut state = self.alive()?;
+        let mut state = self.lock_if_alive()?;
         state.names.check_dir(path)?;
-        if state.sync(path)? == Outcome::Fails {
+        if state.sync(path)? == ChangeOutcome::Fails {
             return Err(io_error());
         }
         if state.lie != Some(Lie::Directories) {
-            state.names.sync(path, changes);
+            state.names.sync(path, change_count);
         }
         Ok(())
     }
 
     fn watch(&self, path: &Path) -> io::Result<()> {
-        self.alive()?.watched.insert(path.to_owned());
+        self.lock_if_alive()?.watched.insert(path.to_owned());
         Ok(())
     }
 
+    /// Makes all files and directory entries durable on the simulated disk, as far as they were written before the call. A test can delay this sync, fail it, or make it skip the directories.
     fn sync_all(&self, path: &Path) -> io::Result<()> {
-        let (names, files) = {
-            let state = self.alive()?;
+        let (name_change_count, file_change_counts) = {
+            let state = self.lock_if_alive()?;
             // A watched directory already has an open descriptor.
             if !state.watched.contains(path) {
-                self.check_handles(&state)?;
+                self.check_open_file_limit(&state)?;
             }
-            let files = state.files.iter().map(|(inode, content)| (*inode, content.changes()));
-            (state.names.changes(), files.collect::<BTreeMap<Inode, u64>>())
+            let file_change_counts =
+                state.files.iter().map(|(inode, content)| (*inode, content.changes()));
+            (state.names.changes(), file_change_counts.collect::<BTreeMap<Inode, u64>>())
         };
 
-        self.stall.wait(path);
-        let mut state = self.alive()?;
+        self.sync_stall.wait(path);
+        let mut state = self.lock_if_alive()?;
         if state.faults.is_broken(path) {
             return Err(io_error());
         }
 
-        let fails = state.sync(path)? == Outcome::Fails;
+        let fails = state.sync(path)? == ChangeOutcome::Fails;
         for (inode, content) in &mut state.files {
-            let changes = files.get(inode).copied().unwrap_or(0);
-            if fails { content.forget_unsynced(changes) } else { content.sync(changes) }
+            let change_count = file_change_counts.get(inode).copied().unwrap_or(0);
+            // As on Linux, data whose write-back has failed never becomes durable.
+            if fails { content.forget_unsynced(change_count) } else { content.sync(change_count) }
         }
 
         if fails {
             return Err(io_error());
         }
         if state.lie != Some(Lie::Directories) {
-            state.names.sync_all(names);
+            state.names.sync_all(name_change_count);
         }
         Ok(())
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut state = self.alive()?;
+        let mut state = self.lock_if_alive()?;
         if state.names.get(from).is_none() {
             return Err(io::ErrorKind::NotFound.into());
         }
@@ -304,7 +312,7 @@ impl Disk for SimDisk {
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.alive()?;
+        let mut state = self.lock_if_alive()?;
         state.file_at(path)?;
         state.atomic_change_to(path)?;
         state.names.apply(NameChange::Remove(path.to_owned()));
@@ -312,7 +320,7 @@ impl Disk for SimDisk {
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.alive()?;
+        let mut state = self.lock_if_alive()?;
         state.names.check_dir(path)?;
         state.atomic_change_to(path)?;
         state.names.apply(NameChange::Remove(path.to_owned()));
@@ -320,18 +328,18 @@ impl Disk for SimDisk {
     }
 
     fn read_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
-        let state = self.alive()?;
+        let state = self.lock_if_alive()?;
         state.names.check_dir(path)?;
         Ok(state.names.children(path))
     }
 
     fn exists(&self, path: &Path) -> bool {
-        let Ok(state) = self.alive() else { return false };
+        let Ok(state) = self.lock_if_alive() else { return false };
         path.parent().is_none() || state.names.get(path).is_some()
     }
 
     fn lock(&self, path: &Path) -> io::Result<Lock> {
-        let mut state = self.alive()?;
+        let mut state = self.lock_if_alive()?;
         if state.file_at(path).is_err() {
             state.create(path)?;
         }
@@ -347,7 +355,7 @@ impl Disk for SimDisk {
     }
 
     fn space(&self, _path: &Path) -> io::Result<Space> {
-        let state = self.alive()?;
+        let state = self.lock_if_alive()?;
         let total = state.faults.space.unwrap_or(SPACE_BYTES);
         Ok(Space { total, available: total.saturating_sub(state.used()) })
     }

@@ -24,11 +24,11 @@ pub struct SimNet {
 #[derive(Debug)]
 pub struct SimListener {
     address: SocketAddr,
-    arrivals: mpsc::UnboundedReceiver<(DuplexStream, SocketAddr)>,
+    incoming: mpsc::UnboundedReceiver<(DuplexStream, SocketAddr)>,
 }
 
 impl SimNet {
-    /// Listens on an address. Port 0 selects the first free port from 10000 on.
+    /// Listens on an address of the simulated network. Port 0 selects the first free port from 10000 on.
     pub fn listen(&self, mut address: SocketAddr) -> io::Result<SimListener> {
         let mut listeners = self.listeners.lock();
         if address.port() == 0 {
@@ -42,28 +42,28 @@ impl SimNet {
             return Err(io::ErrorKind::AddrInUse.into());
         }
 
-        let (sender, arrivals) = mpsc::unbounded_channel();
+        let (sender, incoming) = mpsc::unbounded_channel();
         listeners.insert(address, sender);
-        Ok(SimListener { address, arrivals })
+        Ok(SimListener { address, incoming })
     }
 
-    /// Connects to a listener.
+    /// Connects to a listener of the simulated network through an in-memory pipe. Each connection gets a new client port.
     pub fn connect(&self, address: SocketAddr) -> io::Result<DuplexStream> {
         let listeners = self.listeners.lock();
         let Some(listener) = listeners.get(&address) else {
             return Err(io::ErrorKind::ConnectionRefused.into());
         };
-        let (ours, theirs) = duplex(PIPE_BYTES);
+        let (client_end, server_end) = duplex(PIPE_BYTES);
         let port = self.last_port.fetch_add(1, Ordering::Relaxed).wrapping_add(1);
         let peer = SocketAddr::from(([127, 0, 0, 1], port));
-        listener.send((theirs, peer)).map_err(|_| io::ErrorKind::ConnectionRefused)?;
-        Ok(ours)
+        listener.send((server_end, peer)).map_err(|_| io::ErrorKind::ConnectionRefused)?;
+        Ok(client_end)
     }
 }
 
 impl SimListener {
     pub(crate) async fn accept(&mut self) -> io::Result<(DuplexStream, SocketAddr)> {
-        self.arrivals.recv().await.ok_or_else(|| io::ErrorKind::ConnectionAborted.into())
+        self.incoming.recv().await.ok_or_else(|| io::ErrorKind::ConnectionAborted.into())
     }
 
     pub(crate) fn address(&self) -> SocketAddr {

@@ -67,8 +67,14 @@ fn direct_writes_that_are_refused_together_all_go_through_the_page_cache() {
 
 #[test]
 fn only_a_refusal_is_tried_again_through_the_page_cache() {
-    assert!([Errno::INVAL, Errno::OPNOTSUPP, Errno::NOSYS].into_iter().all(refuses_direct));
-    assert!(![Errno::IO, Errno::NOSPC, Errno::DQUOT, Errno::ROFS].into_iter().any(refuses_direct));
+    assert!(
+        [Errno::INVAL, Errno::OPNOTSUPP, Errno::NOSYS].into_iter().all(is_direct_io_unsupported)
+    );
+    assert!(
+        ![Errno::IO, Errno::NOSPC, Errno::DQUOT, Errno::ROFS]
+            .into_iter()
+            .any(is_direct_io_unsupported)
+    );
 }
 
 #[test]

@@ -3,27 +3,27 @@
 
 use std::collections::BTreeSet;
 
-use super::dice::CrashRandom;
+use super::crash_random::CrashRandom;
 
 /// The smallest part of a write that is either kept or lost as a whole.
 pub const SECTOR_BYTES: usize = 512;
 
 #[derive(Clone, Debug)]
-enum Change {
+enum ContentChange {
     Write(usize, Vec<u8>),
     SetLen(usize),
 }
 
 /// The content of a file.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Content {
-    now: Vec<u8>,
+pub(super) struct FileContent {
+    current: Vec<u8>,
     durable: Vec<u8>,
-    unsynced: Vec<Change>,
+    unsynced: Vec<ContentChange>,
     /// The number of changes before those in `unsynced`.
-    settled: u64,
+    finished_change_count: u64,
     /// The numbers of the pages that are not in memory.
-    cold: BTreeSet<usize>,
+    uncached_pages: BTreeSet<usize>,
     /// The time of the last change.
     pub modified_ms: i64,
     /// The file has space on the disk up to this position, which may be past its end.
@@ -33,27 +33,30 @@ pub(super) struct Content {
 /// The unit in which content is in memory or not.
 const PAGE_BYTES: usize = 4096;
 
-fn write(bytes: &mut Vec<u8>, position: usize, written: &[u8]) {
-    let end = position + written.len();
+/// Copies `data` into `bytes` at `position`, and first extends `bytes` with zeros if needed.
+fn write_at(bytes: &mut Vec<u8>, position: usize, data: &[u8]) {
+    let end = position + data.len();
     if bytes.len() < end {
         bytes.resize(end, 0);
     }
-    if let Some(place) = bytes.get_mut(position..end) {
-        place.copy_from_slice(written);
+    if let Some(target) = bytes.get_mut(position..end) {
+        target.copy_from_slice(data);
     }
 }
 
-impl Content {
+impl FileContent {
     pub fn len(&self) -> usize {
-        self.now.len()
+        self.current.len()
     }
 
     /// The disk space that the file uses.
+    #[deprecated = "RN:pub:6339455:used:used_bytes"]
     pub fn used(&self) -> usize {
-        self.now.len().max(self.allocated)
+        self.current.len().max(self.allocated)
     }
 
     /// The disk space that the file would use with a length of `len`.
+    #[deprecated = "RN:pub:6036998:used_with:used_bytes_with_len"]
     pub fn used_with(&self, len: usize) -> usize {
         self.used().max(len)
     }
@@ -62,11 +65,12 @@ impl Content {
         self.allocated = self.allocated.max(end);
     }
 
+    /// Copies the file's content at `position` into `bytes`. Returns the number of bytes read.
     pub fn read(&self, bytes: &mut [u8], position: u64) -> usize {
         let position = usize::try_from(position).unwrap_or(usize::MAX);
-        let there = self.now.get(position..).unwrap_or_default();
-        let len = there.len().min(bytes.len());
-        for (to, from) in bytes.iter_mut().zip(there) {
+        let available = self.current.get(position..).unwrap_or_default();
+        let len = available.len().min(bytes.len());
+        for (to, from) in bytes.iter_mut().zip(available) {
             *to = *from;
         }
         len
@@ -74,114 +78,125 @@ impl Content {
 
     /// Drops the whole content from memory.
     pub fn evict(&mut self) {
-        self.cold = (0..self.now.len().div_ceil(PAGE_BYTES)).collect();
+        self.uncached_pages = (0..self.current.len().div_ceil(PAGE_BYTES)).collect();
     }
 
-    /// The number of bytes in memory from `position` on, up to the first missing page.
+    /// The number of bytes in the simulated page cache from `position` on, up to the first missing page, and at most `len`.
+    #[deprecated = "RN:pub:2942416:in_memory:cached_len"]
     pub fn in_memory(&self, position: u64, len: usize) -> usize {
         let position = usize::try_from(position).unwrap_or(usize::MAX);
-        let first_cold = self.cold.range(position / PAGE_BYTES..).next();
-        let warm = first_cold.map_or(len, |page| (page * PAGE_BYTES).saturating_sub(position));
-        warm.min(len)
+        let first_uncached = self.uncached_pages.range(position / PAGE_BYTES..).next();
+        let cached =
+            first_uncached.map_or(len, |page| (page * PAGE_BYTES).saturating_sub(position));
+        cached.min(len)
     }
 
     /// Marks the pages of a range as being in memory.
+    #[deprecated = "RN:pub:9215753:warm:mark_cached"]
     pub fn warm(&mut self, position: u64, len: usize) {
         let position = usize::try_from(position).unwrap_or(usize::MAX);
         let end = position.saturating_add(len);
-        self.cold.retain(|page| (page + 1) * PAGE_BYTES <= position || page * PAGE_BYTES >= end);
+        self.uncached_pages
+            .retain(|page| (page + 1) * PAGE_BYTES <= position || page * PAGE_BYTES >= end);
     }
 
     pub fn write(&mut self, position: u64, bytes: Vec<u8>) {
         let position = usize::try_from(position).unwrap_or(usize::MAX);
-        write(&mut self.now, position, &bytes);
-        self.unsynced.push(Change::Write(position, bytes));
+        write_at(&mut self.current, position, &bytes);
+        self.unsynced.push(ContentChange::Write(position, bytes));
     }
 
     pub fn set_len(&mut self, len: usize) {
         self.allocated = 0;
-        self.now.resize(len, 0);
-        self.unsynced.push(Change::SetLen(len));
+        self.current.resize(len, 0);
+        self.unsynced.push(ContentChange::SetLen(len));
     }
 
     /// The number of changes so far. A sync that starts now covers exactly these.
+    #[deprecated = "RN:pub:2793337:changes:change_count"]
     pub fn changes(&self) -> u64 {
-        self.settled + self.unsynced.len() as u64
+        self.finished_change_count + self.unsynced.len() as u64
     }
 
-    /// Removes and returns the unsynced ones among the first `changes` changes.
-    fn take_unsynced(&mut self, changes: u64) -> Vec<Change> {
-        let count = usize::try_from(changes.saturating_sub(self.settled)).unwrap_or(usize::MAX);
+    /// Removes and returns the unsynced ones among the file's first `change_count` changes.
+    fn take_unsynced(&mut self, change_count: u64) -> Vec<ContentChange> {
+        let count = usize::try_from(change_count.saturating_sub(self.finished_change_count))
+            .unwrap_or(usize::MAX);
         let count = count.min(self.unsynced.len());
-        self.settled += count as u64;
+        self.finished_change_count += count as u64;
         self.unsynced.drain(..count).collect()
     }
 
-    /// Makes the first `changes` changes durable.
-    pub fn sync(&mut self, changes: u64) {
-        for change in self.take_unsynced(changes) {
+    /// Makes the first `change_count` writes and length changes of this simulated file durable.
+    pub fn sync(&mut self, change_count: u64) {
+        for change in self.take_unsynced(change_count) {
             match change {
-                Change::Write(position, bytes) => write(&mut self.durable, position, &bytes),
-                Change::SetLen(len) => self.durable.resize(len, 0),
+                ContentChange::Write(position, bytes) => {
+                    write_at(&mut self.durable, position, &bytes);
+                }
+                ContentChange::SetLen(len) => self.durable.resize(len, 0),
             }
         }
     }
 
-    /// Handles a failed sync of the first `changes` changes: readers still see them, but they never
-    /// become durable.
-    pub fn forget_unsynced(&mut self, changes: u64) {
-        self.take_unsynced(changes);
+    /// Handles a failed sync of the first `change_count` changes: readers still see them, but they never become durable.
+    pub fn forget_unsynced(&mut self, change_count: u64) {
+        self.take_unsynced(change_count);
     }
 
-    /// Simulates a crash. Without `dice`, loses all unsynced changes. With them, keeps, tears or loses each one at random.
-    pub fn crash(&mut self, dice: Option<&mut CrashRandom>) {
+    /// Simulates a power loss for this file. Without `rng`, all unsynced changes are lost. With it, each one is kept, torn or lost at random.
+    pub fn crash(&mut self, rng: Option<&mut CrashRandom>) {
         let unsynced = self.take_unsynced(u64::MAX);
         self.allocated = 0;
-        if let Some(dice) = dice {
+        if let Some(rng) = rng {
             for change in unsynced {
-                match (change, dice.roll() % 4) {
+                match (change, rng.roll() % 4) {
+                    // One change in four is lost, and one write in four is torn.
                     (_, 0) => {}
-                    (Change::SetLen(len), _) => self.durable.resize(len, 0),
-                    (Change::Write(position, bytes), 1) => self.tear(position, &bytes, dice),
-                    (Change::Write(position, bytes), _) => {
-                        write(&mut self.durable, position, &bytes);
+                    (ContentChange::SetLen(len), _) => self.durable.resize(len, 0),
+                    (ContentChange::Write(position, bytes), 1) => {
+                        self.apply_torn_write(position, &bytes, rng);
+                    }
+                    (ContentChange::Write(position, bytes), _) => {
+                        write_at(&mut self.durable, position, &bytes);
                     }
                 }
             }
         }
-        self.now.clone_from(&self.durable);
+        self.current.clone_from(&self.durable);
     }
 
-    /// Keeps some sectors of a write. The file may have grown even if the last sector is lost.
-    fn tear(&mut self, position: usize, bytes: &[u8], dice: &mut CrashRandom) {
+    /// Simulates a torn write: each sector of it becomes durable or not at random. The file may have grown even if the last sector is lost.
+    fn apply_torn_write(&mut self, position: usize, bytes: &[u8], rng: &mut CrashRandom) {
         let end = position + bytes.len();
-        if dice.coin() && self.durable.len() < end {
+        if rng.coin() && self.durable.len() < end {
             self.durable.resize(end, 0);
         }
 
-        let mut at = position;
+        let mut sector_position = position;
         let mut rest = bytes;
         while !rest.is_empty() {
-            let in_sector = SECTOR_BYTES - at % SECTOR_BYTES;
-            let (sector, after) = rest.split_at(in_sector.min(rest.len()));
-            if dice.coin() {
-                write(&mut self.durable, at, sector);
+            let sector_remaining = SECTOR_BYTES - sector_position % SECTOR_BYTES;
+            let (sector, after) = rest.split_at(sector_remaining.min(rest.len()));
+            if rng.coin() {
+                write_at(&mut self.durable, sector_position, sector);
             }
-            at += sector.len();
+            sector_position += sector.len();
             rest = after;
         }
     }
 
-    /// Flips one bit in both the current and the durable content. Returns false if `position` is beyond the end.
+    /// Simulates disk corruption: flips one bit in both the current and the durable content. Returns false if `position` is beyond the end.
+    #[deprecated = "RN:pub:8825705:flip:flip_bit"]
     pub fn flip(&mut self, position: u64, bit: u32) -> bool {
         let position = usize::try_from(position).unwrap_or(usize::MAX);
-        let Some(byte) = self.now.get_mut(position) else { return false };
+        let Some(byte) = self.current.get_mut(position) else { return false };
         *byte ^= 1 << (bit % 8);
         if let Some(byte) = self.durable.get_mut(position) {
             *byte ^= 1 << (bit % 8);
         }
         // The damage is on the disk, so nobody sees it without reading the page from there.
-        self.cold.insert(position / PAGE_BYTES);
+        self.uncached_pages.insert(position / PAGE_BYTES);
         true
     }
 }

@@ -1,10 +1,9 @@
-//! The methods with which tests request faults and lies, and ways in which a healthy disk can be
-//! difficult: slow, small, or returning short reads.
+//! The methods with which tests inject faults, and ways in which a healthy disk can be difficult: slow, small, or returning short reads.
 
 use std::path::Path;
 
 use super::SimDisk;
-use super::content::Content;
+use super::content::FileContent;
 use super::faults::Lie;
 use super::stall::StallCallback;
 
@@ -56,18 +55,20 @@ impl SimDisk {
     }
 
     /// From now on, some syncs report success but do nothing. This persists across crashes.
-    pub fn lie(&self, lie: Lie) {
-        self.state.lock().lie = Some(lie);
+    #[deprecated = "RN:pub:3049950:lie:skip_syncs"]
+    pub fn lie(&self, skipped: Lie) {
+        self.state.lock().lie = Some(skipped);
     }
 
     /// Blocks all syncs, or lets them continue.
     pub fn stall_syncs(&self, on: bool) {
-        self.stall.set(on);
+        self.sync_stall.set(on);
     }
 
     /// Drops all file content from memory, so that the next reads have to wait for the disk.
+    #[deprecated = "RN:pub:5883332:forget_pages:drop_page_cache"]
     pub fn forget_pages(&self) {
-        self.state.lock().files.values_mut().for_each(Content::evict);
+        self.state.lock().files.values_mut().for_each(FileContent::evict);
     }
 
     /// Blocks all reads from the disk, or lets them continue.
@@ -79,10 +80,10 @@ impl SimDisk {
     /// may use the disk. The sync continues when `meanwhile` returns, and does not cover changes
     /// made in between. A crash does not cancel the delay.
     pub fn stall_sync(&self, nth: u64, meanwhile: StallCallback) {
-        self.stall.plan(nth, meanwhile);
+        self.sync_stall.plan(nth, meanwhile);
     }
 
-    /// Delays the `nth` read from the disk in the same way; see [`SimDisk::forget_pages`].
+    /// Delays the `nth` read from the disk in the same way; see [`SimDisk::drop_page_cache`].
     pub fn stall_read(&self, nth: u64, meanwhile: StallCallback) {
         self.read_stall.plan(nth, meanwhile);
     }
@@ -92,10 +93,10 @@ impl SimDisk {
         self.state.lock().faults.reads_fail = on;
     }
 
-    /// Limits the files that may be kept open for a long time to `most`. As with the real disk,
-    /// some more may be open briefly. Beyond that, opening a file fails with the kernel's error.
-    pub fn limit_handles(&self, most: usize) {
-        self.state.lock().faults.handles = Some(most);
+    /// Limits the files that may be kept open for a long time to `max`. As with the real disk, some more may be open briefly. Beyond that, opening a file fails with the kernel's error.
+    #[deprecated = "RN:pub:9143089:limit_handles:limit_open_files"]
+    pub fn limit_handles(&self, max: usize) {
+        self.state.lock().faults.handles = Some(max);
     }
 
     /// Leaves room for `bytes` more. Writes beyond that fail as on a full disk. Deleting files
@@ -114,6 +115,7 @@ impl SimDisk {
     }
 
     /// Removes the limit on space.
+    #[deprecated = "RN:pub:5673682:free_space:remove_space_limit"]
     pub fn free_space(&self) {
         let mut state = self.state.lock();
         state.faults.fill_at = None;

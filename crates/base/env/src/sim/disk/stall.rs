@@ -19,43 +19,45 @@ pub(super) struct Stall {
 
 #[derive(Default)]
 struct StallState {
-    on: bool,
+    is_blocked: bool,
     /// The number of calls until one is delayed, and the callback for it.
-    due: Option<(u64, StallCallback)>,
+    planned_delay: Option<(u64, StallCallback)>,
 }
 
 impl std::fmt::Debug for Stall {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Stall").field("on", &self.state.lock().on).finish_non_exhaustive()
+        f.debug_struct("Stall").field("on", &self.state.lock().is_blocked).finish_non_exhaustive()
     }
 }
 
 impl Stall {
-    /// Called inside a disk operation on `path`. Blocks while the stall is on, and runs the planned callback if this is the call that
-    /// it was planned for.
+    /// Called inside an operation of the simulated disk on `path`. Blocks for as long as a test holds such operations back. Then runs the test's callback, if this is the call that it was planned for.
     pub fn wait(&self, path: &Path) {
         let mut state = self.state.lock();
-        while state.on {
+        while state.is_blocked {
             self.changed.wait(&mut state);
         }
 
-        if let Some((left, _)) = &mut state.due {
-            *left = left.saturating_sub(1);
+        if let Some((calls_left, _)) = &mut state.planned_delay {
+            *calls_left = calls_left.saturating_sub(1);
         }
 
-        let due = state.due.take_if(|(left, _)| *left == 0);
+        let due_delay = state.planned_delay.take_if(|(calls_left, _)| *calls_left == 0);
+        // The callback may use the disk, and so come here again.
         drop(state);
-        if let Some((_, meanwhile)) = due {
-            meanwhile(path);
+        if let Some((_, callback)) = due_delay {
+            callback(path);
         }
     }
 
+    #[deprecated = "RN:pub:974198:set:set_blocked"]
     pub fn set(&self, on: bool) {
-        self.state.lock().on = on;
+        self.state.lock().is_blocked = on;
         self.changed.notify_all();
     }
 
+    #[deprecated = "RN:pub:6024295:plan:plan_delay"]
     pub fn plan(&self, nth: u64, meanwhile: StallCallback) {
-        self.state.lock().due = Some((nth, meanwhile));
+        self.state.lock().planned_delay = Some((nth, meanwhile));
     }
 }

@@ -6,6 +6,7 @@
 pub(super) struct CrashRandom(pub u64);
 
 impl CrashRandom {
+    #[deprecated = "RN:pub:1092973:roll:next_u64"]
     pub fn roll(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -14,6 +15,7 @@ impl CrashRandom {
         mixed ^ (mixed >> 31)
     }
 
+    #[deprecated = "RN:pub:6751006:coin:next_bool"]
     pub fn coin(&mut self) -> bool {
         self.roll() & 1 == 1
     }
