@@ -1,6 +1,6 @@
 //! The open connections of a node, with the user, client id and topics of each.
 //!
-//! Lock order: the last totals, the table, then the notes of one connection.
+//! Lock order: the cached totals, the table, then the client details of one connection.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,11 +12,12 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::task::futures::TaskLocalFuture;
 
-use crate::text::cut;
+use crate::text::truncate_text;
 
 /// How many topics or filters a connection remembers that it reads. The same limit applies to those that it writes.
+#[deprecated = "RN:pub:6287048:READS_MAX:USED_NAMES_MAX"]
 pub const READS_MAX: usize = 8;
-const COUNT_AGE_MS: u64 = 5_000;
+const TOTALS_CACHE_TTL_MS: u64 = 5_000;
 /// The time that a protocol has to tell its client that an operator closes the connection.
 const CLOSE_GRACE: Duration = Duration::from_secs(2);
 
@@ -27,45 +28,50 @@ tokio::task_local! {
 /// The connections of all listeners.
 #[derive(Debug)]
 pub struct Connections {
-    table: Mutex<Table>,
+    table: Mutex<ConnectionTable>,
     /// The last totals, with their time.
-    counted: Mutex<(i64, BTreeMap<&'static str, Totals>)>,
+    cached_totals: Mutex<(i64, BTreeMap<&'static str, Totals>)>,
     env: env::Env,
 }
 
 #[derive(Debug, Default)]
-struct Table {
-    last_number: u64,
+struct ConnectionTable {
+    last_id: u64,
     open: BTreeMap<u64, Arc<Connection>>,
     /// The bytes received and sent by closed connections, by protocol.
-    ended: BTreeMap<&'static str, [u64; 2]>,
+    closed_traffic: BTreeMap<&'static str, [u64; 2]>,
 }
 
 /// One connection.
 #[derive(Debug)]
 pub struct Connection {
     /// Unique on its node.
+    #[deprecated = "RN:pub:5882745:number:id"]
     pub number: u64,
     /// The protocol of its listener.
     pub protocol: &'static str,
     /// Where it comes from.
     pub peer: SocketAddr,
     /// When it began.
+    #[deprecated = "RN:pub:6712012:since_ms:opened_ms"]
     pub since_ms: i64,
     socket: Option<Arc<Socket>>,
-    notes: Mutex<Notes>,
+    client_details: Mutex<Notes>,
     /// Set if its protocol tells a client why the connection ends.
     close_request: Mutex<Option<oneshot::Sender<()>>>,
 }
 
 /// What is known about a connection's client: its identity, and what it reads and writes.
 #[derive(Clone, Debug, Default)]
+#[deprecated = "RN:pub:3119555:Notes:ClientDetails"]
 pub struct Notes {
     /// The principal of its last login.
     pub user: Option<Arc<str>>,
     /// Its client id.
+    #[deprecated = "RN:pub:3694371:client:client_id"]
     pub client: Option<Arc<str>>,
     /// Its virtual host.
+    #[deprecated = "RN:pub:2098525:host:vhost"]
     pub host: Option<Arc<str>>,
     /// The last names that it has asked to read.
     pub reads: Vec<UsedName>,
@@ -84,6 +90,7 @@ pub struct UsedName {
 
 /// The connections of one protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[deprecated = "RN:pub:3884178:Totals:ConnectionTotals"]
 pub struct Totals {
     /// How many are open.
     pub open: usize,
@@ -96,19 +103,18 @@ pub struct Totals {
 pub struct Registration(Arc<Connections>, Arc<Connection>);
 
 impl Connections {
-    /// Creates an empty table. Its connection numbers start at a value derived from the time, so that a number from before a restart
-    /// does not name another connection.
+    /// Creates an empty table of connections. Its connection ids start at a value derived from the time, so that an id from before a restart does not name another connection.
     #[must_use]
     pub fn new(env: env::Env) -> Arc<Connections> {
-        let last_number = (env.clock.wall_ms() / 10 % 100_000_000).unsigned_abs();
+        let last_id = (env.clock.wall_ms() / 10 % 100_000_000).unsigned_abs();
         Arc::new(Connections {
-            table: Mutex::new(Table { last_number, ..Table::default() }),
-            counted: Mutex::default(),
+            table: Mutex::new(ConnectionTable { last_id, ..ConnectionTable::default() }),
+            cached_totals: Mutex::default(),
             env,
         })
     }
 
-    /// Adds a connection.
+    /// Adds a client connection to the table that operators can list, and assigns its id. It stays there until the returned registration is dropped.
     #[must_use]
     pub fn register(
         self: &Arc<Connections>,
@@ -116,22 +122,23 @@ impl Connections {
         peer: SocketAddr,
         socket: Option<Arc<Socket>>,
     ) -> Registration {
-        let since_ms = self.env.clock.wall_ms();
+        let opened_ms = self.env.clock.wall_ms();
         let mut table = self.table.lock();
-        table.last_number += 1;
-        let number = table.last_number;
-        let notes = Mutex::default();
+        table.last_id += 1;
+        let id = table.last_id;
+        let client_details = Mutex::default();
         let connection = Arc::new(Connection {
-            number,
+            number: id,
             protocol,
             peer,
-            since_ms,
+            since_ms: opened_ms,
             socket,
-            notes,
+            client_details,
             close_request: Mutex::default(),
         });
-        table.open.insert(number, connection.clone());
-        table.ended.entry(protocol).or_default();
+        table.open.insert(id, connection.clone());
+        // The totals list every protocol that has had a connection.
+        table.closed_traffic.entry(protocol).or_default();
         Registration(self.clone(), connection)
     }
 
@@ -143,32 +150,32 @@ impl Connections {
 
     /// An open connection.
     #[must_use]
-    pub fn get(&self, number: u64) -> Option<Arc<Connection>> {
-        self.table.lock().open.get(&number).cloned()
+    pub fn get(&self, id: u64) -> Option<Arc<Connection>> {
+        self.table.lock().open.get(&id).cloned()
     }
 
     /// Whether a connection is open.
     #[must_use]
-    pub fn is_open(&self, number: u64) -> bool {
-        self.table.lock().open.contains_key(&number)
+    pub fn is_open(&self, id: u64) -> bool {
+        self.table.lock().open.contains_key(&id)
     }
 
     /// Shuts a connection down, as if its client had vanished. Returns it, if it was open.
     #[must_use]
-    pub fn close(&self, number: u64) -> Option<Arc<Connection>> {
-        let connection = self.get(number)?;
+    pub fn close(&self, id: u64) -> Option<Arc<Connection>> {
+        let connection = self.get(id)?;
         connection.socket.as_ref()?.shut_down();
         Some(connection)
     }
 
-    /// Closes a connection for an operator. A protocol that awaits [`close_requested`] may tell its client first.
-    /// Returns the connection, if it was open.
+    /// Closes a connection at an operator's request. A protocol that awaits [`close_requested`] gets a grace period to tell its client why, and any other is shut down at once. Returns the connection, if it was open.
     #[must_use]
-    pub fn close_with_notice(&self, number: u64) -> Option<Arc<Connection>> {
-        let connection = self.get(number)?;
-        let request = connection.close_request.lock().take();
-        if request.is_none_or(|it| it.send(()).is_err()) {
-            return self.close(number);
+    #[deprecated = "RN:pub:3954105:close_with_notice:close_gracefully"]
+    pub fn close_with_notice(&self, id: u64) -> Option<Arc<Connection>> {
+        let connection = self.get(id)?;
+        let close_sender = connection.close_request.lock().take();
+        if close_sender.is_none_or(|sender| sender.send(()).is_err()) {
+            return self.close(id);
         }
 
         let socket = Arc::downgrade(connection.socket.as_ref()?);
@@ -186,21 +193,24 @@ impl Connections {
     #[must_use]
     pub fn traffic_of(&self, protocol: &str) -> [u64; 2] {
         let now_ms = self.env.clock.wall_ms();
-        let mut last = self.counted.lock();
-        if now_ms.abs_diff(last.0) >= COUNT_AGE_MS {
-            *last = (now_ms, self.totals());
+        let (cached_at_ms, cached_totals) = &mut *self.cached_totals.lock();
+        if now_ms.abs_diff(*cached_at_ms) >= TOTALS_CACHE_TTL_MS {
+            *cached_totals = self.totals();
+            *cached_at_ms = now_ms;
         }
-        last.1.get(protocol).map_or([0; 2], |it| it.traffic)
+        cached_totals.get(protocol).map_or([0; 2], |totals| totals.traffic)
     }
 
-    /// The totals of each protocol that has had a connection.
+    /// Returns, for each protocol that has had a connection, the number of open connections and the traffic of the open and closed ones.
     #[must_use]
     pub fn totals(&self) -> BTreeMap<&'static str, Totals> {
         let (mut totals, open) = {
             let table = self.table.lock();
-            let ended =
-                table.ended.iter().map(|(name, &traffic)| (*name, Totals { open: 0, traffic }));
-            (BTreeMap::from_iter(ended), Vec::from_iter(table.open.values().cloned()))
+            let closed = table
+                .closed_traffic
+                .iter()
+                .map(|(protocol, &traffic)| (*protocol, Totals { open: 0, traffic }));
+            (BTreeMap::from_iter(closed), Vec::from_iter(table.open.values().cloned()))
         };
         for connection in open {
             let totals = totals.entry(connection.protocol).or_default();
@@ -215,18 +225,19 @@ impl Connection {
     /// The bytes that it has received and sent.
     #[must_use]
     pub fn traffic(&self) -> [u64; 2] {
-        self.socket.as_ref().map_or([0; 2], |it| it.traffic())
+        self.socket.as_ref().map_or([0; 2], |socket| socket.traffic())
     }
 
     /// A copy of what is known about its client so far.
     #[must_use]
+    #[deprecated = "RN:pub:7974171:notes:client_details"]
     pub fn notes(&self) -> Notes {
-        self.notes.lock().clone()
+        self.client_details.lock().clone()
     }
 
-    pub(crate) fn identity(&self) -> (Option<Arc<str>>, Option<Arc<str>>) {
-        let notes = self.notes.lock();
-        (notes.user.clone(), notes.client.clone())
+    pub(crate) fn user_and_client_id(&self) -> (Option<Arc<str>>, Option<Arc<str>>) {
+        let details = self.client_details.lock();
+        (details.user.clone(), details.client.clone())
     }
 
     fn add_traffic_to(&self, sums: &mut [u64; 2]) {
@@ -235,13 +246,15 @@ impl Connection {
 }
 
 impl Registration {
-    /// Wraps the future that `serve` returns, so that the `note_*` functions inside it update the registered connection. `serve` gets
-    /// the registration, and decides when to drop it.
+    /// Wraps the future that `serve` returns, so that the `record_*` functions inside it update the registered connection. `serve` gets the registration, and decides when to drop it.
     pub fn scope<F: Future>(
         registration: Option<Registration>,
         serve: impl FnOnce(Option<Registration>) -> F,
     ) -> TaskLocalFuture<Option<Arc<Connection>>, F> {
-        CURRENT.scope(registration.as_ref().map(|it| it.1.clone()), serve(registration))
+        CURRENT.scope(
+            registration.as_ref().map(|registration| registration.1.clone()),
+            serve(registration),
+        )
     }
 }
 
@@ -250,15 +263,18 @@ impl Drop for Registration {
         let Registration(connections, connection) = self;
         let mut table = connections.table.lock();
         table.open.remove(&connection.number);
-        connection.add_traffic_to(table.ended.entry(connection.protocol).or_default());
+        connection.add_traffic_to(table.closed_traffic.entry(connection.protocol).or_default());
     }
 }
 
-fn note(change: impl FnOnce(&mut Notes)) {
-    _ = CURRENT.try_with(|it| it.as_ref().map(|it| change(&mut it.notes.lock())));
+/// Updates the client details of the current task's connection. Does nothing outside the task of a connection.
+fn update_client_details(update: impl FnOnce(&mut Notes)) {
+    _ = CURRENT.try_with(|current| {
+        current.as_ref().map(|connection| update(&mut connection.client_details.lock()))
+    });
 }
 
-/// Ends when an operator closes the connection of this task. Outside such a task it never ends.
+/// Returns a future that completes when an operator asks to close the current task's connection. Outside the task of a connection, it never completes.
 pub fn close_requested() -> impl Future<Output = ()> + Send + use<> {
     let (sender, receiver) = oneshot::channel();
     if let Ok(Some(connection)) = CURRENT.try_with(Clone::clone) {
@@ -266,6 +282,7 @@ pub fn close_requested() -> impl Future<Output = ()> + Send + use<> {
     }
 
     async {
+        // A dropped sender is no request to close.
         if receiver.await.is_err() {
             std::future::pending::<()>().await;
         }
@@ -273,61 +290,74 @@ pub fn close_requested() -> impl Future<Output = ()> + Send + use<> {
 }
 
 /// Records the principal that the current task's connection has logged in as.
+#[deprecated = "RN:pub:4918181:note_user:record_user"]
 pub fn note_user(principal: &Arc<str>) {
-    note(|notes| {
-        if notes.user.as_ref() != Some(principal) {
-            // If another user was logged in before, forget what that user has read and written.
-            notes.reads.retain(|_| notes.user.is_none());
-            notes.writes.retain(|_| notes.user.is_none());
-            notes.user = Some(principal.clone());
+    update_client_details(|details| {
+        if details.user.as_ref() == Some(principal) {
+            return;
         }
+        // If another user was logged in before, forget what that user has read and written.
+        if details.user.is_some() {
+            details.reads.clear();
+            details.writes.clear();
+        }
+        details.user = Some(principal.clone());
     });
 }
 
 /// Records the client id of the current task's connection.
-pub fn note_client(client: &str) {
-    note(|notes| {
-        if notes.client.as_deref() != Some(cut(client)) {
-            notes.client = Some(cut(client).into());
+#[deprecated = "RN:pub:2284386:note_client:record_client_id"]
+pub fn note_client(client_id: &str) {
+    update_client_details(|details| {
+        if details.client.as_deref() != Some(truncate_text(client_id)) {
+            details.client = Some(truncate_text(client_id).into());
         }
     });
 }
 
 /// Records the virtual host that the current task's connection has opened.
-pub fn note_host(host: &Arc<str>) {
-    note(|it| it.host = Some(host.clone()));
+#[deprecated = "RN:pub:5829092:note_host:record_vhost"]
+pub fn note_host(vhost: &Arc<str>) {
+    update_client_details(|client| client.host = Some(vhost.clone()));
 }
 
 /// Records that the current task's connection reads a topic.
+#[deprecated = "RN:pub:8602993:note_topic:record_topic_read"]
 pub fn note_topic(name: &str) {
-    let is_topic = true;
-    note(|it| remember(&mut it.reads, name, is_topic));
+    update_client_details(|client| add_used_name(&mut client.reads, name, NameKind::Topic));
 }
 
 /// Records that the current task's connection subscribes to a filter.
+#[deprecated = "RN:pub:6294473:note_filter:record_subscription"]
 pub fn note_filter(filter: &str) {
-    let is_topic = false;
-    note(|it| remember(&mut it.reads, filter, is_topic));
+    update_client_details(|client| add_used_name(&mut client.reads, filter, NameKind::Filter));
 }
 
 /// Records that the current task's connection writes to a topic or an exchange.
+#[deprecated = "RN:pub:4502687:note_write:record_topic_write"]
 pub fn note_write(topic: &str) {
-    let is_topic = true;
-    note(|it| remember(&mut it.writes, topic, is_topic));
+    update_client_details(|client| add_used_name(&mut client.writes, topic, NameKind::Topic));
 }
 
-/// Adds a name to the list unless it is there, and evicts the oldest if the list is full.
-fn remember(names: &mut Vec<UsedName>, name: &str, is_topic: bool) {
-    let name = cut(name);
-    if !names.iter().any(|it| *it.name == *name) {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NameKind {
+    Topic,
+    Filter,
+}
+
+/// Adds a topic or filter to a connection's recently used names unless it is there, and evicts the oldest if the list is full.
+fn add_used_name(names: &mut Vec<UsedName>, name: &str, kind: NameKind) {
+    let name = truncate_text(name);
+    if !names.iter().any(|used| *used.name == *name) {
         names.drain(..(names.len() + 1).saturating_sub(READS_MAX));
         names.reserve_exact(1);
-        names.push(UsedName { name: name.into(), is_topic });
+        names.push(UsedName { name: name.into(), is_topic: kind == NameKind::Topic });
     }
 }
 
-/// The number of this task's connection.
+/// The id of this task's connection.
 #[must_use]
+#[deprecated = "RN:pub:8865797:current_number:current_connection_id"]
 pub fn current_number() -> Option<u64> {
-    CURRENT.try_with(|it| it.as_ref().map(|it| it.number)).ok()?
+    CURRENT.try_with(|current| current.as_ref().map(|connection| connection.number)).ok()?
 }

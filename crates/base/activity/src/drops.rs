@@ -1,4 +1,4 @@
-//! The last messages that this process has dropped, and the last requests that it has refused.
+//! The last messages that this process has dropped, and the last requests that it has rejected.
 //!
 //! Each reason has a buffer of its own, so that a flood of one does not push the others out. Repetitions share an entry.
 
@@ -12,21 +12,22 @@ use env::clock::Deadline;
 use parking_lot::Mutex;
 
 use crate::connections::CURRENT;
-use crate::text::cut;
+use crate::text::truncate_text;
 
 /// The most entries that are retained for one reason in one protocol.
-pub(crate) const KEPT_MAX: usize = 64;
+pub(crate) const ENTRIES_PER_REASON_MAX: usize = 64;
 /// A new drop is compared with this many of the newest entries to find a repetition.
-const COMPARED_MAX: usize = 8;
+const MERGE_CANDIDATES_MAX: usize = 8;
 
-static KEPT: Mutex<BTreeMap<[&str; 2], VecDeque<Entry>>> = Mutex::new(BTreeMap::new());
+static RECENT_DROPS: Mutex<BTreeMap<[&str; 2], VecDeque<Entry>>> = Mutex::new(BTreeMap::new());
 
-/// What is known about a drop or a refusal.
+/// What is known about a dropped message or a rejected request.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DropDetails<'a> {
     /// The topic. A caller sees the entry only if it may describe this topic.
     pub topic: Option<&'a str>,
     /// The partition and the offset, if the message was stored.
+    #[deprecated = "RN:pub:678980:place:partition_offset"]
     pub place: Option<(i32, i64)>,
     /// Anything else, for a person.
     pub detail: &'a str,
@@ -34,26 +35,30 @@ pub struct DropDetails<'a> {
 
 /// One or more drops that are alike.
 #[derive(Clone, Debug)]
+#[deprecated = "RN:pub:6665131:Entry:DropEntry"]
 pub struct Entry {
     /// The protocol. Empty if the node itself has acted.
     pub protocol: &'static str,
     /// The label that the metrics have for it.
     pub reason: &'static str,
     /// When the last one happened.
+    #[deprecated = "RN:pub:4740500:at:last_at"]
     pub at: Deadline,
     /// How many there were.
     pub count: u64,
     /// [`DropDetails::topic`]
     pub topic: Option<Box<str>>,
     /// The partition and the offsets.
+    #[deprecated = "RN:pub:452404:place:partition_offsets"]
     pub place: Option<(i32, Range<i64>)>,
     /// [`DropDetails::detail`]
     pub detail: Box<str>,
-    /// The address of the connection whose task has noted it.
+    /// The address of the connection whose task has recorded it.
     pub peer: Option<SocketAddr>,
     /// Its principal.
     pub user: Option<Arc<str>>,
     /// Its client id.
+    #[deprecated = "RN:pub:3563940:client:client_id"]
     pub client: Option<Arc<str>>,
 }
 
@@ -65,57 +70,65 @@ impl<'a> DropDetails<'a> {
     }
 }
 
-/// Records `count` drops or refusals, and merges them into a recent entry that is alike. Inside the task of a connection, that
-/// connection's protocol is used in place of `protocol`.
+/// Records `count` dropped messages or rejected requests in memory, for operators to inspect. Merges them into a recent entry with the same client, topic and detail, if its offsets end right before this one.
+///
+/// Inside the task of a connection, that connection's protocol is used in place of `protocol`.
 #[cold]
-pub fn note(protocol: &'static str, reason: &'static str, count: u64, about: DropDetails<'_>) {
+#[deprecated = "RN:pub:2093143:note:record"]
+pub fn note(protocol: &'static str, reason: &'static str, count: u64, details: DropDetails<'_>) {
     if count == 0 {
         return;
     }
 
     let connection = CURRENT.try_with(Clone::clone).ok().flatten();
-    let (user, client) = connection.as_ref().map(|it| it.identity()).unwrap_or_default();
-    let (protocol, peer) = connection.map_or((protocol, None), |it| (it.protocol, Some(it.peer)));
-    let DropDetails { topic, place, .. } = about;
-    let detail = cut(about.detail);
-    let is_alike = |it: &&mut Entry| {
-        it.place.as_ref().map(|(partition, offsets)| (*partition, offsets.end)) == place
-            && (it.topic.as_deref(), &*it.detail) == (topic, detail)
-            && (it.peer.map(|it| it.ip()), &it.user, &it.client)
-                == (peer.map(|it| it.ip()), &user, &client)
+    let (user, client_id) =
+        connection.as_ref().map(|connection| connection.user_and_client_id()).unwrap_or_default();
+    let (protocol, peer) = connection
+        .map_or((protocol, None), |connection| (connection.protocol, Some(connection.peer)));
+    let DropDetails { topic, place: partition_offset, .. } = details;
+    let detail = truncate_text(details.detail);
+    let can_merge = |entry: &&mut Entry| {
+        entry.place.as_ref().map(|(partition, offsets)| (*partition, offsets.end))
+            == partition_offset
+            && (entry.topic.as_deref(), &*entry.detail) == (topic, detail)
+            && (entry.peer.map(|address| address.ip()), &entry.user, &entry.client)
+                == (peer.map(|address| address.ip()), &user, &client_id)
     };
 
-    let at = Deadline::after(Duration::ZERO);
-    let mut all = KEPT.lock();
-    let entries = all.entry([protocol, reason]).or_default();
-    if let Some(entry) = entries.iter_mut().take(COMPARED_MAX).find(is_alike) {
-        entry.at = at;
+    let now = Deadline::after(Duration::ZERO);
+    let mut recent_drops = RECENT_DROPS.lock();
+    let entries = recent_drops.entry([protocol, reason]).or_default();
+    if let Some(entry) = entries.iter_mut().take(MERGE_CANDIDATES_MAX).find(can_merge) {
+        entry.at = now;
         entry.peer = peer;
         entry.count += count;
-        entry.place.iter_mut().for_each(|it| it.1.end += 1);
+        if let Some((_, offsets)) = &mut entry.place {
+            offsets.end += 1;
+        }
         return;
     }
 
-    entries.truncate(KEPT_MAX - 1);
-    let topic = topic.map(|it| cut(it).into());
+    entries.truncate(ENTRIES_PER_REASON_MAX - 1);
+    let topic = topic.map(|topic| truncate_text(topic).into());
     let detail = detail.into();
-    let place = place.map(|(partition, offset)| (partition, offset..offset + 1));
+    let partition_offset =
+        partition_offset.map(|(partition, offset)| (partition, offset..offset + 1));
     entries.push_front(Entry {
         protocol,
         reason,
-        at,
+        at: now,
         count,
         topic,
-        place,
+        place: partition_offset,
         detail,
         peer,
         user,
-        client,
+        client: client_id,
     });
 }
 
 /// All retained entries, in no particular order.
 #[must_use]
 pub fn all() -> Vec<Entry> {
-    KEPT.lock().values().flatten().cloned().collect()
+    RECENT_DROPS.lock().values().flatten().cloned().collect()
 }

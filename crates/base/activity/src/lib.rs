@@ -1,4 +1,4 @@
-//! What clients do on a node, for its operator: the open [`Connections`], and the last [`drops`] and refusals.
+//! What clients do on a node, for its operator: the open [`Connections`], and the last [`drops`] and rejections.
 //!
 //! The task of a connection knows its entry, so any layer can add to it without a parameter. Outside such a task that does nothing.
 //!

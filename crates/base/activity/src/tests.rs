@@ -3,7 +3,7 @@
 use env::Env;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::drops::{self, DropDetails, KEPT_MAX};
+use super::drops::{self, DropDetails, ENTRIES_PER_REASON_MAX};
 use super::{Connections, Registration, Totals, note_client, note_filter, note_topic};
 
 #[tokio::test]
@@ -61,6 +61,6 @@ fn a_flood_of_drops_stays_bounded_and_hides_no_other_reason() {
         drops::all().into_iter().partition(|it| it.reason == "expired");
     let places = Vec::from_iter(expired.into_iter().map(|it| (it.place.unwrap().1, it.count)));
     assert_eq!(places, [(9..10, 1), (4..7, 3)]);
-    assert_eq!(flood.len(), KEPT_MAX);
+    assert_eq!(flood.len(), ENTRIES_PER_REASON_MAX);
     assert!(flood[0].detail.starts_with("999") && flood[0].detail.len() == 256);
 }

@@ -23,6 +23,7 @@ impl<T: Copy + Ord, K: Ord> Deadlines<T, K> {
 
 impl<T: Copy + Ord, K: Ord + Clone> Deadlines<T, K> {
     /// Moves the deadline of a key. `None` stands for no deadline.
+    #[deprecated = "RN:pub:5089302:change:reschedule"]
     pub fn change(&mut self, key: &K, old: Option<T>, new: Option<T>) {
         if let Some(due) = old {
             self.cancel(due, key.clone());
@@ -56,7 +57,7 @@ impl<T: Copy + Ord, K: Ord, V> Deadlines<T, K, V> {
 
     /// Removes the earliest deadline, if it is at or before `now`.
     pub fn pop_due(&mut self, now: T) -> Option<((T, K), V)> {
-        self.0.first_entry().filter(|it| it.key().0 <= now).map(|it| it.remove_entry())
+        self.0.first_entry().filter(|entry| entry.key().0 <= now).map(|entry| entry.remove_entry())
     }
 }
 

@@ -16,9 +16,9 @@ pub struct Properties<'a> {
     pub delivery_mode: Option<u8>,
     /// Higher is sooner.
     pub priority: Option<u8>,
-    /// Names the request that this message answers.
+    /// Names the request that this message responds to.
     pub correlation_id: Option<&'a [u8]>,
-    /// Where the answer goes.
+    /// Where the response goes.
     pub reply_to: Option<&'a [u8]>,
     /// The time to live, as milliseconds in decimal.
     pub expiration: Option<&'a [u8]>,
@@ -37,36 +37,36 @@ pub struct Properties<'a> {
 }
 
 impl<'a> Properties<'a> {
-    /// Reads properties that take up all of the bytes.
+    /// Parses the properties of an AMQP 0-9-1 message: 16 flags, from the highest bit down, and then each property whose flag is set. They must take up all of `bytes`.
     pub fn parse(bytes: &'a [u8]) -> Result<Properties<'a>, Malformed> {
         let reader = &mut Reader(bytes);
         let flags = reader.u16()?;
-        let has = |bit: u16| flags & (0x8000 >> bit) != 0;
+        let has_flag = |bit: u16| flags & (0x8000 >> bit) != 0;
         let properties = Properties {
-            content_type: has(0).then(|| reader.short()).transpose()?,
-            content_encoding: has(1).then(|| reader.short()).transpose()?,
-            headers: has(2).then(|| Table::read(reader)).transpose()?,
-            delivery_mode: has(3).then(|| reader.u8()).transpose()?,
-            priority: has(4).then(|| reader.u8()).transpose()?,
-            correlation_id: has(5).then(|| reader.short()).transpose()?,
-            reply_to: has(6).then(|| reader.short()).transpose()?,
-            expiration: has(7).then(|| reader.short()).transpose()?,
-            message_id: has(8).then(|| reader.short()).transpose()?,
-            timestamp: has(9).then(|| reader.u64()).transpose()?,
-            kind: has(10).then(|| reader.short()).transpose()?,
-            user_id: has(11).then(|| reader.short()).transpose()?,
-            app_id: has(12).then(|| reader.short()).transpose()?,
-            cluster_id: has(13).then(|| reader.short()).transpose()?,
+            content_type: has_flag(0).then(|| reader.short()).transpose()?,
+            content_encoding: has_flag(1).then(|| reader.short()).transpose()?,
+            headers: has_flag(2).then(|| Table::read(reader)).transpose()?,
+            delivery_mode: has_flag(3).then(|| reader.u8()).transpose()?,
+            priority: has_flag(4).then(|| reader.u8()).transpose()?,
+            correlation_id: has_flag(5).then(|| reader.short()).transpose()?,
+            reply_to: has_flag(6).then(|| reader.short()).transpose()?,
+            expiration: has_flag(7).then(|| reader.short()).transpose()?,
+            message_id: has_flag(8).then(|| reader.short()).transpose()?,
+            timestamp: has_flag(9).then(|| reader.u64()).transpose()?,
+            kind: has_flag(10).then(|| reader.short()).transpose()?,
+            user_id: has_flag(11).then(|| reader.short()).transpose()?,
+            app_id: has_flag(12).then(|| reader.short()).transpose()?,
+            cluster_id: has_flag(13).then(|| reader.short()).transpose()?,
         };
 
         // Bits 14 and 15 announce properties that AMQP 0-9-1 does not define.
-        if !reader.0.is_empty() || has(14) || has(15) {
+        if !reader.0.is_empty() || has_flag(14) || has_flag(15) {
             return Err(Malformed("a message has unknown properties"));
         }
         Ok(properties)
     }
 
-    /// The inverse of [`Properties::parse`].
+    /// Encodes the properties of an AMQP 0-9-1 message: 16 flags that say which are present, and then their values.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         enum Field<'a> {
@@ -93,8 +93,13 @@ impl<'a> Properties<'a> {
             self.cluster_id.map(Field::Short),
         ];
 
-        let flags =
-            fields.iter().fold(0_u16, |flags, it| (flags << 1) | u16::from(it.is_some())) << 2;
+        // The first property has the highest bit.
+        let mut flags = 0_u16;
+        for (index, field) in fields.iter().enumerate() {
+            if field.is_some() {
+                flags |= 0x8000 >> index;
+            }
+        }
         let mut out = Vec::with_capacity(64);
         out.extend(flags.to_be_bytes());
         for field in fields.into_iter().flatten() {

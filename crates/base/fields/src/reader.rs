@@ -45,6 +45,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a short string: a length of one byte, and that many bytes.
+    #[deprecated = "RN:pub:1376329:short:short_string"]
     pub fn short(&mut self) -> Result<&'a [u8], Malformed> {
         let len = self.u8()?;
         self.bytes(len.into())
@@ -56,6 +57,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a long string: a length of four bytes, and that many bytes.
+    #[deprecated = "RN:pub:6403455:long:long_string"]
     pub fn long(&mut self) -> Result<&'a [u8], Malformed> {
         let len = self.u32()?;
         self.bytes(len.try_into().map_err(|_| ENDS_EARLY)?)
@@ -63,6 +65,7 @@ impl<'a> Reader<'a> {
 }
 
 /// Writes a length of one byte, and the first 255 bytes.
+#[deprecated = "RN:pub:1640448:put_short:put_short_string"]
 pub fn put_short(out: &mut Vec<u8>, bytes: &[u8]) {
     let len = u8::try_from(bytes.len()).unwrap_or(u8::MAX);
     out.push(len);
@@ -70,6 +73,7 @@ pub fn put_short(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 /// Writes a length of four bytes, and the bytes.
+#[deprecated = "RN:pub:4594743:put_long:put_long_string"]
 pub fn put_long(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend(u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes());
     out.extend_from_slice(bytes);

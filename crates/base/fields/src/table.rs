@@ -14,7 +14,7 @@ pub enum Value<'a> {
     Void,
     /// True or false.
     Bool(bool),
-    /// A whole number, and the AMQP type letter for its width. [`Value::long`] makes the widest.
+    /// An integer, and the AMQP type tag for its width. [`Value::long`] makes the widest.
     Integer(i64, u8),
     /// A floating-point number of 32 bits.
     Float(f32),
@@ -77,24 +77,26 @@ impl<'a> Value<'a> {
         if let Value::Array(array) = self { array } else { Array::default() }
     }
 
-    /// The value as bytes, for a protocol whose headers have no types. Numbers and booleans become text. `None` for an array, a table
-    /// or void.
+    /// Converts an AMQP field value to bytes, for a protocol whose headers have no types. Numbers and booleans become text. Returns `None` for an array, a table or void.
     #[must_use]
+    #[deprecated = "RN:pub:4864608:plain:to_untyped_bytes"]
     pub fn plain(self) -> Option<Cow<'a, [u8]>> {
         let text = match self {
             Value::Text(bytes) | Value::Bytes(bytes) => return Some(bytes.into()),
             Value::Void | Value::Array(_) | Value::Table(_) => return None,
-            Value::Bool(it) => it.to_string(),
-            Value::Integer(it, _) => it.to_string(),
-            Value::Float(it) => it.to_string(),
-            Value::Double(it) => it.to_string(),
-            Value::Decimal(places, it) => (f64::from(it) / 10_f64.powi(places.into())).to_string(),
-            Value::Time(it) => it.to_string(),
+            Value::Bool(value) => value.to_string(),
+            Value::Integer(value, _) => value.to_string(),
+            Value::Float(value) => value.to_string(),
+            Value::Double(value) => value.to_string(),
+            Value::Decimal(scale, value) => {
+                (f64::from(value) / 10_f64.powi(scale.into())).to_string()
+            }
+            Value::Time(value) => value.to_string(),
         };
         Some(text.into_bytes().into())
     }
 
-    /// RabbitMQ's name for its type.
+    /// RabbitMQ's name for the type of this AMQP field value.
     #[must_use]
     pub fn type_name(self) -> &'static str {
         match self {
@@ -118,11 +120,11 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Reads a type letter and its value. Does not check the content of arrays and tables.
+    /// Reads an AMQP 0-9-1 field value: a one-byte type tag, as RabbitMQ defines them, and the value. Does not check the content of arrays and tables.
     fn read(reader: &mut Reader<'a>) -> Result<Value<'a>, Malformed> {
-        let letter = reader.u8()?;
-        let integer = |number: i64| Value::Integer(number, letter);
-        Ok(match letter {
+        let tag = reader.u8()?;
+        let integer = |number: i64| Value::Integer(number, tag);
+        Ok(match tag {
             b'V' => Value::Void,
             b't' => Value::Bool(reader.u8()? != 0),
             b'b' => integer(reader.u8()?.cast_signed().into()),
@@ -144,8 +146,8 @@ impl<'a> Value<'a> {
         })
     }
 
-    /// Checks that the content of an array or a table is well-formed, and nested at most `depth` deep. Other values always pass.
-    fn check(self, depth: usize) -> Result<(), Malformed> {
+    /// Checks that the content of an AMQP field array or table is well-formed, and nested at most `depth` deep. Other values always pass.
+    fn validate(self, depth: usize) -> Result<(), Malformed> {
         let (mut reader, has_names) = match self {
             Value::Array(Array(bytes)) => (Reader(bytes), false),
             Value::Table(Table(bytes)) => (Reader(bytes), true),
@@ -157,35 +159,38 @@ impl<'a> Value<'a> {
             if has_names {
                 reader.short()?;
             }
-            Value::read(&mut reader)?.check(depth)?;
+            Value::read(&mut reader)?.validate(depth)?;
         }
         Ok(())
     }
 
-    /// Appends the type letter and the encoded value to `out`.
+    /// Appends an AMQP 0-9-1 field value to `out`: its one-byte type tag, and the encoded value.
     fn write(self, out: &mut Vec<u8>) {
-        let mut put = |letter: u8, bytes: &[u8]| {
-            out.push(letter);
-            match letter {
+        let mut put = |tag: u8, bytes: &[u8]| {
+            out.push(tag);
+            match tag {
+                // Strings, byte arrays, arrays and tables have a length prefix.
                 b'S' | b'x' | b'A' | b'F' => put_long(out, bytes),
                 _ => out.extend_from_slice(bytes),
             }
         };
         match self {
             Value::Void => put(b'V', &[]),
-            Value::Bool(it) => put(b't', &[it.into()]),
-            Value::Integer(it, letter @ (b'b' | b'B')) => put(letter, &it.to_be_bytes()[7..]),
-            Value::Integer(it, letter @ (b's' | b'u')) => put(letter, &it.to_be_bytes()[6..]),
-            Value::Integer(it, letter @ (b'I' | b'i')) => put(letter, &it.to_be_bytes()[4..]),
-            Value::Integer(it, _) => put(b'l', &it.to_be_bytes()),
-            Value::Float(it) => put(b'f', &it.to_be_bytes()),
-            Value::Double(it) => put(b'd', &it.to_be_bytes()),
-            Value::Decimal(places, it) => put(b'D', &[&[places][..], &it.to_be_bytes()].concat()),
-            Value::Time(it) => put(b'T', &it.to_be_bytes()),
-            Value::Text(it) => put(b'S', it),
-            Value::Bytes(it) => put(b'x', it),
-            Value::Array(it) => put(b'A', it.0),
-            Value::Table(it) => put(b'F', it.0),
+            Value::Bool(value) => put(b't', &[value.into()]),
+            Value::Integer(value, tag @ (b'b' | b'B')) => put(tag, &value.to_be_bytes()[7..]),
+            Value::Integer(value, tag @ (b's' | b'u')) => put(tag, &value.to_be_bytes()[6..]),
+            Value::Integer(value, tag @ (b'I' | b'i')) => put(tag, &value.to_be_bytes()[4..]),
+            Value::Integer(value, _) => put(b'l', &value.to_be_bytes()),
+            Value::Float(value) => put(b'f', &value.to_be_bytes()),
+            Value::Double(value) => put(b'd', &value.to_be_bytes()),
+            Value::Decimal(scale, value) => {
+                put(b'D', &[&[scale][..], &value.to_be_bytes()].concat());
+            }
+            Value::Time(value) => put(b'T', &value.to_be_bytes()),
+            Value::Text(value) => put(b'S', value),
+            Value::Bytes(value) => put(b'x', value),
+            Value::Array(value) => put(b'A', value.0),
+            Value::Table(value) => put(b'F', value.0),
         }
     }
 }
@@ -195,17 +200,17 @@ impl PartialEq for Value<'_> {
     fn eq(&self, other: &Self) -> bool {
         match (*self, *other) {
             (Value::Void, Value::Void) => true,
-            (Value::Bool(one), Value::Bool(other)) => one == other,
-            (Value::Integer(one, _), Value::Integer(other, _)) => one == other,
-            (Value::Float(one), Value::Float(other)) => one.to_bits() == other.to_bits(),
-            (Value::Double(one), Value::Double(other)) => one.to_bits() == other.to_bits(),
+            (Value::Bool(left), Value::Bool(other)) => left == other,
+            (Value::Integer(left, _), Value::Integer(other, _)) => left == other,
+            (Value::Float(left), Value::Float(other)) => left.to_bits() == other.to_bits(),
+            (Value::Double(left), Value::Double(other)) => left.to_bits() == other.to_bits(),
             (Value::Decimal(a, b), Value::Decimal(c, d)) => (a, b) == (c, d),
-            (Value::Time(one), Value::Time(other)) => one == other,
-            (Value::Text(one) | Value::Bytes(one), Value::Text(other) | Value::Bytes(other)) => {
-                one == other
+            (Value::Time(left), Value::Time(other)) => left == other,
+            (Value::Text(left) | Value::Bytes(left), Value::Text(other) | Value::Bytes(other)) => {
+                left == other
             }
-            (Value::Array(one), Value::Array(other)) => one.eq(other),
-            (Value::Table(one), Value::Table(other)) => Iterator::eq(one, other),
+            (Value::Array(left), Value::Array(other)) => left.eq(other),
+            (Value::Table(left), Value::Table(other)) => Iterator::eq(left, other),
             _ => false,
         }
     }
@@ -214,7 +219,7 @@ impl PartialEq for Value<'_> {
 impl<'a> Table<'a> {
     /// Checks the entries of a table, without the length before them.
     pub fn parse(bytes: &'a [u8]) -> Result<Table<'a>, Malformed> {
-        Value::Table(Table(bytes)).check(DEPTH_MAX).map(|()| Table(bytes))
+        Value::Table(Table(bytes)).validate(DEPTH_MAX).map(|()| Table(bytes))
     }
 
     /// Reads a table with its length.
@@ -234,13 +239,13 @@ impl<'a> Table<'a> {
         self.find(|(key, _)| *key == name.as_bytes()).map(|(_, value)| value)
     }
 
-    /// The table sorted by name, with numbers of one width. Tables that mean the same are then equal.
+    /// Encodes this AMQP field table in a canonical form, so that tables which mean the same have equal bytes. Entries are sorted by name, only the first of each name stays, and integers get 64 bits.
     #[must_use]
     pub fn normalized(self) -> Vec<u8> {
         let mut entries: Vec<_> = self.collect();
         let mut table = TableBuilder::default();
-        entries.sort_by_key(|it| it.0);
-        entries.dedup_by_key(|it| it.0);
+        entries.sort_by_key(|(name, _)| *name);
+        entries.dedup_by_key(|(name, _)| *name);
         for (name, value) in entries {
             table.put(name, value.as_integer().map_or(value, Value::long));
         }

@@ -1,15 +1,17 @@
 //! Rewrites JSON text without parsing it, so that its numbers and its order stay as they are.
 
-/// Valid JSON without the white space between its tokens.
+/// Removes the white space between the tokens of valid JSON.
 #[must_use]
 pub fn compact(json: &str) -> String {
     let mut is_in_string = false;
     let mut is_escaped = false;
     let mut compact = json.to_owned();
-    compact.retain(|it| {
-        is_in_string ^= it == '"' && !is_escaped;
-        is_escaped = it == '\\' && !is_escaped;
-        is_in_string || !it.is_ascii_whitespace()
+    compact.retain(|character| {
+        if character == '"' && !is_escaped {
+            is_in_string = !is_in_string;
+        }
+        is_escaped = character == '\\' && !is_escaped;
+        is_in_string || !character.is_ascii_whitespace()
     });
     compact
 }
@@ -17,32 +19,36 @@ pub fn compact(json: &str) -> String {
 /// Replaces JSON escapes such as `\u00e9`, `\/`, `\"` and `\\` with their characters, which gives the text that a person would search
 /// for. `None` if there is no backslash.
 #[must_use]
+#[deprecated = "RN:pub:7391137:unescaped:unescape"]
 pub fn unescaped(mut rest: &[u8]) -> Option<Vec<u8>> {
     memchr::memchr(b'\\', rest)?;
-    let mut plain = Vec::with_capacity(rest.len());
-    while let Some(at) = memchr::memchr(b'\\', rest) {
-        let (before, escape) = rest.split_at(at);
-        let (character, len) = character(escape).unwrap_or(('\\', 1));
-        plain.extend_from_slice(before);
-        plain.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
+    let mut output = Vec::with_capacity(rest.len());
+    while let Some(position) = memchr::memchr(b'\\', rest) {
+        let (before, escape) = rest.split_at(position);
+        // A backslash that begins no known escape stays as it is.
+        let (character, len) = decode_escape(escape).unwrap_or(('\\', 1));
+        output.extend_from_slice(before);
+        output.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
         rest = escape.get(len..).unwrap_or_default();
     }
 
-    plain.extend_from_slice(rest);
-    Some(plain)
+    output.extend_from_slice(rest);
+    Some(output)
 }
 
-/// The character of the escape at the beginning, and the length of that escape.
-fn character(escape: &[u8]) -> Option<(char, usize)> {
-    if let [_, plain @ (b'/' | b'"' | b'\\'), ..] = escape {
-        return Some((char::from(*plain), 2));
+/// Decodes the JSON escape at the start of `escape`. Returns its character and its length in bytes, or `None` unless it is `\/`, `\"`, `\\` or a valid `\u` escape.
+fn decode_escape(escape: &[u8]) -> Option<(char, usize)> {
+    if let [_, literal @ (b'/' | b'"' | b'\\'), ..] = escape {
+        return Some((char::from(*literal), 2));
     }
-    let unit = |at: usize| {
-        let digits = escape.get(at..at + 6)?.strip_prefix(br"\u")?;
-        let add = |sum: u32, digit: &u8| Some(sum << 4 | char::from(*digit).to_digit(16)?);
-        u16::try_from(digits.iter().try_fold(0, add)?).ok()
+    let utf16_unit_at = |position: usize| {
+        let digits = escape.get(position..position + 6)?.strip_prefix(br"\u")?;
+        let push_digit = |sum: u32, digit: &u8| Some(sum << 4 | char::from(*digit).to_digit(16)?);
+        u16::try_from(digits.iter().try_fold(0, push_digit)?).ok()
     };
-    let character = char::decode_utf16([unit(0)?].into_iter().chain(unit(6))).next()?.ok()?;
+    // Each `\uXXXX` has six bytes, and a surrogate pair takes two of them.
+    let character =
+        char::decode_utf16([utf16_unit_at(0)?].into_iter().chain(utf16_unit_at(6))).next()?.ok()?;
     Some((character, 6 * character.len_utf16()))
 }
 

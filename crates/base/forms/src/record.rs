@@ -12,12 +12,13 @@ use std::fmt;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use self::bytes::{set_bytes, text};
+use self::bytes::{decode_bytes_field, json_to_text};
 pub use self::headers::{HEADERS_MAX, Headers};
 use crate::time;
 
 /// A record that is not stored yet.
 #[derive(Debug, Default, PartialEq, Eq)]
+#[deprecated = "RN:pub:706954:Draft:RecordInput"]
 pub struct Draft {
     /// The key.
     pub key: Option<Vec<u8>>,
@@ -30,12 +31,14 @@ pub struct Draft {
     /// Milliseconds since 1970.
     pub timestamp: Option<i64>,
     /// Whether a field names the value, if only as null.
+    #[deprecated = "RN:pub:9939973:names_value:has_value_field"]
     pub names_value: bool,
     /// Whether the key was a JSON string, and so has lost its quotes.
     pub is_key_text: bool,
     /// Whether the value was a JSON string, and so has lost its quotes.
     pub is_value_text: bool,
     /// Whether the record has an offset, and so comes from a log.
+    #[deprecated = "RN:pub:2742609:is_copy:has_offset"]
     pub is_copy: bool,
 }
 
@@ -56,7 +59,7 @@ impl<'de> Visitor<'de> for Draft {
         while let Some(name) = fields.next_key::<String>()? {
             match name.as_str() {
                 "headers" => self.headers = fields.next_value()?,
-                _ => self.set(&name, fields.next_value()?).map_err(A::Error::custom)?,
+                _ => self.set_field(&name, fields.next_value()?).map_err(A::Error::custom)?,
             }
         }
         Ok(self)
@@ -64,18 +67,22 @@ impl<'de> Visitor<'de> for Draft {
 }
 
 impl Draft {
-    /// Applies the JSON field `name` to the record. Ignores fields that only describe a stored record, and refuses unknown ones.
-    fn set(&mut self, name: &str, json: &RawValue) -> Result<(), String> {
+    /// Applies one field of a record's JSON form. Ignores fields that only describe a stored record, so that exported records can be produced again. Rejects unknown fields.
+    fn set_field(&mut self, name: &str, json: &RawValue) -> Result<(), String> {
         self.is_key_text |= name == "key" && json.get().starts_with('"');
         self.is_value_text |= name == "value" && json.get().starts_with('"');
         match name {
-            "key" | "key_base64" | "key_hex" => set_bytes(&mut self.key, name, json)?,
+            "key" | "key_base64" | "key_hex" => decode_bytes_field(&mut self.key, name, json)?,
             "value" | "value_base64" | "value_hex" => {
-                set_bytes(&mut self.value, name, json)?;
+                decode_bytes_field(&mut self.value, name, json)?;
                 self.names_value |= name == "value" || self.value.is_some();
             }
-            "partition" => self.partition = text(json)?.as_deref().map(partition).transpose()?,
-            "timestamp" => self.timestamp = text(json)?.as_deref().map(timestamp).transpose()?,
+            "partition" => {
+                self.partition = json_to_text(json)?.as_deref().map(parse_partition).transpose()?;
+            }
+            "timestamp" => {
+                self.timestamp = json_to_text(json)?.as_deref().map(parse_timestamp).transpose()?;
+            }
             "offset" => self.is_copy = true,
             "topic" | "size" | "time" => {}
             "key_decoded" | "key_schema_id" | "key_schema_error" => {}
@@ -90,21 +97,22 @@ impl Draft {
     }
 }
 
-/// Parses a whole number, also in the forms that spreadsheets write: `"5"`, `5.0`.
-fn whole(text: &str) -> Option<i64> {
+/// Parses an integer, also in the forms that spreadsheets write: `"5"`, `5.0`.
+fn parse_integer(text: &str) -> Option<i64> {
     let text = text.trim();
-    // Below 9e15, an `f64` represents every whole number exactly.
-    let is_exact = |it: &f64| it.fract() == 0.0 && it.abs() < 9e15;
+    // Below 9e15, an `f64` represents every integer exactly.
+    let is_exact = |number: &f64| number.fract() == 0.0 && number.abs() < 9e15;
     text.parse().ok().or_else(|| Some(text.parse().ok().filter(is_exact)? as i64))
 }
 
-fn partition(text: &str) -> Result<i32, &'static str> {
-    let number = whole(text).and_then(|it| i32::try_from(it).ok());
+fn parse_partition(text: &str) -> Result<i32, &'static str> {
+    let number = parse_integer(text).and_then(|number| i32::try_from(number).ok());
     number.ok_or("partition must be a whole number")
 }
 
-fn timestamp(text: &str) -> Result<i64, String> {
-    match whole(text) {
+/// Parses a record's timestamp: milliseconds since 1970, or a date with a time zone.
+fn parse_timestamp(text: &str) -> Result<i64, String> {
+    match parse_integer(text) {
         Some(ms) => Ok(ms),
         None if text.parse::<f64>().is_ok() => {
             Err("timestamp must be a whole number of milliseconds".to_owned())

@@ -5,34 +5,37 @@ use std::fmt::Write as _;
 
 /// Escapes control characters, and those that turn the direction of text.
 #[must_use]
+#[deprecated = "RN:pub:8968043:harmless:escape_controls"]
 pub fn harmless(text: &str) -> Cow<'_, str> {
-    escaped(text, &[])
+    escape_controls_except(text, &[])
 }
 
-/// Like [`harmless`], for text with line ends and tabs of our own. JSON keeps its meaning.
+/// Like [`escape_controls`], for text with line ends and tabs of our own. JSON keeps its meaning.
 #[must_use]
+#[deprecated = "RN:pub:7874599:harmless_lines:escape_controls_multiline"]
 pub fn harmless_lines(text: &str) -> Cow<'_, str> {
-    escaped(text, &['\n', '\t'])
+    escape_controls_except(text, &['\n', '\t'])
 }
 
-/// Escapes control characters and those that change the direction of text, except those in `kept`. Borrows the text if there are none.
-fn escaped<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
-    let is_harmful = |character: char| {
-        let turns_text = matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        (character.is_control() || turns_text) && !kept.contains(&character)
+/// Escapes control characters and those that change the direction of text, except those in `allowed`. This makes text from users safe in terminals and logs. Borrows the text if there is nothing to escape.
+fn escape_controls_except<'a>(text: &'a str, allowed: &[char]) -> Cow<'a, str> {
+    let needs_escape = |character: char| {
+        let is_bidi_control =
+            matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        (character.is_control() || is_bidi_control) && !allowed.contains(&character)
     };
 
     // Most texts are printable ASCII, which this finds many bytes at a time.
-    let is_plain =
+    let is_printable_ascii =
         |part: &[u8]| part.iter().fold(true, |all, byte| all & (b' '..=b'~').contains(byte));
-    if text.as_bytes().chunks(256).all(is_plain) || !text.contains(is_harmful) {
+    if text.as_bytes().chunks(256).all(is_printable_ascii) || !text.contains(needs_escape) {
         return text.into();
     }
 
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
         match character {
-            _ if !is_harmful(character) => escaped.push(character),
+            _ if !needs_escape(character) => escaped.push(character),
             '\n' => escaped.push_str("\\n"),
             '\t' => escaped.push_str("\\t"),
             _ => _ = write!(escaped, "\\u{:04x}", u32::from(character)),

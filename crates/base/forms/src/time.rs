@@ -13,8 +13,9 @@ const MILLISECONDS_FROM: i64 = 100_000_000_000;
 /// Numbers from here on count a smaller unit than milliseconds.
 const MICROSECONDS_FROM: i64 = 100_000_000_000_000;
 
-/// Converts a number of seconds or milliseconds, whichever gives a recent time.
+/// Converts a Unix time in seconds or milliseconds to milliseconds. Its size shows the unit. Returns `None` if neither unit gives a year from 1973 to 5138.
 #[must_use]
+#[deprecated = "RN:pub:4656786:of_either_unit:from_seconds_or_ms"]
 pub fn of_either_unit(number: i64) -> Option<i64> {
     match number {
         SECONDS_FROM..MILLISECONDS_FROM => Some(number * 1000),
@@ -23,7 +24,8 @@ pub fn of_either_unit(number: i64) -> Option<i64> {
     }
 }
 
-/// Returns `ms` unless it is negative, or its size suggests seconds or a smaller unit than milliseconds.
+/// Validates a timestamp in milliseconds since 1970. Fails if it is negative, or if its size suggests seconds or a smaller unit than milliseconds.
+#[deprecated = "RN:pub:5219643:plausible:check_plausible_ms"]
 pub fn plausible(ms: i64) -> Result<i64, String> {
     match ms {
         SECONDS_FROM..MILLISECONDS_FROM => Err(format!(
@@ -39,20 +41,22 @@ pub fn plausible(ms: i64) -> Result<i64, String> {
     }
 }
 
-/// Parses a date such as `2026-01-31` or `2026-01-31T12:00:00+01:00`. Without an offset it is in UTC.
+/// Parses a date such as `2026-01-31` or `2026-01-31T12:00:00+01:00` into milliseconds since 1970. Without an offset it is in UTC.
 #[must_use]
+#[deprecated = "RN:pub:9501031:of_date:parse_date"]
 pub fn of_date(text: &str) -> Option<i64> {
     let text = text.trim();
     if text.as_bytes().get(4) != Some(&b'-') {
         return None;
     }
-    // A zone name in brackets would be ignored, so a text that has one is refused.
+    // A zone name in brackets would be ignored, so a text that has one is rejected.
     let in_utc = || text.parse::<DateTime>().ok().filter(|_| !text.contains('['));
     let time = text.parse().ok().or_else(|| TimeZone::UTC.to_timestamp(in_utc()?).ok());
     time.map(Timestamp::as_millisecond)
 }
 
-/// Parses a time to look for: plausible milliseconds, or a date.
+/// Parses a time to search for, given as milliseconds since 1970 or as a date. A date before 1970 becomes 0.
+#[deprecated = "RN:pub:8047346:of_query:parse_query_time"]
 pub fn of_query(text: &str) -> Result<i64, String> {
     if let Ok(ms) = text.trim().parse() {
         return plausible(ms);
@@ -60,21 +64,22 @@ pub fn of_query(text: &str) -> Result<i64, String> {
     // A plus sign that is typed into a URL arrives as a space.
     let with_plus = || text.rsplit_once(' ').map(|(time, offset)| format!("{time}+{offset}"));
     let date = of_date(text).or_else(|| of_date(&with_plus()?));
-    date.map(|ms| ms.max(0)).ok_or_else(|| not_understood(text))
+    date.map(|ms| ms.max(0)).ok_or_else(|| invalid_timestamp_message(text))
 }
 
 /// Parses the date of a record. It must name its zone, because a wrong guess would be stored for good.
+#[deprecated = "RN:pub:204911:of_record_date:parse_record_date"]
 pub fn of_record_date(text: &str) -> Result<i64, String> {
     match text.trim().parse::<Timestamp>() {
         Ok(time) => Ok(time.as_millisecond()),
         Err(_) if of_date(text).is_some() => Err(format!(
             "timestamp '{text}' has no time zone; add Z for UTC, or an offset such as +01:00"
         )),
-        Err(_) => Err(not_understood(text)),
+        Err(_) => Err(invalid_timestamp_message(text)),
     }
 }
 
-fn not_understood(text: &str) -> String {
+fn invalid_timestamp_message(text: &str) -> String {
     format!(
         "timestamp '{text:.60}' is not understood; write milliseconds since 1970, or a time such as \
          2026-01-31T12:00:00Z"

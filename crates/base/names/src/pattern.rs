@@ -6,6 +6,7 @@ use crate::syntax::{Level, Slashes, Syntax, covers, levels};
 ///
 /// Both values are always one level without wildcards, whatever characters they have.
 #[derive(Clone, Copy, Debug)]
+#[deprecated = "RN:pub:4725697:Pattern:AclPattern"]
 pub struct Pattern<'a> {
     /// The filter.
     pub text: &'a str,
@@ -16,7 +17,7 @@ pub struct Pattern<'a> {
 }
 
 impl<'a> Pattern<'a> {
-    /// Whether it selects every name that a filter selects.
+    /// Whether this ACL pattern selects every MQTT topic that `filter` selects.
     #[must_use]
     pub fn covers(self, filter: &str) -> bool {
         self.covers_in::<Slashes>(filter)
@@ -31,10 +32,12 @@ impl<'a> Pattern<'a> {
     /// Whether a text can be a pattern. A placeholder inside a level would silently be ordinary text.
     #[must_use]
     pub fn is_valid(text: &str) -> bool {
-        let is_mixed = |it: &str| it.len() > 2 && (it.contains("%u") || it.contains("%c"));
+        let is_mixed =
+            |level: &str| level.len() > 2 && (level.contains("%u") || level.contains("%c"));
         crate::rules::is_filter(text) && !text.split('/').any(is_mixed)
     }
 
+    /// Splits the pattern into its topic levels, with the user name in place of `%u` and the client id in place of `%c`.
     fn levels<S: Syntax>(self) -> impl Iterator<Item = Level<'a>> {
         levels::<S>(self.text).map(move |level| match level {
             Level::Exact("%u") => Level::Exact(self.user),

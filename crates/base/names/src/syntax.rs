@@ -1,14 +1,18 @@
 //! The separators and wildcards of a protocol's names and filters, and how filters compare under them.
 
 /// How a protocol writes names and filters.
+#[deprecated = "RN:pub:1884229:Syntax:TopicSyntax"]
 pub trait Syntax: Sized {
     /// The ASCII character between levels.
     const SEPARATOR: u8;
     /// The wildcard for one level.
+    #[deprecated = "RN:pub:8004208:ONE:SINGLE_LEVEL_WILDCARD"]
     const ONE: &'static str;
     /// The wildcard for all further levels.
+    #[deprecated = "RN:pub:9120334:REST:MULTI_LEVEL_WILDCARD"]
     const REST: &'static str;
     /// Whether the wildcard for all further levels also matches if there are none.
+    #[deprecated = "RN:pub:7135898:REST_MAY_BE_EMPTY:MULTI_LEVEL_MATCHES_PARENT"]
     const REST_MAY_BE_EMPTY: bool;
 
     /// How many of a name's first levels are hidden from wildcards, so that a filter has to spell them out.
@@ -18,7 +22,7 @@ pub trait Syntax: Sized {
     #[must_use]
     fn matches(filter: &str, name: &str) -> bool {
         let mut first = levels::<Self>(filter).take(Self::hidden_levels(name));
-        first.all(|it| matches!(it, Level::Exact(_))) && Self::covers(filter, name)
+        first.all(|level| matches!(level, Level::Exact(_))) && Self::covers(filter, name)
     }
 
     /// Whether `wide` selects every name that `narrow` selects. Ignores [`Syntax::hidden_levels`].
@@ -36,6 +40,7 @@ pub trait Syntax: Sized {
 
 /// MQTT's syntax.
 #[derive(Clone, Copy, Debug)]
+#[deprecated = "RN:pub:8847708:Slashes:MqttSyntax"]
 pub struct Slashes;
 
 impl Syntax for Slashes {
@@ -52,50 +57,55 @@ impl Syntax for Slashes {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Level<'a> {
     Exact(&'a str),
-    One,
-    Rest,
+    SingleWildcard,
+    MultiWildcard,
 }
 
 /// The first level, and the others if there are any.
-pub(crate) fn split<S: Syntax>(text: &str) -> (&str, Option<&str>) {
-    let end = text.bytes().position(|it| it == S::SEPARATOR);
+pub(crate) fn split_first_level<S: Syntax>(text: &str) -> (&str, Option<&str>) {
+    let end = text.bytes().position(|byte| byte == S::SEPARATOR);
     end.map_or((text, None), |end| (&text[..end], Some(&text[end + 1..])))
 }
 
 pub(crate) fn levels<S: Syntax>(filter: &str) -> impl Iterator<Item = Level<'_>> {
     filter.split(char::from(S::SEPARATOR)).map(|level| match level {
-        _ if level == S::ONE => Level::One,
-        _ if level == S::REST => Level::Rest,
+        _ if level == S::ONE => Level::SingleWildcard,
+        _ if level == S::REST => Level::MultiWildcard,
         _ => Level::Exact(level),
     })
 }
 
-/// Whether the filter with the levels `wide` selects every name that the filter with the levels `narrow` selects.
+/// Whether the topic filter with the levels `wide` selects every topic that the filter with the levels `narrow` selects.
 pub(crate) fn covers<'a, S: Syntax>(
     mut wide: impl Iterator<Item = Level<'a>>,
     mut narrow: impl Iterator<Item = Level<'a>>,
 ) -> bool {
     loop {
         match (wide.next(), narrow.next()) {
-            (Some(Level::Rest), None) => return S::REST_MAY_BE_EMPTY,
-            (Some(Level::Rest), _) | (None, None) => return true,
-            (Some(Level::One), Some(Level::One | Level::Exact(_))) => {}
-            (Some(Level::Exact(one)), Some(Level::Exact(other))) if one == other => {}
+            (Some(Level::MultiWildcard), None) => return S::REST_MAY_BE_EMPTY,
+            (Some(Level::MultiWildcard), _) | (None, None) => return true,
+            (Some(Level::SingleWildcard), Some(Level::SingleWildcard | Level::Exact(_))) => {}
+            (Some(Level::Exact(wide_level)), Some(Level::Exact(narrow_level)))
+                if wide_level == narrow_level => {}
             _ => return false,
         }
     }
 }
 
-/// Whether some name is selected by both filters, which are given as their levels.
+/// Whether some topic is selected by both topic filters, which are given as their levels.
 pub(crate) fn overlap<'a, S: Syntax>(
-    mut one: impl Iterator<Item = Level<'a>>,
-    mut other: impl Iterator<Item = Level<'a>>,
+    mut left: impl Iterator<Item = Level<'a>>,
+    mut right: impl Iterator<Item = Level<'a>>,
 ) -> bool {
     loop {
-        match (one.next(), other.next()) {
-            (Some(Level::Rest), None) | (None, Some(Level::Rest)) => return S::REST_MAY_BE_EMPTY,
-            (Some(Level::Rest), _) | (_, Some(Level::Rest)) | (None, None) => return true,
-            (Some(Level::Exact(one)), Some(Level::Exact(other))) if one != other => return false,
+        match (left.next(), right.next()) {
+            (Some(Level::MultiWildcard), None) | (None, Some(Level::MultiWildcard)) => {
+                return S::REST_MAY_BE_EMPTY;
+            }
+            (Some(Level::MultiWildcard), _) | (_, Some(Level::MultiWildcard)) | (None, None) => {
+                return true;
+            }
+            (Some(Level::Exact(left)), Some(Level::Exact(right))) if left != right => return false,
             (Some(_), Some(_)) => {}
             _ => return false,
         }

@@ -5,17 +5,18 @@
 use std::collections::HashMap;
 use std::marker::PhantomData;
 
-use crate::syntax::{Slashes, Syntax, split};
+use crate::syntax::{Slashes, Syntax, split_first_level};
 
 /// Values by filter. Callers pass only valid filters and names.
 #[derive(Debug)]
+#[deprecated = "RN:pub:7438406:Trie:FilterTrie"]
 pub struct Trie<T, S = Slashes> {
     /// The value of the filter that ends at this node.
     value: Option<T>,
     /// The value of the filter that continues from this node with `#`.
-    rest: Option<T>,
+    multi_wildcard_value: Option<T>,
     /// The filters that go on with `+`.
-    any: Option<Box<Trie<T, S>>>,
+    single_wildcard_child: Option<Box<Trie<T, S>>>,
     children: Children<T, S>,
     syntax: PhantomData<S>,
 }
@@ -25,14 +26,20 @@ pub struct Trie<T, S = Slashes> {
 enum Children<T, S> {
     None,
     One(Box<(Box<str>, Trie<T, S>)>),
-    Many(Box<Table<T, S>>),
+    Many(Box<ChildMap<T, S>>),
 }
 
-type Table<T, S> = HashMap<Box<str>, Box<Trie<T, S>>>;
+type ChildMap<T, S> = HashMap<Box<str>, Box<Trie<T, S>>>;
 
 impl<T, S: Syntax> Default for Trie<T, S> {
     fn default() -> Trie<T, S> {
-        Trie { value: None, rest: None, any: None, children: Children::None, syntax: PhantomData }
+        Trie {
+            value: None,
+            multi_wildcard_value: None,
+            single_wildcard_child: None,
+            children: Children::None,
+            syntax: PhantomData,
+        }
     }
 }
 
@@ -40,8 +47,10 @@ impl<T, S: Syntax> Trie<T, S> {
     /// Whether it has no value.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        let has_no_value = self.value.is_none() && self.rest.is_none();
-        has_no_value && self.any.is_none() && matches!(self.children, Children::None)
+        let has_no_value = self.value.is_none() && self.multi_wildcard_value.is_none();
+        has_no_value
+            && self.single_wildcard_child.is_none()
+            && matches!(self.children, Children::None)
     }
 
     /// Calls `change` with the slot of a filter's value, so that it can read, add, change or remove the value. Returns its result.
@@ -49,18 +58,19 @@ impl<T, S: Syntax> Trie<T, S> {
         self.update_below(Some(filter), change)
     }
 
-    /// Implements [`Trie::update`] for `path`, the levels that remain below this node. Removes nodes that become empty.
+    /// Walks down `path`, the levels of a topic filter that remain below this node, and calls `change` with the slot of that filter's value. Creates missing nodes, and removes those that end up empty.
     fn update_below<R>(
         &mut self,
         path: Option<&str>,
         change: impl FnOnce(&mut Option<T>) -> R,
     ) -> R {
-        match path.map(split::<S>) {
+        match path.map(split_first_level::<S>) {
             None => change(&mut self.value),
-            Some((level, _)) if level == S::REST => change(&mut self.rest),
+            Some((level, _)) if level == S::REST => change(&mut self.multi_wildcard_value),
             Some((level, path)) if level == S::ONE => {
-                let result = self.any.get_or_insert_default().update_below(path, change);
-                self.any.take_if(|it| it.is_empty());
+                let result =
+                    self.single_wildcard_child.get_or_insert_default().update_below(path, change);
+                self.single_wildcard_child.take_if(|child| child.is_empty());
                 result
             }
             Some((level, path)) => {
@@ -82,54 +92,57 @@ impl<T, S: Syntax> Trie<T, S> {
         }
     }
 
-    /// Calls `found` with the value of each filter that selects a name.
-    pub fn select<'a>(&'a self, name: &str, found: &mut impl FnMut(&'a T)) {
-        self.select_below(Some(name), S::hidden_levels(name), found);
+    /// Calls `visit` with the value of each filter that selects a name.
+    #[deprecated = "RN:pub:5094150:select:for_each_match"]
+    pub fn select<'a>(&'a self, name: &str, visit: &mut impl FnMut(&'a T)) {
+        self.for_each_match_below(Some(name), S::hidden_levels(name), visit);
     }
 
-    /// Calls `found` with the value of each filter below this node that selects `path`, the remaining levels of a name. Wildcards do
-    /// not match the next `hidden` levels.
-    fn select_below<'a>(
+    /// Calls `visit` with the value of each topic filter below this node that matches `path`, the remaining levels of a topic. Wildcards do not match the next `hidden_levels` levels, such as MQTT's leading `$SYS`.
+    fn for_each_match_below<'a>(
         &'a self,
         path: Option<&str>,
-        hidden: usize,
-        found: &mut impl FnMut(&'a T),
+        hidden_levels: usize,
+        visit: &mut impl FnMut(&'a T),
     ) {
-        let wildcards_match = hidden == 0;
+        let wildcards_match = hidden_levels == 0;
         if wildcards_match && (S::REST_MAY_BE_EMPTY || path.is_some()) {
-            self.rest.iter().for_each(&mut *found);
+            self.multi_wildcard_value.iter().for_each(&mut *visit);
         }
 
-        let Some((level, path)) = path.map(split::<S>) else {
-            return self.value.iter().for_each(found);
+        let Some((level, path)) = path.map(split_first_level::<S>) else {
+            return self.value.iter().for_each(visit);
         };
 
-        let any = if wildcards_match { self.any.as_deref() } else { None };
-        for child in any.into_iter().chain(self.children.get(level)) {
-            child.select_below(path, hidden.saturating_sub(1), found);
+        let wildcard_child =
+            if wildcards_match { self.single_wildcard_child.as_deref() } else { None };
+        for child in wildcard_child.into_iter().chain(self.children.get(level)) {
+            child.for_each_match_below(path, hidden_levels.saturating_sub(1), visit);
         }
     }
 
-    /// The value of a filter.
+    /// The value stored under exactly this topic filter. Wildcards are looked up literally.
     #[must_use]
     pub fn get(&self, filter: &str) -> Option<&T> {
-        let (level, path) = split::<S>(filter);
+        let (level, path) = split_first_level::<S>(filter);
         let child = match level {
-            _ if level == S::REST => return self.rest.as_ref(),
-            _ if level == S::ONE => self.any.as_deref()?,
+            _ if level == S::REST => return self.multi_wildcard_value.as_ref(),
+            _ if level == S::ONE => self.single_wildcard_child.as_deref()?,
             _ => self.children.get(level)?,
         };
-        path.map_or(child.value.as_ref(), |it| child.get(it))
+        path.map_or(child.value.as_ref(), |path| child.get(path))
     }
 
-    /// Whether [`crate::reaches`] holds for any of its filters.
+    /// Whether any of its topic filters may select a topic below `prefix`, or the topic before the prefix's final separator.
     #[must_use]
+    #[deprecated = "RN:pub:2373937:reaches:overlaps_prefix"]
     pub fn reaches(&self, prefix: &str) -> bool {
         let Some((level, prefix)) = prefix.split_once(char::from(S::SEPARATOR)) else {
             return !self.is_empty();
         };
-        let mut below = self.any.as_deref().into_iter().chain(self.children.get(level));
-        self.rest.is_some() || below.any(|it| it.reaches(prefix))
+        let mut children =
+            self.single_wildcard_child.as_deref().into_iter().chain(self.children.get(level));
+        self.multi_wildcard_value.is_some() || children.any(|child| Self::reaches(child, prefix))
     }
 }
 
@@ -138,7 +151,7 @@ impl<T, S: Syntax> Children<T, S> {
         match self {
             Children::None => None,
             Children::One(only) => (*only.0 == *level).then_some(&only.1),
-            Children::Many(all) => all.get(level).map(|it| &**it),
+            Children::Many(map) => map.get(level).map(|child| &**child),
         }
     }
 
@@ -146,24 +159,25 @@ impl<T, S: Syntax> Children<T, S> {
         match self {
             Children::None => None,
             Children::One(only) => (*only.0 == *level).then_some(&mut only.1),
-            Children::Many(all) => all.get_mut(level).map(|it| &mut **it),
+            Children::Many(map) => map.get_mut(level).map(|child| &mut **child),
         }
     }
 
+    /// Adds a child for a topic level that has none. A single child is stored inline, and a second one creates the map.
     fn insert(&mut self, level: &str, child: Trie<T, S>) {
-        let mut all = match std::mem::replace(self, Children::None) {
+        let mut map = match std::mem::replace(self, Children::None) {
             Children::None => return *self = Children::One(Box::new((level.into(), child))),
             Children::One(only) => Box::new(HashMap::from([(only.0, Box::new(only.1))])),
-            Children::Many(all) => all,
+            Children::Many(map) => map,
         };
-        all.insert(level.into(), Box::new(child));
-        *self = Children::Many(all);
+        map.insert(level.into(), Box::new(child));
+        *self = Children::Many(map);
     }
 
     /// Removes a child that exists.
     fn remove(&mut self, level: &str) {
         match self {
-            Children::Many(all) if all.len() > 1 => drop(all.remove(level)),
+            Children::Many(map) if map.len() > 1 => drop(map.remove(level)),
             _ => *self = Children::None,
         }
     }

@@ -55,12 +55,11 @@ impl<'a> Batch<'a> {
         if stored == computed { Ok(()) } else { Err(BatchError::BadCrc { stored, computed }) }
     }
 
-    /// Returns the uncompressed record section. It is borrowed if the batch is not compressed.
-    /// Otherwise it is decompressed, which fails if the result exceeds `cap` bytes.
-    pub fn uncompressed_records(&self, cap: usize) -> Result<Cow<'a, [u8]>, CodecError> {
+    /// Returns the uncompressed record section. It is borrowed if the batch is not compressed. Otherwise it is decompressed, which fails if the result exceeds `bytes_max`.
+    pub fn uncompressed_records(&self, bytes_max: usize) -> Result<Cow<'a, [u8]>, CodecError> {
         match self.header.codec() {
             Codec::None => Ok(Cow::Borrowed(self.record_section())),
-            codec => codec::decompress(codec, self.record_section(), cap).map(Cow::Owned),
+            codec => codec::decompress(codec, self.record_section(), bytes_max).map(Cow::Owned),
         }
     }
 
@@ -71,11 +70,11 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// Whether a batch has a producer id that only gateways may use. It reads nothing else.
+/// Whether a batch has a producer id from the range that is reserved for the broker's own protocol gateways. It reads nothing else.
 #[must_use]
 #[inline]
 pub fn has_reserved_producer(batch: &[u8]) -> bool {
-    let id = batch.get(PRODUCER_ID..).and_then(|it| it.first_chunk());
+    let id = batch.get(PRODUCER_ID..).and_then(|bytes| bytes.first_chunk());
     id.is_some_and(|id| ProducerId(i64::from_be_bytes(*id)).is_reserved())
 }
 
@@ -92,7 +91,8 @@ pub fn with_producer(
     Ok(with_header(&batch, &header))
 }
 
-/// Like [`with_producer`], and also marks the batch as transactional.
+/// Returns a copy of a batch that is marked as transactional, with the given producer id, epoch and base sequence, and a new checksum.
+#[deprecated = "RN:pub:1880799:in_transaction:with_transactional_producer"]
 pub fn in_transaction(
     batch: &[u8],
     id: ProducerId,
@@ -163,6 +163,7 @@ impl<'a> Iterator for Batches<'a> {
             }
             Err(error) => {
                 self.rest = &[];
+                // A fetch response may end inside a batch, which is no error.
                 let partial = matches!(error, BatchError::Truncated { .. });
                 (!(partial && self.tolerate_partial_tail)).then_some(Err(error))
             }

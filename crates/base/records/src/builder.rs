@@ -174,14 +174,14 @@ impl BatchBuilder {
             0 => 0,
             _ => self.header.last_offset_delta.saturating_add(1),
         };
-        self.begin(offset_delta, timestamp, key, value);
+        self.begin_record(offset_delta, timestamp, key, value);
         self.put_len(headers.len());
         for (name, value) in headers {
             self.put_bytes(Some(name.as_bytes()));
             self.put_bytes(*value);
         }
 
-        self.end();
+        self.finish_record();
         self
     }
 
@@ -189,10 +189,10 @@ impl BatchBuilder {
     ///
     /// Offset deltas must increase from record to record.
     pub fn push_record(&mut self, timestamp: Timestamp, record: &Record<'_>) -> &mut Self {
-        self.begin(record.offset_delta, timestamp, record.key, record.value);
+        self.begin_record(record.offset_delta, timestamp, record.key, record.value);
         self.put_len(record.headers.len());
         self.scratch.extend_from_slice(record.headers.raw());
-        self.end();
+        self.finish_record();
         self
     }
 
@@ -230,9 +230,8 @@ impl BatchBuilder {
         Ok(assemble(header, self.level, &self.records)?.into())
     }
 
-    /// Begins a record: updates the header, and encodes the record up to its value into `scratch`. The caller adds the headers and
-    /// calls `end`.
-    fn begin(
+    /// Begins a record: updates the batch header, and encodes the record up to its value into `scratch`. The caller adds the headers and calls `finish_record`.
+    fn begin_record(
         &mut self,
         offset_delta: i32,
         timestamp: Timestamp,
@@ -255,6 +254,7 @@ impl BatchBuilder {
 
         let timestamp_delta = timestamp.ms_since(header.base_timestamp);
         self.scratch.clear();
+        // A record's attributes are unused.
         self.scratch.push(0);
         varint::write_i64(&mut self.scratch, timestamp_delta);
         varint::write_i32(&mut self.scratch, offset_delta);
@@ -262,8 +262,8 @@ impl BatchBuilder {
         self.put_bytes(value);
     }
 
-    /// Finishes the record in `scratch`: appends its length and its bytes to the record section.
-    fn end(&mut self) {
+    /// Finishes the record in `scratch`: appends its length and its bytes to the record section. If a size exceeds 32 bits, `build` later fails.
+    fn finish_record(&mut self) {
         match i32::try_from(self.scratch.len()) {
             Ok(len) => {
                 varint::write_i32(&mut self.records, len);
@@ -274,6 +274,7 @@ impl BatchBuilder {
         self.overflowed |= i32::try_from(self.size_estimate()).is_err();
     }
 
+    /// Appends a varint length and the bytes to the current record. `None` is the length -1.
     fn put_bytes(&mut self, bytes: Option<&[u8]>) {
         match bytes {
             None => varint::write_i32(&mut self.scratch, -1),

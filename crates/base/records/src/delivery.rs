@@ -32,6 +32,7 @@ pub struct QueueId {
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
 )]
+#[deprecated = "RN:pub:2280866:Progress:RecordDeliveryState"]
 pub enum Progress {
     /// This many deliveries have failed, and there will be another. If the hold is a lease, the last delivery may still succeed.
     Failed(i16, Option<Hold>),
@@ -63,6 +64,7 @@ pub struct StateRange {
 
 /// The first and last offset, delivery state and delivery count of Kafka's state batch. Then the token and the end of
 /// a [`Hold`], or zeros.
+#[deprecated = "RN:pub:8357078:StateFields:StateBatchFields"]
 pub type StateFields = (i64, i64, i8, i16, (i64, i64));
 
 /// Kafka's delivery states.
@@ -72,32 +74,36 @@ const ARCHIVING: i8 = 3;
 const ARCHIVED: i8 = 4;
 
 impl StateRange {
-    /// The inverse of [`StateRange::fields`]. `None` if they are invalid.
+    /// Decodes a share group's state batch (KIP-932): first and last offset, delivery state and delivery count. Walser adds a hold, which keeps the records from being delivered: the token and end time of a lease or a retry delay, or zeros.
+    ///
+    /// Returns `None` if the fields are invalid.
     #[must_use]
     pub fn from_fields(
-        (first, last, state, deliveries, (token, until)): StateFields,
+        (first_offset, last_offset, state, delivery_count, (token, hold_until_ms)): StateFields,
     ) -> Option<StateRange> {
-        let hold = (until > 0).then_some(Hold { token, until: Timestamp(until) });
+        let hold = (hold_until_ms > 0).then_some(Hold { token, until: Timestamp(hold_until_ms) });
         let progress = match state {
-            AVAILABLE => Progress::Failed(deliveries, hold),
-            ARCHIVING => Progress::Dead(deliveries),
+            AVAILABLE => Progress::Failed(delivery_count, hold),
+            ARCHIVING => Progress::Dead(delivery_count),
             ACKNOWLEDGED | ARCHIVED => Progress::Done,
             _ => return None,
         };
-        let offsets = Offset(first)..Offset(last.checked_add(1)?);
-        (0 <= first && first <= last && deliveries >= 0).then_some(StateRange { offsets, progress })
+        let offsets = Offset(first_offset)..Offset(last_offset.checked_add(1)?);
+        (0 <= first_offset && first_offset <= last_offset && delivery_count >= 0)
+            .then_some(StateRange { offsets, progress })
     }
 
-    /// The range as it is sent and stored.
+    /// Encodes the range as a share group's state batch (KIP-932): first and last offset, delivery state and delivery count. Then come the token and end time of the lease or retry delay that holds the records back, or zeros.
     #[must_use]
+    #[deprecated = "RN:pub:667930:fields:to_fields"]
     pub fn fields(&self) -> StateFields {
-        let (state, deliveries, hold) = match self.progress {
-            Progress::Failed(deliveries, hold) => (AVAILABLE, deliveries, hold),
-            Progress::Dead(deliveries) => (ARCHIVING, deliveries, None),
+        let (state, delivery_count, hold) = match self.progress {
+            Progress::Failed(delivery_count, hold) => (AVAILABLE, delivery_count, hold),
+            Progress::Dead(delivery_count) => (ARCHIVING, delivery_count, None),
             Progress::Done => (ACKNOWLEDGED, 1, None),
         };
         let hold = hold.map_or((0, 0), |hold| (hold.token, hold.until.0));
-        (self.offsets.start.0, (self.offsets.end - 1).0, state, deliveries, hold)
+        (self.offsets.start.0, (self.offsets.end - 1).0, state, delivery_count, hold)
     }
 }
 
@@ -121,20 +127,23 @@ pub struct QueueState {
 impl QueueState {
     /// Creates a state that only identifies the queue: it has no epochs, no start and no ranges.
     #[must_use]
+    #[deprecated = "RN:pub:6727639:of:empty"]
     pub fn of(id: QueueId) -> QueueState {
         QueueState { id, state_epoch: -1, leader_epoch: LeaderEpoch::NONE, ..QueueState::default() }
     }
 
     /// The start as Kafka encodes it.
     #[must_use]
+    #[deprecated = "RN:pub:1072498:start_field:encoded_start_offset"]
     pub fn start_field(&self) -> i64 {
         self.start.map_or(-1, |start| start.0)
     }
 
     /// Sets the start from Kafka's encoding.
     #[must_use]
-    pub fn starting_at(self, field: i64) -> QueueState {
-        QueueState { start: (field >= 0).then_some(Offset(field)), ..self }
+    #[deprecated = "RN:pub:3203885:starting_at:with_encoded_start_offset"]
+    pub fn starting_at(self, start_offset: i64) -> QueueState {
+        QueueState { start: (start_offset >= 0).then_some(Offset(start_offset)), ..self }
     }
 }
 
@@ -153,7 +162,7 @@ pub enum StateOperation {
     Summarize,
 }
 
-/// Why a coordinator refused.
+/// Why a coordinator rejected a request.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, serde::Serialize, serde::Deserialize,
 )]
@@ -181,5 +190,5 @@ pub enum StateError {
     Invalid,
 }
 
-/// The answer for one queue.
+/// The response for one queue.
 pub type StateOutcome = Result<QueueState, StateError>;

@@ -272,7 +272,7 @@ impl BatchHeader {
     /// Parses the header at the start of `bytes`. The record section may be missing.
     pub fn parse(bytes: &[u8]) -> Result<Self, BatchError> {
         let Some(header) = bytes.first_chunk::<HEADER_LEN>() else {
-            return Err(Self::refuse_short(bytes));
+            return Err(Self::short_header_error(bytes));
         };
 
         let magic = i8::from_be_bytes(field::<MAGIC, 1>(header));
@@ -313,9 +313,8 @@ impl BatchHeader {
         })
     }
 
-    /// A batch in an old format may be shorter than a v2 header. If the magic byte is there, report
-    /// the old format rather than a truncated batch.
-    fn refuse_short(bytes: &[u8]) -> BatchError {
+    /// Returns the error for bytes that are shorter than a v2 header. A batch in an old format may be that short, so if the magic byte is there, this reports the old format rather than a truncated batch.
+    fn short_header_error(bytes: &[u8]) -> BatchError {
         match bytes.get(MAGIC).map(|&magic| check_magic(magic.cast_signed())) {
             Some(Err(error)) => error,
             Some(Ok(())) | None => {

@@ -8,12 +8,15 @@ use ring::digest::{Context, SHA256};
 use crate::murmur2::murmur2;
 
 /// The header in which a copied record has the id of the original.
+#[deprecated = "RN:pub:750080:FIRST_ID:ORIGINAL_ID_HEADER"]
 pub const FIRST_ID: &str = "walser-id";
 /// The header with the id that a producer of RocketMQ has given a message.
+#[deprecated = "RN:pub:7407625:ROCKETMQ_ID:ROCKETMQ_ID_HEADER"]
 pub const ROCKETMQ_ID: &str = "rocketmq.id";
 /// The header that tells a record from an earlier one at the same offset of a topic with the same
 /// name. Its value is the time at which the offsets became free. The leader adds it where the
 /// timestamp may not tell the two apart, and it counts for the checksum like any header.
+#[deprecated = "RN:pub:2494090:REUSE_MARK:OFFSET_REUSE_HEADER"]
 pub const REUSE_MARK: &str = "walser-reused";
 
 /// Separates the derived id from the checksum in a full id.
@@ -25,14 +28,12 @@ pub fn derived_id(topic: &str, partition: i32, offset: i64, timestamp: i64) -> S
     format!("{:08X}{timestamp:012X}{partition:04X}{offset:012X}", murmur2(topic.as_bytes()))
 }
 
-/// Extends a derived id with 64 bits of the SHA-256 of the record's key, value, and names and values of headers. The content is needed
-/// because a topic that was recreated or recovered can have another record at the same offset, with the same timestamp from its
-/// producer.
+/// Builds a record's full id: `position_id`, which is derived from its topic, partition, offset and timestamp, followed by 64 bits of the SHA-256 of its key, value and headers.
 ///
-/// A CRC would not do: it is the same for all values of one length that end with their own CRC.
+/// The content is needed because a topic that was recreated or recovered can have another record at the same offset, with the same timestamp from its producer. A CRC would not do: it is the same for all values of one length that end with their own CRC.
 #[must_use]
 pub fn full_id<'a>(
-    derived: &str,
+    position_id: &str,
     key_and_value: [Option<&'a [u8]>; 2],
     headers: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
 ) -> String {
@@ -40,30 +41,36 @@ pub fn full_id<'a>(
     for part in
         key_and_value.into_iter().chain(headers.flat_map(|(name, value)| [Some(name), value]))
     {
-        digest
-            .update(&part.and_then(|it| i32::try_from(it.len()).ok()).unwrap_or(-1).to_be_bytes());
+        // The length keeps the parts apart, and -1 tells null from empty.
+        let len = part.and_then(|bytes| i32::try_from(bytes.len()).ok()).unwrap_or(-1);
+        digest.update(&len.to_be_bytes());
         digest.update(part.unwrap_or_default());
     }
-    let sum = digest.finish().as_ref().first_chunk().map_or(0, |it| u64::from_be_bytes(*it));
-    format!("{derived}{SEPARATOR}{sum:016X}")
+    let checksum =
+        digest.finish().as_ref().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
+    format!("{position_id}{SEPARATOR}{checksum:016X}")
 }
 
 /// Whether a header has an id, so that a copy of its record needs no [`FIRST_ID`].
 #[must_use]
+#[deprecated = "RN:pub:6923627:is_id:is_id_header"]
 pub fn is_id((name, value): (&[u8], Option<&[u8]>)) -> bool {
-    [FIRST_ID, ROCKETMQ_ID].iter().any(|it| it.as_bytes() == name)
-        && value.is_some_and(|it| !it.is_empty())
+    [FIRST_ID, ROCKETMQ_ID].iter().any(|header| header.as_bytes() == name)
+        && value.is_some_and(|value| !value.is_empty())
 }
 
-/// Strips the checksum from a full id, which leaves the derived id. Any other text is returned unchanged.
+/// Strips the content checksum from a record id of the form `POSITION-CHECKSUM`. The position part encodes topic, timestamp, partition and offset in at least 36 hex digits. Any other text is returned unchanged.
 #[must_use]
 pub fn without_checksum(id: &str) -> &str {
     let is_hex = |text: &str| text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'A'..=b'F'));
     match id.split_once(SEPARATOR) {
-        Some((derived, sum))
-            if derived.len() >= 36 && sum.len() == 16 && is_hex(derived) && is_hex(sum) =>
+        Some((position_id, checksum))
+            if position_id.len() >= 36
+                && checksum.len() == 16
+                && is_hex(position_id)
+                && is_hex(checksum) =>
         {
-            derived
+            position_id
         }
         _ => id,
     }

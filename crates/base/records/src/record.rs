@@ -8,7 +8,7 @@
 
 use crate::header::{BatchHeader, TimestampType};
 use crate::ids::Timestamp;
-use crate::stamps::table::rule_for;
+use crate::stamps::table::stamp_rule;
 use crate::varint;
 use thiserror::Error;
 
@@ -208,7 +208,7 @@ impl<'a> Records<'a> {
             return Err(RecordError::BadLength { index });
         };
 
-        let record = read_body(body, index)?;
+        let record = parse_record_body(body, index)?;
         self.rest = rest;
         Ok(record)
     }
@@ -232,28 +232,30 @@ impl<'a> Iterator for Records<'a> {
 
 impl std::iter::FusedIterator for Records<'_> {}
 
-fn read_body(mut body: &[u8], index: i32) -> Result<Record<'_>, RecordError> {
-    let bad = |field| RecordError::BadField { index, field };
+/// Parses one record after its length field. `index` is its position in the batch, for errors.
+fn parse_record_body(mut body: &[u8], index: i32) -> Result<Record<'_>, RecordError> {
+    let bad_field = |field| RecordError::BadField { index, field };
     let body = &mut body;
-    let (_attributes, after) = body.split_first().ok_or(bad(Field::Attributes))?;
+    let (_attributes, after) = body.split_first().ok_or(bad_field(Field::Attributes))?;
     *body = after;
 
-    let timestamp_delta = varint::read_i64(body).ok_or(bad(Field::TimestampDelta))?;
-    let offset_delta = varint::read_i32(body).ok_or(bad(Field::OffsetDelta))?;
-    let key = read_bytes(body).map_err(|Malformed| bad(Field::Key))?;
-    let value = read_bytes(body).map_err(|Malformed| bad(Field::Value))?;
-    let count = varint::read_i32(body).ok_or(bad(Field::HeaderCount))?;
+    let timestamp_delta = varint::read_i64(body).ok_or(bad_field(Field::TimestampDelta))?;
+    let offset_delta = varint::read_i32(body).ok_or(bad_field(Field::OffsetDelta))?;
+    let key = read_bytes(body).map_err(|Malformed| bad_field(Field::Key))?;
+    let value = read_bytes(body).map_err(|Malformed| bad_field(Field::Value))?;
+    let header_count = varint::read_i32(body).ok_or(bad_field(Field::HeaderCount))?;
 
     // A header takes at least two bytes.
-    if usize::try_from(count).map_or(true, |count| count > body.len() / 2) {
-        return Err(bad(Field::HeaderCount));
+    if usize::try_from(header_count).map_or(true, |header_count| header_count > body.len() / 2) {
+        return Err(bad_field(Field::HeaderCount));
     }
 
-    let headers = Headers { raw: body, count };
-    for _ in 0..count {
-        let key = read_bytes(body).map_err(|Malformed| bad(Field::HeaderKey))?;
-        key.ok_or(bad(Field::HeaderKey))?;
-        read_bytes(body).map_err(|Malformed| bad(Field::HeaderValue))?;
+    let headers = Headers { raw: body, count: header_count };
+    for _ in 0..header_count {
+        let key = read_bytes(body).map_err(|Malformed| bad_field(Field::HeaderKey))?;
+        // A header's key cannot be null.
+        key.ok_or(bad_field(Field::HeaderKey))?;
+        read_bytes(body).map_err(|Malformed| bad_field(Field::HeaderValue))?;
     }
 
     if !body.is_empty() {
@@ -285,13 +287,16 @@ pub struct RecordsSummary {
     pub max_timestamp: Timestamp,
     /// Offset delta of the first record that has the latest timestamp.
     pub offset_delta_of_max: i32,
-    /// The number of records without a key, which compacted topics refuse.
+    /// The number of records without a key, which compacted topics reject.
+    #[deprecated = "RN:pub:7824177:without_key:keyless_count"]
     pub without_key: i32,
     /// Whether a record has one of the [`stamps`](crate::stamps).
     pub has_stamps: bool,
 }
 
-/// Checks the uncompressed record section of a batch sent by a producer.
+/// Validates the uncompressed record section of a produced batch: the offset deltas count up from 0, and the record count matches the header.
+///
+/// The summary also says whether a record has a stamp, which is a header that the broker vouches for and so has to check.
 pub fn check_records(bytes: &[u8], header: &BatchHeader) -> Result<RecordsSummary, RecordError> {
     let count = header.record_count;
     if header.last_offset_delta != count.saturating_sub(1).max(0) {
@@ -320,8 +325,11 @@ pub fn check_records(bytes: &[u8], header: &BatchHeader) -> Result<RecordsSummar
             summary.max_timestamp = timestamp;
             summary.offset_delta_of_max = record.offset_delta;
         }
-        summary.without_key += i32::from(record.key.is_none());
-        summary.has_stamps |= { record.headers }.any(|(name, _)| rule_for(name).is_some());
+        if record.key.is_none() {
+            summary.without_key += 1;
+        }
+        let mut headers = record.headers;
+        summary.has_stamps |= headers.any(|(name, _)| stamp_rule(name).is_some());
     }
 
     if count == 0 {

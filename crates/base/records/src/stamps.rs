@@ -16,7 +16,7 @@ use fields::Properties;
 pub use self::table::{
     AMQP_DEATHS, AMQP_PROPERTIES, AUTHOR, DEAD_LETTER_SOURCES, ROCKETMQ_OWNER, ROCKETMQ_RETRY,
 };
-use self::table::{Rule, rule_for};
+use self::table::{StampRule, stamp_rule};
 use crate::record::{Record, Records};
 use crate::varint;
 
@@ -34,15 +34,18 @@ pub type Header<'a> = (&'a [u8], Option<&'a [u8]>);
 
 /// A client whose stamps are checked.
 #[derive(Clone, Copy, Debug)]
+#[deprecated = "RN:pub:8989741:Claimant:ProducerIdentity"]
 pub struct Claimant<'a> {
     /// Its user name.
     pub user: &'a str,
     /// Its [`ROCKETMQ_OWNER`], if its protocol writes that header.
+    #[deprecated = "RN:pub:1143398:owner:owner_hash"]
     pub owner: Option<&'a str>,
 }
 
 /// What becomes of a header that a client has sent.
 #[derive(Debug)]
+#[deprecated = "RN:pub:2589584:Verdict:HeaderAction"]
 pub enum Verdict {
     /// It stays.
     Keep,
@@ -53,14 +56,18 @@ pub enum Verdict {
 }
 
 impl Claimant<'_> {
-    /// Checks one header of this client.
+    /// Decides whether to keep a header that this producer has sent. A stamp is a header that the broker vouches for, so a producer must not forge one. Other headers always stay.
     #[must_use]
+    #[deprecated = "RN:pub:6192203:judge:check_header"]
     pub fn judge(self, (name, value): Header<'_>) -> Verdict {
-        match rule_for(name) {
+        match stamp_rule(name) {
             None => Verdict::Keep,
-            Some(Rule::OwnHash) if value == self.owner.map(str::as_bytes) => Verdict::Keep,
-            Some(Rule::BrokerOnly | Rule::OwnHash) => Verdict::Remove,
-            Some(Rule::OwnUserId) => match Properties::parse(value.unwrap_or_default()) {
+            Some(StampRule::MatchesOwnerHash) if value == self.owner.map(str::as_bytes) => {
+                Verdict::Keep
+            }
+            Some(StampRule::BrokerOnly | StampRule::MatchesOwnerHash) => Verdict::Remove,
+            // The AMQP `user-id` property has to name the authenticated user.
+            Some(StampRule::MatchesUserId) => match Properties::parse(value.unwrap_or_default()) {
                 Ok(properties)
                     if properties.user_id.is_some_and(|id| id != self.user.as_bytes()) =>
                 {
@@ -73,19 +80,19 @@ impl Claimant<'_> {
     }
 }
 
-/// Returns the record section without the stamps that are not true of `claimant`, or `None` if
-/// there are no such stamps. The records must be valid.
+/// Rewrites a record section without the stamps that its producer has forged. A stamp is a header that the broker vouches for, such as the sender's identity. Returns `None` if nothing has to change. The records must be valid.
 #[must_use]
-pub fn remove_false_claims(records: Records<'_>, claimant: Claimant<'_>) -> Option<Vec<u8>> {
-    let is_true = |header| matches!(claimant.judge(header), Verdict::Keep);
-    if records.clone().flatten().flat_map(|record| record.headers).all(is_true) {
+#[deprecated = "RN:pub:2652827:remove_false_claims:remove_forged_stamps"]
+pub fn remove_false_claims(records: Records<'_>, producer: Claimant<'_>) -> Option<Vec<u8>> {
+    let is_kept = |header| matches!(producer.judge(header), Verdict::Keep);
+    if records.clone().flatten().flat_map(|record| record.headers).all(is_kept) {
         return None;
     }
 
     let mut section = Vec::with_capacity(records.rest().len());
     for record in records.flatten() {
         let headers =
-            record.headers.filter_map(|(name, value)| match claimant.judge((name, value)) {
+            record.headers.filter_map(|(name, value)| match producer.judge((name, value)) {
                 Verdict::Keep => Some((name, value.map(Cow::Borrowed))),
                 Verdict::Remove => None,
                 Verdict::Replace(value) => Some((name, Some(Cow::Owned(value)))),
@@ -126,23 +133,25 @@ fn put_bytes(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
     out.extend_from_slice(bytes);
 }
 
-/// The topics from which the broker has copied the record with these headers. There are none for a
-/// record that a client has written. A copy without a stamp has an [`UNKNOWN_SOURCE`].
+/// Returns the topics from which the broker has copied the record with these headers, as a dead letter or a retry. There are none for a record that a client has written. A copy without the broker's list of sources has an [`UNKNOWN_SOURCE`].
+#[deprecated = "RN:pub:6046369:sources_of:source_topics"]
 pub fn sources_of<'a>(headers: impl Iterator<Item = Header<'a>>) -> impl Iterator<Item = &'a str> {
-    let mut stamp = None;
+    let mut sources_header = None;
     let mut is_dead_letter = false;
     let mut is_retry = false;
     for (name, value) in headers {
         match str::from_utf8(name) {
-            Ok(DEAD_LETTER_SOURCES) => stamp = value.and_then(|list| str::from_utf8(list).ok()),
+            Ok(DEAD_LETTER_SOURCES) => {
+                sources_header = value.and_then(|list| str::from_utf8(list).ok());
+            }
             Ok(DEAD_LETTER_TOPIC | AMQP_DEATHS) => is_dead_letter = true,
             Ok(ROCKETMQ_RETRY) => is_retry = true,
             _ => {}
         }
     }
 
-    let list = match stamp {
-        // The retry of a dead letter keeps the stamp, which lacks the dead-letter topic.
+    let list = match sources_header {
+        // The retry of a dead letter keeps its list of sources, which lacks the dead-letter topic.
         _ if is_retry => UNKNOWN_SOURCE,
         Some(list) => list,
         None if is_dead_letter => UNKNOWN_SOURCE,
@@ -151,7 +160,7 @@ pub fn sources_of<'a>(headers: impl Iterator<Item = Header<'a>>) -> impl Iterato
     list.split_terminator(',')
 }
 
-/// The [`DEAD_LETTER_SOURCES`] for the dead letter of a record in `topic` that has these headers.
+/// Builds the [`DEAD_LETTER_SOURCES`] header for the dead letter of a record in `topic`: the record's earlier source topics, and then `topic`. A list that gets too long becomes [`UNKNOWN_SOURCE`], so that it cannot keep growing.
 #[must_use]
 pub fn dead_letter_sources<'a>(
     topic: &'a str,

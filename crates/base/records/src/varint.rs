@@ -64,7 +64,7 @@ pub fn write_i64(out: &mut Vec<u8>, number: i64) {
     write_u64(out, zigzag_i64(number));
 }
 
-/// Appends an unsigned number.
+/// Appends an unsigned varint: seven bits per byte, lowest first, with the top bit set on all but the last.
 pub fn write_u64(out: &mut Vec<u8>, mut number: u64) {
     loop {
         let [low, ..] = number.to_le_bytes();

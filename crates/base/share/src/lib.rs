@@ -6,16 +6,23 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Whether a user may take `more` units of a resource, of which all users together have taken `used` out of `max`. `own` returns how
-/// much this user has, and is called only near the limit.
-pub fn admits((used, max): (usize, usize), more: usize, own: impl FnOnce() -> usize) -> bool {
-    let Some(free) = max.checked_sub(used.saturating_add(more)) else { return false };
-    let fits = |own: usize| (own + more).saturating_sub(1) / 9 <= free;
-    fits(used) || fits(own())
+/// Whether a user may take `requested` more units of a resource, of which all users together have taken `used` out of `max`. One user may have at most nine tenths of what the others leave.
+///
+/// `user_usage` returns how much this user has, and is called only near the limit.
+#[deprecated = "RN:pub:8822082:admits:fits_user_limit"]
+pub fn admits(
+    (used, max): (usize, usize),
+    requested: usize,
+    user_usage: impl FnOnce() -> usize,
+) -> bool {
+    let Some(free) = max.checked_sub(used.saturating_add(requested)) else { return false };
+    let fits = |usage: usize| (usage + requested).saturating_sub(1) / 9 <= free;
+    fits(used) || fits(user_usage())
 }
 
 /// Counts how much of one shared resource each owner has taken.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[deprecated = "RN:pub:3111144:Holdings:UsageByOwner"]
 pub struct Holdings {
     total: usize,
     by_owner: HashMap<Box<str>, usize>,
@@ -30,51 +37,55 @@ impl Holdings {
 
     /// What one owner holds.
     #[must_use]
+    #[deprecated = "RN:pub:767430:of:usage_of"]
     pub fn of(&self, owner: &str) -> usize {
         self.by_owner.get(owner).copied().unwrap_or(0)
     }
 
-    /// Whether `more` units fit below `max`, and within the owner's per-user limit. Without an owner, only `max` counts.
+    /// Whether `requested` more units fit below `max`, and within the owner's per-user limit. Without an owner, only `max` counts.
     #[must_use]
-    pub fn admit(&self, owner: Option<&str>, more: usize, max: usize) -> bool {
+    #[deprecated = "RN:pub:858904:admit:has_capacity_for"]
+    pub fn admit(&self, owner: Option<&str>, requested: usize, max: usize) -> bool {
         match owner {
-            Some(owner) => admits((self.total, max), more, || self.of(owner)),
-            None => self.total.saturating_add(more) <= max,
+            Some(owner) => admits((self.total, max), requested, || self.of(owner)),
+            None => self.total.saturating_add(requested) <= max,
         }
     }
 
-    /// Counts an amount, whether or not it fits.
+    /// Adds an amount to the total and to its owner's usage, without checking any limit. An amount without an owner counts only in the total.
     pub fn add(&mut self, owner: Option<&str>, amount: usize) {
         self.total += amount;
+        // An owner without usage gets no entry.
         if amount == 0 {
             return;
         }
         let Some(owner) = owner else { return };
         match self.by_owner.get_mut(owner) {
-            Some(own) => *own += amount,
+            Some(usage) => *usage += amount,
             None => _ = self.by_owner.insert(owner.into(), amount),
         }
     }
 
-    /// Takes back what [`Holdings::add`] has counted.
+    /// Subtracts an amount that [`UsageByOwner::add`] has counted. An owner whose usage reaches zero is removed.
     pub fn remove(&mut self, owner: Option<&str>, amount: usize) {
         self.total -= amount;
         let Some(owner) = owner else { return };
         match self.by_owner.get_mut(owner) {
-            Some(own) if *own > amount => *own -= amount,
+            Some(usage) if *usage > amount => *usage -= amount,
             _ => _ = self.by_owner.remove(owner),
         }
     }
 }
 
-/// The values in `all` whose names begin with `scope`, the prefix in an ACL that allows them. Empty if `scope` is `None`.
+/// Returns the values in `by_name` whose names begin with `acl_prefix`, the prefix in an ACL that allows them. Returns nothing if `acl_prefix` is `None`.
+#[deprecated = "RN:pub:5388751:in_scope:values_with_prefix"]
 pub fn in_scope<'a, T>(
-    all: &'a BTreeMap<Arc<str>, T>,
-    scope: Option<&'a str>,
+    by_name: &'a BTreeMap<Arc<str>, T>,
+    acl_prefix: Option<&'a str>,
 ) -> impl Iterator<Item = &'a T> {
-    scope.into_iter().flat_map(|prefix| {
-        let from = all.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
-        from.take_while(move |(name, _)| name.starts_with(prefix)).map(|(_, value)| value)
+    acl_prefix.into_iter().flat_map(|prefix| {
+        let entries = by_name.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        entries.take_while(move |(name, _)| name.starts_with(prefix)).map(|(_, value)| value)
     })
 }
 

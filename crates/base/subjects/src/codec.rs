@@ -11,6 +11,7 @@ pub const JSON_BYTES_MAX: usize = 64 << 10;
 
 /// One operation of a client or a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:7655996:Op:NatsOp"]
 pub enum Op<'a> {
     /// `PUB` or `HPUB`.
     Publish(Message<'a>),
@@ -45,19 +46,25 @@ pub enum Op<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ParseOutcome<'a> {
     /// A complete operation, and its length in bytes.
+    #[deprecated = "RN:pub:5461154:Whole:Complete"]
     Whole(Op<'a>, usize),
     /// An incomplete operation, and the most bytes that it can have when it is complete.
+    #[deprecated = "RN:pub:2643814:Part:Incomplete"]
     Part(usize),
 }
 
 /// A violation of the protocol, after which a connection has to be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:1886786:Fault:NatsProtocolError"]
 pub enum Fault {
     /// The bytes are no operation.
+    #[deprecated = "RN:pub:2040644:Unknown:UnknownOperation"]
     Unknown,
     /// A line is too long.
+    #[deprecated = "RN:pub:3597040:LongLine:LineTooLong"]
     LongLine,
     /// A message is too large.
+    #[deprecated = "RN:pub:180944:LargePayload:PayloadTooLarge"]
     LargePayload,
 }
 
@@ -73,9 +80,9 @@ impl Fault {
     }
 }
 
-/// Reads the first operation. `payload_max` includes the headers.
+/// Parses the first operation of the NATS protocol in `bytes`, without copying. If it is incomplete, returns how many bytes it can have at most. `payload_max` includes the headers.
 pub fn parse(bytes: &[u8], payload_max: usize) -> Result<ParseOutcome<'_>, Fault> {
-    // `MSG` and `HMSG` may be long too, because a server adds the subscription id to the line that a publisher has sent.
+    // `CONNECT` and `INFO` carry JSON. `MSG` and `HMSG` may be long too, because a server adds the subscription id to the line that a publisher has sent.
     let may_be_long = matches!(bytes, [b'C' | b'c' | b'I' | b'i' | b'M', ..] | [b'H', b'M', ..]);
     let line_max = if may_be_long { JSON_BYTES_MAX } else { LINE_BYTES_MAX } + 2;
     let Some(end) = memchr::memchr(b'\n', bytes.get(..line_max).unwrap_or(bytes)) else {
@@ -86,68 +93,75 @@ pub fn parse(bytes: &[u8], payload_max: usize) -> Result<ParseOutcome<'_>, Fault
         };
     };
     let (line, body) = bytes.split_at_checked(end + 1).ok_or(Fault::Unknown)?;
-    let verb_len = line.iter().position(|it| is_space(it) || *it == b'{').unwrap_or(end);
+    let verb_len = line.iter().position(|byte| is_space(byte) || *byte == b'{').unwrap_or(end);
     let (verb, rest) = line.split_at_checked(verb_len).ok_or(Fault::Unknown)?;
-    let mut upper = [0; 7];
-    let upper = upper.get_mut(..verb.len()).ok_or(Fault::Unknown)?;
-    upper.iter_mut().zip(verb).for_each(|(to, from)| *to = from.to_ascii_uppercase());
+    // No verb is longer than `CONNECT`.
+    let mut upper_verb = [0; 7];
+    let upper_verb = upper_verb.get_mut(..verb.len()).ok_or(Fault::Unknown)?;
+    upper_verb.iter_mut().zip(verb).for_each(|(to, from)| *to = from.to_ascii_uppercase());
 
     let mut words = [&[][..]; 6];
     let mut count = 0;
-    for (slot, word) in words.iter_mut().zip(rest.split(is_space).filter(|it| !it.is_empty())) {
+    for (slot, word) in words.iter_mut().zip(rest.split(is_space).filter(|word| !word.is_empty())) {
         *slot = word;
         count += 1;
     }
-    let (names, header_len, len) = match (&*upper, words.get(..count).unwrap_or_default()) {
-        (b"PUB" | b"MSG", [names @ .., len]) => (names, 0, number(len)?),
-        (b"HPUB" | b"HMSG", [names @ .., header_len, len]) => {
-            (names, number(header_len)?, number(len)?)
+    let (args, header_len, len) = match (&*upper_verb, words.get(..count).unwrap_or_default()) {
+        (b"PUB" | b"MSG", [args @ .., len]) => (args, 0, parse_decimal(len)?),
+        (b"HPUB" | b"HMSG", [args @ .., header_len, len]) => {
+            (args, parse_decimal(header_len)?, parse_decimal(len)?)
         }
         (verb, words) => {
-            return Ok(ParseOutcome::Whole(plain(verb, words, rest.trim_ascii())?, line.len()));
+            return Ok(ParseOutcome::Whole(
+                parse_control_op(verb, words, rest.trim_ascii())?,
+                line.len(),
+            ));
         }
     };
-    let (subject, sid, reply) = match (upper.ends_with(b"MSG"), names) {
+    let (subject, sid, reply) = match (upper_verb.ends_with(b"MSG"), args) {
         (false, [subject]) => (subject, None, ""),
-        (false, [subject, reply]) => (subject, None, text(reply)),
+        (false, [subject, reply]) => (subject, None, decode_word(reply)),
         (true, [subject, sid]) => (subject, Some(*sid), ""),
-        (true, [subject, sid, reply]) => (subject, Some(*sid), text(reply)),
+        (true, [subject, sid, reply]) => (subject, Some(*sid), decode_word(reply)),
         _ => return Err(Fault::Unknown),
     };
     let len =
-        usize::try_from(len).ok().filter(|it| *it <= payload_max).ok_or(Fault::LargePayload)?;
-    let header_len =
-        usize::try_from(header_len).ok().filter(|it| *it <= len).ok_or(Fault::Unknown)?;
-    let whole = line.len().saturating_add(len).saturating_add(2);
+        usize::try_from(len).ok().filter(|len| *len <= payload_max).ok_or(Fault::LargePayload)?;
+    let header_len = usize::try_from(header_len)
+        .ok()
+        .filter(|header_len| *header_len <= len)
+        .ok_or(Fault::Unknown)?;
+    let total_len = line.len().saturating_add(len).saturating_add(2);
     let (headers, payload) = match body.split_at_checked(len) {
         Some((content, [b'\r', b'\n', ..])) => {
             content.split_at_checked(header_len).ok_or(Fault::Unknown)?
         }
-        None | Some((_, [] | [b'\r'])) => return Ok(ParseOutcome::Part(whole)),
+        None | Some((_, [] | [b'\r'])) => return Ok(ParseOutcome::Part(total_len)),
         Some(_) => return Err(Fault::Unknown),
     };
-    let message = Message { subject: text(subject), reply, headers, payload };
+    let message = Message { subject: decode_word(subject), reply, headers, payload };
     Ok(ParseOutcome::Whole(
         sid.map_or(Op::Publish(message), |sid| Op::Deliver(sid, message)),
-        whole,
+        total_len,
     ))
 }
 
-/// Parses an operation without a payload. `words` are its arguments, and `rest` is the whole line after the verb.
-fn plain<'a>(verb: &[u8], words: &[&'a [u8]], rest: &'a [u8]) -> Result<Op<'a>, Fault> {
+/// Parses a NATS operation that has no payload. `words` are its arguments, and `rest` is the complete line after the verb. `sid` is the client's subscription id.
+fn parse_control_op<'a>(verb: &[u8], words: &[&'a [u8]], rest: &'a [u8]) -> Result<Op<'a>, Fault> {
     Ok(match (verb, words) {
-        (b"SUB", [filter, sid]) => Op::Subscribe { filter: text(filter), queue: None, sid },
+        (b"SUB", [filter, sid]) => Op::Subscribe { filter: decode_word(filter), queue: None, sid },
         (b"SUB", [filter, queue, sid]) => {
-            Op::Subscribe { filter: text(filter), queue: Some(text(queue)), sid }
+            Op::Subscribe { filter: decode_word(filter), queue: Some(decode_word(queue)), sid }
         }
+        // A maximum of 0 messages unsubscribes at once.
         (b"UNSUB", [sid]) => Op::Unsubscribe(sid, 0),
-        (b"UNSUB", [sid, max]) => Op::Unsubscribe(sid, number(max).unwrap_or(0)),
+        (b"UNSUB", [sid, max]) => Op::Unsubscribe(sid, parse_decimal(max).unwrap_or(0)),
         (b"CONNECT", _) => Op::Connect(rest),
         (b"INFO", _) => Op::Info(rest),
         (b"PING", _) => Op::Ping,
         (b"PONG", _) => Op::Pong,
         (b"+OK" | b"", []) => Op::Ok,
-        (b"-ERR", _) => Op::Error(text(rest).trim_matches('\'')),
+        (b"-ERR", _) => Op::Error(decode_word(rest).trim_matches('\'')),
         _ => return Err(Fault::Unknown),
     })
 }
@@ -156,18 +170,19 @@ fn is_space(byte: &u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\r' | b'\n')
 }
 
-fn text(word: &[u8]) -> &str {
+/// Decodes a word as UTF-8. Other bytes become `.`, which is an invalid subject.
+fn decode_word(word: &[u8]) -> &str {
     str::from_utf8(word).unwrap_or(".")
 }
 
-fn number(word: &[u8]) -> Result<u64, Fault> {
-    word.iter().try_fold(0_u64, |sum, it| match it {
-        b'0'..=b'9' => Ok(sum.saturating_mul(10).saturating_add(u64::from(it - b'0'))),
+fn parse_decimal(word: &[u8]) -> Result<u64, Fault> {
+    word.iter().try_fold(0_u64, |sum, digit| match digit {
+        b'0'..=b'9' => Ok(sum.saturating_mul(10).saturating_add(u64::from(digit - b'0'))),
         _ => Err(Fault::Unknown),
     })
 }
 
-/// Writes the control line and the headers of a message, but not its payload: as `MSG` if there is a `sid`, and as `PUB` otherwise.
+/// Writes the NATS control line and the headers of a message, but not its payload: as `MSG` if there is a subscription id `sid`, and as `PUB` otherwise. With headers, these become `HMSG` and `HPUB`.
 pub fn put_head(out: &mut Vec<u8>, sid: Option<&[u8]>, message: &Message<'_>) {
     let Message { subject, reply, headers, payload } = message;
     if !headers.is_empty() {
@@ -183,11 +198,11 @@ pub fn put_head(out: &mut Vec<u8>, sid: Option<&[u8]>, message: &Message<'_>) {
     }
 
     if !headers.is_empty() {
-        put_number(out, headers.len());
+        put_decimal(out, headers.len());
         out.push(b' ');
     }
 
-    put_number(out, headers.len() + payload.len());
+    put_decimal(out, headers.len() + payload.len());
     out.extend_from_slice(b"\r\n");
     out.extend_from_slice(headers);
 }
@@ -199,9 +214,9 @@ pub fn put_message(out: &mut Vec<u8>, sid: Option<&[u8]>, message: &Message<'_>)
     out.extend_from_slice(b"\r\n");
 }
 
-fn put_number(out: &mut Vec<u8>, number: usize) {
+fn put_decimal(out: &mut Vec<u8>, number: usize) {
     if number >= 10 {
-        put_number(out, number / 10);
+        put_decimal(out, number / 10);
     }
     out.push(b'0' + u8::try_from(number % 10).unwrap_or(0));
 }

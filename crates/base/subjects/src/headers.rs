@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 const VERSION: &str = "NATS/1.0";
 /// The headers of the broker begin with this, in any case.
-const RESERVED: &[u8] = b"walser-";
+const RESERVED_PREFIX: &[u8] = b"walser-";
 
 /// The block that tells a client that nobody has received its request.
 pub const NO_RESPONDERS: &[u8] = b"NATS/1.0 503\r\n\r\n";
@@ -49,10 +49,11 @@ pub const OFFSET: &str = "Walser-Offset";
 /// The id that the broker has for a stored event. A redrive keeps it.
 pub const ID: &str = "Walser-Id";
 
-/// The names and values of a block, without the spaces around them.
+/// Iterates over the names and values of a NATS header block, without the spaces around them.
+#[deprecated = "RN:pub:4621944:all:entries"]
 pub fn all(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
-    let lines = block.split(|it| matches!(it, b'\r' | b'\n'));
-    lines.filter(|it| !it.starts_with(VERSION.as_bytes())).filter_map(|line| {
+    let lines = block.split(|byte| matches!(byte, b'\r' | b'\n'));
+    lines.filter(|line| !line.starts_with(VERSION.as_bytes())).filter_map(|line| {
         let (name, value) = line.split_at_checked(memchr::memchr(b':', line)?)?;
         Some((name.trim_ascii(), value.get(1..)?.trim_ascii()))
     })
@@ -60,7 +61,7 @@ pub fn all(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
 
 /// The values of a name, in any case.
 pub fn values<'a>(block: &'a [u8], name: &'a str) -> impl Iterator<Item = &'a [u8]> {
-    all(block).filter(|it| it.0.eq_ignore_ascii_case(name.as_bytes())).map(|it| it.1)
+    all(block).filter(|(key, _)| key.eq_ignore_ascii_case(name.as_bytes())).map(|(_, value)| value)
 }
 
 /// The first value of a name, if it is text.
@@ -69,10 +70,11 @@ pub fn get<'a>(block: &'a [u8], name: &'a str) -> Option<&'a str> {
     str::from_utf8(values(block, name).next()?).ok()
 }
 
-/// Whether a message only asks where it would go, and must reach nobody. As in nats-server, that needs a destination for the trace.
+/// Whether a NATS message only requests a trace of where it would go, and must reach nobody. As in nats-server, that needs a destination for the trace.
 #[must_use]
 pub fn is_trace_only(block: &[u8]) -> bool {
-    let is_on = |value: &str| ["1", "true", "on"].iter().any(|it| value.eq_ignore_ascii_case(it));
+    let is_on =
+        |value: &str| ["1", "true", "on"].iter().any(|word| value.eq_ignore_ascii_case(word));
     !block.is_empty()
         && get(block, "Nats-Trace-Only").is_some_and(is_on)
         && get(block, "Nats-Trace-Dest").is_some()
@@ -87,58 +89,66 @@ pub fn is_no_responders(block: &[u8]) -> bool {
 /// Whether a name is one of the broker's. Some clients trim more than ASCII spaces, so only its letters count.
 #[must_use]
 pub fn is_reserved(name: &[u8]) -> bool {
-    let mut visible = name.iter().filter(|it| it.is_ascii_graphic());
-    RESERVED.iter().all(|it| visible.next().is_some_and(|byte| byte.eq_ignore_ascii_case(it)))
+    let mut visible = name.iter().filter(|byte| byte.is_ascii_graphic());
+    RESERVED_PREFIX
+        .iter()
+        .all(|expected| visible.next().is_some_and(|byte| byte.eq_ignore_ascii_case(expected)))
 }
 
 /// Whether a caller may send a header.
 #[must_use]
 pub fn is_allowed(name: &[u8]) -> bool {
     !is_reserved(name)
-        || [ERRORS, CALLBACK, CHAIN].iter().any(|it| it.as_bytes().eq_ignore_ascii_case(name))
+        || [ERRORS, CALLBACK, CHAIN]
+            .iter()
+            .any(|allowed| allowed.as_bytes().eq_ignore_ascii_case(name))
 }
 
-/// Returns the block without the headers that a caller may not send. Borrows it if there are none.
+/// Returns a client's NATS header block without the `Walser-` headers that only the broker may send. Borrows the block if there are none.
 #[must_use]
+#[deprecated = "RN:pub:5365084:checked:without_reserved"]
 pub fn checked(block: &[u8]) -> Cow<'_, [u8]> {
     // Some clients read a header on the line of the version, so a block with a colon there is rebuilt too.
-    let mut lines = block.split(|it| matches!(it, b'\r' | b'\n'));
-    let is_plain = lines.all(|it| !it.starts_with(VERSION.as_bytes()) || !it.contains(&b':'));
-    if is_plain && all(block).all(|it| is_allowed(it.0)) {
+    let mut lines = block.split(|byte| matches!(byte, b'\r' | b'\n'));
+    let has_clean_version_line =
+        lines.all(|line| !line.starts_with(VERSION.as_bytes()) || !line.contains(&b':'));
+    if has_clean_version_line && all(block).all(|(name, _)| is_allowed(name)) {
         block.into()
     } else {
         Block::default().with_those(block, is_allowed).finish().into()
     }
 }
 
-/// Filters the header block of a worker's reply for the caller. Removes the broker's headers, and turns the error codes 503 and 504
-/// into 500. Those two say whether a call has run, so only the broker may send them.
+/// Filters the NATS header block of a service worker's reply before it goes to the caller. Removes the broker's `Walser-` headers, and turns the error codes 503 and 504 into 500. Those two say whether a call has run, so only the broker may send them.
 #[must_use]
+#[deprecated = "RN:pub:7786978:of_answer:sanitize_reply"]
 pub fn of_answer(block: &[u8]) -> Vec<u8> {
-    let is_brokers = |name: &[u8], value: &[u8]| {
-        let code = str::from_utf8(value).ok().and_then(|it| it.parse::<u16>().ok());
+    let is_reserved_error_code = |name: &[u8], value: &[u8]| {
+        let code = str::from_utf8(value).ok().and_then(|text| text.parse::<u16>().ok());
         name.eq_ignore_ascii_case(ERROR_CODE.as_bytes()) && matches!(code, Some(503 | 504))
     };
     let unreserved = all(block).filter(|(name, _)| !is_reserved(name));
     unreserved
         .fold(Block::default(), |block, (name, value)| {
-            block.with(name, if is_brokers(name, value) { b"500" } else { value })
+            block.with(name, if is_reserved_error_code(name, value) { b"500" } else { value })
         })
         .finish()
 }
 
 /// A block that reports a failure in the manner of the services API.
 #[must_use]
+#[deprecated = "RN:pub:2689239:error:error_block"]
 pub fn error(code: u16, text: &str) -> Vec<u8> {
     Block::default().with(ERROR_CODE, code.to_string()).with(ERROR, text).finish()
 }
 
-/// Builds the header block that reports a failure to a caller. `call` is the header block of its call. `code` is 503 if the call did
-/// not run, 504 if nobody knows, and another one if a retry cannot help. `None` if the caller has to time out, because a client takes
-/// every status but 503 for a good reply.
+/// Builds the NATS header block that reports a failed request to its caller. `code` is 503 if the request did not run, 504 if nobody knows, and another one if a retry cannot help.
+///
+/// Unless the request asked for typed errors, 503 becomes NATS's "no responders", and 504 becomes `None`. The caller then has to time out, because a client takes every status but 503 for a good reply.
 #[must_use]
-pub fn failure(call: &[u8], code: u16, text: &str) -> Option<Vec<u8>> {
-    match (code, get(call, ERRORS) == Some("typed")) {
+#[deprecated = "RN:pub:8587947:failure:failure_block"]
+pub fn failure(request_headers: &[u8], code: u16, text: &str) -> Option<Vec<u8>> {
+    match (code, get(request_headers, ERRORS) == Some("typed")) {
         (503, false) => Some(NO_RESPONDERS.to_vec()),
         (504, false) => None,
         _ => Some(error(code, text)),
@@ -148,14 +158,15 @@ pub fn failure(call: &[u8], code: u16, text: &str) -> Option<Vec<u8>> {
 /// Builds the header block of a message.
 #[derive(Clone, Debug, Default)]
 #[must_use]
+#[deprecated = "RN:pub:1606345:Block:HeaderBlockBuilder"]
 pub struct Block(Vec<u8>);
 
 impl Block {
-    /// Adds a header. A line break becomes a space, and a name that is no token is left out.
+    /// Adds a NATS header. A line break in the value becomes a space, so that it cannot inject a header. A name that is empty or has a colon or a non-printable character is left out.
     pub fn with(mut self, name: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Block {
         let name = name.as_ref();
         let value = value.as_ref();
-        if !name.is_empty() && name.iter().all(|it| it.is_ascii_graphic() && *it != b':') {
+        if !name.is_empty() && name.iter().all(|byte| byte.is_ascii_graphic() && *byte != b':') {
             if self.0.is_empty() {
                 self.0.reserve(256);
                 self.0.extend_from_slice(b"NATS/1.0\r\n");
@@ -163,7 +174,7 @@ impl Block {
             self.0.extend_from_slice(name);
             self.0.extend_from_slice(b": ");
             self.0.extend(
-                value.iter().map(|it| if matches!(it, b'\r' | b'\n') { b' ' } else { *it }),
+                value.iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }),
             );
             self.0.extend_from_slice(b"\r\n");
         }
@@ -171,14 +182,16 @@ impl Block {
     }
 
     /// Adds a header if it has a value.
+    #[deprecated = "RN:pub:6399170:with_some:with_optional"]
     pub fn with_some(self, name: &str, value: Option<impl AsRef<[u8]>>) -> Block {
         value.into_iter().fold(self, |block, value| block.with(name, value))
     }
 
-    /// Adds those headers of another block whose names are wanted.
-    pub fn with_those(self, other: &[u8], is_wanted: impl Fn(&[u8]) -> bool) -> Block {
+    /// Adds those headers of another block whose names satisfy `predicate`.
+    #[deprecated = "RN:pub:1814734:with_those:with_matching"]
+    pub fn with_those(self, other: &[u8], predicate: impl Fn(&[u8]) -> bool) -> Block {
         all(other)
-            .filter(|(name, _)| is_wanted(name))
+            .filter(|(name, _)| predicate(name))
             .fold(self, |block, (name, value)| block.with(name, value))
     }
 

@@ -11,20 +11,21 @@ pub struct Message<'a> {
     /// Where the reply goes. Empty if none is wanted.
     pub reply: &'a str,
     /// A whole block of [headers](crate::headers), or nothing.
-    #[serde(serialize_with = "at_once")]
+    #[serde(serialize_with = "serialize_bytes")]
     pub headers: &'a [u8],
     /// Its payload.
-    #[serde(serialize_with = "at_once")]
+    #[serde(serialize_with = "serialize_bytes")]
     pub payload: &'a [u8],
 }
 
 /// Serializes a slice as bytes in one call. By default, serde would write it byte by byte.
-fn at_once<S: serde::Serializer>(bytes: &&[u8], serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_bytes<S: serde::Serializer>(bytes: &&[u8], serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_bytes(bytes)
 }
 
 /// A [`Message`] that owns its bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:5546236:Owned:OwnedMessage"]
 pub struct Owned {
     /// Its subject.
     pub subject: String,
@@ -54,6 +55,7 @@ impl Message<'_> {
 
     /// A copy that does not keep the buffer alive.
     #[must_use]
+    #[deprecated = "RN:pub:4090954:owned:to_owned_message"]
     pub fn owned(&self) -> Owned {
         Owned {
             subject: self.subject.to_owned(),

@@ -12,19 +12,20 @@ use crate::syntax::Dots;
 
 /// Subscriptions by filter. `S` is the caller's data for each subscription. Callers pass only valid filters and subjects.
 #[derive(Debug)]
-pub struct Router<S>(Trie<Box<Entry<S>>, Dots>);
+pub struct Router<S>(Trie<Box<FilterSubscriptions<S>>, Dots>);
 
 /// The subscriptions of one filter.
 #[derive(Debug)]
-struct Entry<S> {
-    plain: BTreeMap<Peer, S>,
+struct FilterSubscriptions<S> {
+    ungrouped: BTreeMap<Peer, S>,
     /// The members are sorted, so those of one node follow each other.
-    groups: BTreeMap<Box<str>, Vec<(Peer, S)>>,
+    queue_groups: BTreeMap<Box<str>, Vec<(Peer, S)>>,
 }
 
 /// The subscriptions that select one subject.
 #[derive(Debug)]
-pub struct Selection<'a, S>(SmallVec<[&'a Entry<S>; 4]>);
+#[deprecated = "RN:pub:1304607:Selection:MatchedSubscriptions"]
+pub struct Selection<'a, S>(SmallVec<[&'a FilterSubscriptions<S>; 4]>);
 
 impl<S> Default for Router<S> {
     fn default() -> Router<S> {
@@ -33,63 +34,80 @@ impl<S> Default for Router<S> {
 }
 
 impl<S> Router<S> {
-    /// Adds a subscription under an id that no other one has.
-    pub fn insert(&mut self, filter: &str, queue: Option<&str>, id: Peer, subscription: S) {
+    /// Adds a NATS subscription to a subject filter, as a member of `queue_group` if there is one. No other subscription may have its id.
+    pub fn insert(&mut self, filter: &str, queue_group: Option<&str>, id: Peer, subscription: S) {
         self.0.update(filter, |entry| {
             let entry = entry.get_or_insert_with(|| {
-                Box::new(Entry { plain: BTreeMap::new(), groups: BTreeMap::new() })
+                Box::new(FilterSubscriptions {
+                    ungrouped: BTreeMap::new(),
+                    queue_groups: BTreeMap::new(),
+                })
             });
-            let Some(queue) = queue else { return drop(entry.plain.insert(id, subscription)) };
-            let members = entry.groups.entry(queue.into()).or_default();
-            members.insert(members.partition_point(|it| it.0 < id), (id, subscription));
+            let Some(queue_group) = queue_group else {
+                entry.ungrouped.insert(id, subscription);
+                return;
+            };
+            // Members are sorted by id, so that those of one node follow each other.
+            let members = entry.queue_groups.entry(queue_group.into()).or_default();
+            let index = members.partition_point(|(member_id, _)| *member_id < id);
+            members.insert(index, (id, subscription));
         });
     }
 
-    /// Removes a subscription, if it is there.
-    pub fn remove(&mut self, filter: &str, queue: Option<&str>, id: Peer) {
-        self.0.update(filter, |entry| {
-            entry.take_if(|entry| {
-                entry.plain.remove(&id);
-                if let Some((queue, members)) =
-                    queue.and_then(|it| Some((it, entry.groups.get_mut(it)?)))
-                {
-                    let _ =
-                        members.binary_search_by_key(&id, |it| it.0).map(|at| members.remove(at));
-                    if members.is_empty() {
-                        entry.groups.remove(queue);
-                    }
+    /// Removes a NATS subscription, if it is there. Also removes its queue group and its filter if they become empty.
+    pub fn remove(&mut self, filter: &str, queue_group: Option<&str>, id: Peer) {
+        self.0.update(filter, |slot| {
+            let Some(entry) = slot else { return };
+            entry.ungrouped.remove(&id);
+            if let Some(queue_group) = queue_group
+                && let Some(members) = entry.queue_groups.get_mut(queue_group)
+            {
+                if let Ok(index) = members.binary_search_by_key(&id, |(member_id, _)| *member_id) {
+                    members.remove(index);
                 }
-                entry.plain.is_empty() && entry.groups.is_empty()
-            });
+                if members.is_empty() {
+                    entry.queue_groups.remove(queue_group);
+                }
+            }
+            if entry.ungrouped.is_empty() && entry.queue_groups.is_empty() {
+                *slot = None;
+            }
         });
     }
 
     /// The subscriptions whose filters select a subject.
     #[must_use]
     pub fn select(&self, subject: &str) -> Selection<'_, S> {
-        let mut found = SmallVec::new();
-        self.0.select(subject, &mut |entry| found.push(&**entry));
-        Selection(found)
+        let mut matches = SmallVec::new();
+        self.0.select(subject, &mut |entry| matches.push(&**entry));
+        Selection(matches)
     }
 
     /// The subscriptions with this very filter.
     #[must_use]
+    #[deprecated = "RN:pub:4962032:exactly:with_exact_filter"]
     pub fn exactly(&self, filter: &str) -> Selection<'_, S> {
-        Selection(self.0.get(filter).into_iter().map(|it| &**it).collect())
+        Selection(self.0.get(filter).into_iter().map(|entry| &**entry).collect())
     }
 }
 
 impl<'a, S> Selection<'a, S> {
     /// The selected subscriptions that are in no queue group.
+    #[deprecated = "RN:pub:5939856:plain:ungrouped"]
     pub fn plain(&self) -> impl Iterator<Item = &'a S> {
-        self.0.iter().flat_map(|&it| it.plain.values())
+        self.0.iter().flat_map(|&entry| entry.ungrouped.values())
     }
 
-    /// The names of the queue groups. Members with different filters share a group.
+    /// The names of the NATS queue groups among these subscriptions. Members with different filters share a group.
     #[must_use]
+    #[deprecated = "RN:pub:9656991:groups:queue_groups"]
     pub fn groups(&self) -> SmallVec<[&'a str; 2]> {
-        let mut names: SmallVec<_> =
-            self.0.iter().flat_map(|&it| it.groups.keys().map(|it| &**it)).collect();
+        let mut names: SmallVec<_> = self
+            .0
+            .iter()
+            .flat_map(|&entry| entry.queue_groups.keys().map(|name| &**name))
+            .collect();
+        // The names of a single filter are already unique.
         if self.0.len() > 1 {
             names.sort_unstable();
             names.dedup();
@@ -97,29 +115,32 @@ impl<'a, S> Selection<'a, S> {
         names
     }
 
-    /// Iterates over the members of the queue group `group`, or of all groups, on the node `node`, or on all nodes. The order is
-    /// rotated by `turn`, so that successive turns begin with different members.
+    /// Iterates over the members of the NATS queue group `group`, or of all groups, on the node `node`, or on all nodes. The order is rotated by `rotation`, so that a counter gives round-robin delivery.
     pub fn members(
         &self,
         group: Option<&str>,
         node: Option<i32>,
-        turn: usize,
+        rotation: usize,
     ) -> impl Iterator<Item = &'a S> + use<'a, S> {
         let mut parts = SmallVec::<[&'a [(Peer, S)]; 4]>::new();
         for &entry in &self.0 {
             match group {
-                Some(name) => parts.extend(entry.groups.get(name).map(Vec::as_slice)),
-                None => parts.extend(entry.groups.values().map(Vec::as_slice)),
+                Some(name) => parts.extend(entry.queue_groups.get(name).map(Vec::as_slice)),
+                None => parts.extend(entry.queue_groups.values().map(Vec::as_slice)),
             }
         }
 
-        for (part, node) in parts.iter_mut().zip(node.into_iter().cycle()) {
-            *part = &part[part.partition_point(|it| it.0.node < node)
-                ..part.partition_point(|it| it.0.node <= node)];
+        if let Some(node) = node {
+            // Members are sorted by node first.
+            for part in &mut parts {
+                let start = part.partition_point(|(id, _)| id.node < node);
+                let end = part.partition_point(|(id, _)| id.node <= node);
+                *part = &part[start..end];
+            }
         }
 
-        let count: usize = parts.iter().map(|it| it.len()).sum();
-        let twice = parts.clone().into_iter().chain(parts).flatten();
-        twice.skip(turn % count.max(1)).take(count).map(|it| &it.1)
+        let count: usize = parts.iter().map(|part| part.len()).sum();
+        let repeated = parts.clone().into_iter().chain(parts).flatten();
+        repeated.skip(rotation % count.max(1)).take(count).map(|(_, subscription)| subscription)
     }
 }

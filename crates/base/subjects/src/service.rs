@@ -76,22 +76,22 @@ impl Default for Keyed {
 }
 
 impl Keyed {
-    /// Creates options. A missing idle time, timeout or mailbox size gets its default.
+    /// Creates the options of a service whose requests go to actors. `scope` says what one actor stands for: a key, the service or a session. A missing idle time, timeout or mailbox size gets its default.
     #[must_use]
     pub fn with(
-        per: Per,
+        scope: Per,
         is_durable: bool,
         idle_ms: Option<u64>,
         timeout_ms: Option<u64>,
         mailbox: Option<u32>,
     ) -> Keyed {
-        let usual = Keyed::default();
+        let defaults = Keyed::default();
         Keyed {
-            per,
+            per: scope,
             is_durable,
-            idle_ms: idle_ms.unwrap_or(usual.idle_ms),
-            timeout_ms: timeout_ms.unwrap_or(usual.timeout_ms),
-            mailbox: mailbox.unwrap_or(usual.mailbox),
+            idle_ms: idle_ms.unwrap_or(defaults.idle_ms),
+            timeout_ms: timeout_ms.unwrap_or(defaults.timeout_ms),
+            mailbox: mailbox.unwrap_or(defaults.mailbox),
         }
     }
 }
@@ -112,15 +112,19 @@ impl Services {
         self.0.get(pattern)
     }
 
-    /// The declaration that covers a subject, or all subjects of a filter.
+    /// Finds the declared service whose subject pattern covers a NATS subject, or all subjects of a filter. Returns its pattern and its mode.
     #[must_use]
+    #[deprecated = "RN:pub:4204287:of:find_covering"]
     pub fn of(&self, filter: &str) -> Option<(&Arc<str>, &Mode)> {
         if self.0.is_empty() {
             return None;
         }
-        let first = filter.split('.').next()?;
-        let from = self.0.range::<str, _>((Bound::Included(first), Bound::Unbounded));
-        from.take_while(|it| it.0.starts_with(first)).find(|it| covers(it.0, filter))
+        // No pattern begins with a wildcard, so only those with the same first token can match.
+        let first_token = filter.split('.').next()?;
+        self.0
+            .range::<str, _>((Bound::Included(first_token), Bound::Unbounded))
+            .take_while(|(pattern, _)| pattern.starts_with(first_token))
+            .find(|(pattern, _)| covers(pattern, filter))
     }
 
     /// The topic in which all subjects of a filter are stored, or else the empty name.
@@ -137,33 +141,35 @@ impl Services {
         };
     }
 
-    /// Checks a declaration. The error is a sentence for people.
+    /// Validates the declaration of a service, which gives the NATS subjects of `pattern` a mode: actors, a timer, or storage in a topic (`Bound`). Patterns must not overlap, and an existing service cannot change its kind or its topic.
+    ///
+    /// The error is a message for the user.
     pub fn check(&self, pattern: &str, mode: &Mode) -> Result<(), String> {
-        require(
+        ensure(
             is_filter(pattern) && pattern.len() <= NAME_BYTES_MAX,
             "A pattern has at most 256 bytes, in tokens between dots. * and a final > are wildcards.",
         )?;
-        require(
+        ensure(
             !pattern.starts_with(['*', '>', '_', '$']),
             "A pattern cannot begin with a wildcard, an underscore or a dollar sign.",
         )?;
-        require(
-            pattern.split('.').all(|it| it.len() == 1 || !it.contains(['*', '>'])),
+        ensure(
+            pattern.split('.').all(|token| token.len() == 1 || !token.contains(['*', '>'])),
             "A wildcard is a whole token, as in cart.*.",
         )?;
         mode.check(pattern)?;
 
-        for (other, other_mode) in self.iter().filter(|it| **it.0 != *pattern) {
-            require(
+        for (other, other_mode) in self.iter().filter(|(other, _)| ***other != *pattern) {
+            ensure(
                 !overlap(pattern, other),
                 &format!("The pattern overlaps the service {other}."),
             )?;
-            let is_shared = matches!(mode, Mode::Bound(_)) && other_mode == mode;
-            require(!is_shared, &format!("The service {other} has this topic."))?;
+            let has_same_topic = matches!(mode, Mode::Bound(_)) && other_mode == mode;
+            ensure(!has_same_topic, &format!("The service {other} has this topic."))?;
         }
 
-        let has_room = self.0.len() < DECLARATIONS_MAX || self.0.contains_key(pattern);
-        require(has_room, "A cluster has at most 1,000 declarations.")?;
+        let is_below_limit = self.0.len() < DECLARATIONS_MAX || self.0.contains_key(pattern);
+        ensure(is_below_limit, "A cluster has at most 1,000 declarations.")?;
         match self.get(pattern) {
             Some(Mode::Bound(topic))
                 if mode.kind() == "stored" && *mode != Mode::Bound(topic.clone()) =>
@@ -172,9 +178,9 @@ impl Services {
                     "The pattern is stored in the topic {topic}. Delete that declaration first."
                 ))
             }
-            Some(old) if old.kind() != mode.kind() => Err(format!(
+            Some(existing) if existing.kind() != mode.kind() => Err(format!(
                 "The pattern is declared as '{}', not as '{}'. Name that kind, or delete it first.",
-                old.kind(),
+                existing.kind(),
                 mode.kind()
             )),
             _ => Ok(()),
@@ -183,7 +189,7 @@ impl Services {
 }
 
 impl Mode {
-    /// The name of this kind of service, for messages to people.
+    /// The name of this kind of service, for messages to people. A keyed service has one actor per key, and a serial one has a single actor.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         match self {
@@ -197,27 +203,37 @@ impl Mode {
         }
     }
 
-    /// Checks the options of a service with the subject pattern `pattern`. The error is a message for the user.
+    /// Validates the options of a service with the NATS subject pattern `pattern`. A `Keyed` service sends requests to actors, a `Timed` one runs on a timer, and a `Bound` one stores its messages in a topic.
+    ///
+    /// The error is a message for the user.
     fn check(&self, pattern: &str) -> Result<(), String> {
         match self {
-            Mode::Keyed(Keyed { per, is_durable, idle_ms, timeout_ms, mailbox }) => {
-                require(
-                    *per != Per::Key || key_of(pattern, pattern).is_some(),
+            Mode::Keyed(Keyed {
+                per: scope,
+                is_durable,
+                idle_ms,
+                timeout_ms,
+                mailbox: mailbox_size,
+            }) => {
+                ensure(
+                    *scope != Per::Key || key_of(pattern, pattern).is_some(),
                     "The key is the pattern's first *, and it has none.",
                 )?;
-                require(
-                    *per != Per::Session || !is_durable,
+                ensure(
+                    *scope != Per::Session || !is_durable,
                     "A session ends with its connection, so it cannot be durable.",
                 )?;
-                require(*mailbox > 0, "A mailbox holds at least one call.")?;
+                ensure(*mailbox_size > 0, "A mailbox holds at least one call.")?;
 
-                let are_valid = [idle_ms, timeout_ms].iter().all(|it| (1..=MS_MAX).contains(it));
-                require(
+                let are_valid = [idle_ms, timeout_ms]
+                    .iter()
+                    .all(|duration_ms| (1..=MS_MAX).contains(duration_ms));
+                ensure(
                     are_valid,
                     "The idle time and the timeout lie between a millisecond and ten years.",
                 )
             }
-            Mode::Timed { every_ms, .. } => require(
+            Mode::Timed { every_ms, .. } => ensure(
                 (EVERY_MS_MIN..=MS_MAX).contains(every_ms),
                 "The period lies between 10 milliseconds and ten years.",
             ),
@@ -226,8 +242,9 @@ impl Mode {
     }
 }
 
-/// The token of a subject at the pattern's first `*`.
+/// Returns the key of the actor that a NATS subject addresses: its token at the service pattern's first `*`.
 #[must_use]
+#[deprecated = "RN:pub:6141378:key_of:actor_key"]
 pub fn key_of<'a>(pattern: &str, subject: &'a str) -> Option<&'a str> {
     pattern
         .split('.')
@@ -236,6 +253,6 @@ pub fn key_of<'a>(pattern: &str, subject: &'a str) -> Option<&'a str> {
         .map(|(_, token)| token)
 }
 
-fn require(holds: bool, otherwise: &str) -> Result<(), String> {
-    if holds { Ok(()) } else { Err(otherwise.to_owned()) }
+fn ensure(condition: bool, message: &str) -> Result<(), String> {
+    if condition { Ok(()) } else { Err(message.to_owned()) }
 }

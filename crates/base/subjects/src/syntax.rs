@@ -5,14 +5,18 @@ use names::{LEVELS_MAX, Syntax};
 use crate::codec::LINE_BYTES_MAX;
 
 /// Replies go to subjects that begin with this.
+#[deprecated = "RN:pub:6637649:INBOX:INBOX_PREFIX"]
 pub const INBOX: &str = "_INBOX.";
-/// A worker's answers to the broker go to subjects that begin with this.
+/// A worker's responses to the broker go to subjects that begin with this.
+#[deprecated = "RN:pub:6786081:RESULTS:CALL_RESULT_PREFIX"]
 pub const RESULTS: &str = "_CALL.";
 /// The broker's notices to a worker have subjects that begin with this.
+#[deprecated = "RN:pub:5073934:NOTICES:ACTOR_NOTICE_PREFIX"]
 pub const NOTICES: &str = "$ACTOR.";
 
 /// The syntax of subjects.
 #[derive(Clone, Copy, Debug)]
+#[deprecated = "RN:pub:8474345:Dots:NatsSyntax"]
 pub struct Dots;
 
 impl Syntax for Dots {
@@ -26,30 +30,36 @@ impl Syntax for Dots {
     }
 }
 
-/// `None` if the text is no filter. Otherwise, whether it has a wildcard.
+/// Validates a NATS subject filter. Returns `None` if it is invalid, and otherwise whether it has a wildcard.
 fn has_wildcard(text: &str) -> Option<bool> {
-    let mut count = 0;
-    let mut is_wild = false;
-    let mut has_ended = false;
-    for token in text.as_bytes().split(|it| *it == b'.') {
-        if has_ended || token.is_empty() || token.iter().any(|it| *it <= b' ' || *it == 0x7f) {
+    let mut token_count = 0;
+    let mut any_wildcard = false;
+    let mut after_full_wildcard = false;
+    for token in text.as_bytes().split(|byte| *byte == b'.') {
+        // Nothing may follow `>`, and a token has no spaces or control characters.
+        if after_full_wildcard
+            || token.is_empty()
+            || token.iter().any(|byte| *byte <= b' ' || *byte == 0x7f)
+        {
             return None;
         }
-        has_ended = token == b">";
-        count += 1;
-        is_wild = is_wild || has_ended || token == b"*";
+        after_full_wildcard = token == b">";
+        token_count += 1;
+        any_wildcard = any_wildcard || after_full_wildcard || token == b"*";
     }
-    (count <= LEVELS_MAX && text.len() < LINE_BYTES_MAX).then_some(is_wild)
+    (token_count <= LEVELS_MAX && text.len() < LINE_BYTES_MAX).then_some(any_wildcard)
 }
 
 /// Whether a message can have this subject.
 #[must_use]
+#[deprecated = "RN:pub:392860:is_subject:is_valid_subject"]
 pub fn is_subject(text: &str) -> bool {
     has_wildcard(text) == Some(false)
 }
 
 /// Whether a text is a filter. Every subject is one.
 #[must_use]
+#[deprecated = "RN:pub:2888046:is_filter:is_valid_filter"]
 pub fn is_filter(text: &str) -> bool {
     has_wildcard(text).is_some()
 }
@@ -75,5 +85,5 @@ pub fn overlap(one: &str, other: &str) -> bool {
 /// The name of the inbox that a subject or a filter lies in.
 #[must_use]
 pub fn inbox_of(filter: &str) -> Option<&str> {
-    filter.strip_prefix(INBOX)?.split('.').next().filter(|it| !matches!(*it, "*" | ">"))
+    filter.strip_prefix(INBOX)?.split('.').next().filter(|name| !matches!(*name, "*" | ">"))
 }

@@ -47,7 +47,7 @@ pub struct Template {
     pub app: String,
     /// Its name.
     pub name: String,
-    earlier: Vec<Arc<Definition>>,
+    earlier_versions: Vec<Arc<Definition>>,
     /// The current version.
     pub latest: Arc<Definition>,
 }
@@ -55,8 +55,9 @@ pub struct Template {
 impl Template {
     /// The number of the current version. The first is 1.
     #[must_use]
+    #[deprecated = "RN:pub:8401220:number:latest_version"]
     pub fn number(&self) -> u32 {
-        self.earlier.len() as u32 + 1
+        self.earlier_versions.len() as u32 + 1
     }
 
     /// Whether it takes no consents and no messages.
@@ -68,7 +69,7 @@ impl Template {
     /// A version by its number.
     #[must_use]
     pub fn version(&self, number: u32) -> Option<&Arc<Definition>> {
-        self.earlier.iter().chain([&self.latest]).nth(number.checked_sub(1)? as usize)
+        self.earlier_versions.iter().chain([&self.latest]).nth(number.checked_sub(1)? as usize)
     }
 }
 
@@ -94,6 +95,7 @@ pub enum CatalogRequest {
 
 /// A change in the metadata log. It is stored by position, so new variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:8242789:Change:CatalogChange"]
 pub enum Change {
     /// An application is new, or has changed.
     App(App),
@@ -122,17 +124,18 @@ pub enum Change {
 
 /// All applications and templates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[deprecated = "RN:pub:8771664:Catalog:TemplateCatalog"]
 pub struct Catalog {
     last_id: u32,
     apps: BTreeMap<String, (Arc<App>, BTreeMap<String, u32>)>,
     templates: BTreeMap<u32, Arc<Template>>,
-    erasures: BTreeMap<UserTag, i64>,
+    erased_users: BTreeMap<UserTag, i64>,
 }
 
 impl Catalog {
     /// All applications, by name.
     pub fn apps(&self) -> impl Iterator<Item = &Arc<App>> {
-        self.apps.values().map(|it| &it.0)
+        self.apps.values().map(|(app, _)| app)
     }
 
     /// An application.
@@ -143,7 +146,11 @@ impl Catalog {
 
     /// The templates of an application, by name.
     pub fn templates(&self, app: &str) -> impl Iterator<Item = &Arc<Template>> {
-        self.apps.get(app).into_iter().flat_map(|it| it.1.values()).filter_map(|id| self.by_id(*id))
+        self.apps
+            .get(app)
+            .into_iter()
+            .flat_map(|(_, ids)| ids.values())
+            .filter_map(|id| self.by_id(*id))
     }
 
     /// A template.
@@ -160,6 +167,7 @@ impl Catalog {
 
     /// Whether this id was ever assigned, as far as this catalogue knows. Its owner may have been deleted since.
     #[must_use]
+    #[deprecated = "RN:pub:5374206:knows:was_assigned"]
     pub fn knows(&self, id: u32) -> bool {
         id <= self.last_id
     }
@@ -173,26 +181,28 @@ impl Catalog {
     /// Whether the application with this name and id was deleted.
     #[must_use]
     pub fn has_deleted_app(&self, name: &str, id: u32) -> bool {
-        self.knows(id) && self.app(name).is_none_or(|it| it.id != id)
+        self.knows(id) && self.app(name).is_none_or(|app| app.id != id)
     }
 
     /// How many applications and templates were ever deleted.
     #[must_use]
+    #[deprecated = "RN:pub:9428244:deletions:deletion_count"]
     pub fn deletions(&self) -> usize {
         (self.last_id as usize).saturating_sub(self.apps.len() + self.templates.len())
     }
 
-    /// The changes that fulfil a request. Deleting what does not exist needs none.
+    /// Turns a request about notification templates or their applications into changes for the metadata log. Deleting what does not exist needs none. The error is a message for the user.
+    #[deprecated = "RN:pub:6979856:decide:changes_for"]
     pub fn decide(&self, request: &CatalogRequest) -> Result<Vec<Change>, String> {
-        let delete = |it: &Arc<Template>| Change::NoTemplate(it.id);
+        let delete = |template: &Arc<Template>| Change::NoTemplate(template.id);
         Ok(match request {
             CatalogRequest::Put(app, name, definition, secret) => {
-                return self.put(app, name, definition, *secret);
+                return self.put_template(app, name, definition, *secret);
             }
-            CatalogRequest::PutAfter(seen, app, name, definition, secret) => {
-                return match self.outdates(*seen, app, name) {
+            CatalogRequest::PutAfter(expected_version, app, name, definition, secret) => {
+                return match self.outdates(*expected_version, app, name) {
                     Some(conflict) => Err(conflict),
-                    None => self.put(app, name, definition, *secret),
+                    None => self.put_template(app, name, definition, *secret),
                 };
             }
             CatalogRequest::DeleteTemplate(app, name) => {
@@ -204,20 +214,22 @@ impl Catalog {
                 .chain(self.app(app).map(|_| Change::NoApp(app.clone())))
                 .collect(),
             CatalogRequest::EndTokensOf(app, user, now_ms) => {
-                return self.erase(app, *user, *now_ms);
+                return self.revoke_erased_user(app, *user, *now_ms);
             }
-            CatalogRequest::EndTokens(app) => Vec::from_iter(self.app(app).map(|it| {
-                Change::App(App { token_epoch: it.token_epoch.wrapping_add(1), ..App::clone(it) })
+            // The tokens of an application's users are valid only with its current token epoch.
+            CatalogRequest::EndTokens(app) => Vec::from_iter(self.app(app).map(|app| {
+                Change::App(App { token_epoch: app.token_epoch.wrapping_add(1), ..App::clone(app) })
             })),
         })
     }
 
-    /// Returns the reason to refuse an edit if the template's version is no longer `seen`.
+    /// The optimistic concurrency check for an edit of a notification template. Returns an error message unless the template still has `expected_version`. Version 0 means that it does not exist.
     #[must_use]
-    pub fn outdates(&self, seen: u32, app: &str, name: &str) -> Option<String> {
+    #[deprecated = "RN:pub:6714176:outdates:version_conflict"]
+    pub fn outdates(&self, expected_version: u32, app: &str, name: &str) -> Option<String> {
         match self.template(app, name).map_or(0, |template| template.number()) {
-            current if current == seen => None,
-            _ if seen == 0 => Some(format!("The template {name} exists already.")),
+            current if current == expected_version => None,
+            _ if expected_version == 0 => Some(format!("The template {name} exists already.")),
             0 => Some(format!("The template {name} was deleted meanwhile.")),
             current => Some(format!(
                 "Somebody has saved version {current} of {name} meanwhile. Open the template again, and repeat your change."
@@ -228,25 +240,31 @@ impl Catalog {
     /// When a user was last erased, while an earlier token may not have expired.
     #[must_use]
     pub fn erased_at(&self, user: &UserTag) -> Option<i64> {
-        self.erasures.get(user).copied()
+        self.erased_users.get(user).copied()
     }
 
-    /// Returns the changes that revoke the tokens of an erased user. If too many erasures are remembered, revokes the tokens of all
-    /// users of the application instead.
-    fn erase(&self, app: &str, user: UserTag, now_ms: i64) -> Result<Vec<Change>, String> {
-        let oldest = now_ms.saturating_sub_unsigned(TOKEN_MS_MAX);
-        if self.erasures.values().filter(|time| **time >= oldest).count() >= ERASURES_MAX {
+    /// Returns the changes that revoke the tokens of an application's end user whose data is erased. If too many erasures are remembered, revokes the tokens of all users of the application instead.
+    fn revoke_erased_user(
+        &self,
+        app: &str,
+        user: UserTag,
+        now_ms: i64,
+    ) -> Result<Vec<Change>, String> {
+        // An erasure can be forgotten once all tokens from before it have expired.
+        let cutoff_ms = now_ms.saturating_sub_unsigned(TOKEN_MS_MAX);
+        if self.erased_users.values().filter(|time| **time >= cutoff_ms).count() >= ERASURES_MAX {
             return self.decide(&CatalogRequest::EndTokens(app.to_owned()));
         }
 
-        // Tokens name the erasure that they follow, so each erasure of a user needs a time of its own.
+        // Each token carries the time of its user's last erasure, so each erasure of a user needs a distinct time.
         let time = self.erased_at(&user).map_or(now_ms, |last| now_ms.max(last.saturating_add(1)));
-        Ok(vec![Change::ForgetErasures(oldest), Change::Erasure(user, time)])
+        Ok(vec![Change::ForgetErasures(cutoff_ms), Change::Erasure(user, time)])
     }
 
-    /// Returns the changes that store a definition: a new version, a new template, or a new application with its first template. An
-    /// unchanged definition needs none, and a changed ban only replaces the current version.
-    fn put(
+    /// Returns the metadata changes that store the definition of a notification template: a new version, a new template, or a new application with its first template. `secret` is the signing key for a new application.
+    ///
+    /// An unchanged definition needs no change. If only its `banned` flag, which blocks its messages, differs, the current version is replaced.
+    fn put_template(
         &self,
         app: &str,
         name: &str,
@@ -258,16 +276,17 @@ impl Catalog {
         let existing = self.template(app, name);
 
         // A program that stores its templates at each start must not lift a ban.
-        let banned = definition.banned.or(Some(existing.is_some_and(|it| it.is_banned())));
+        let banned =
+            definition.banned.or(Some(existing.is_some_and(|template| template.is_banned())));
         let definition = &Definition { banned, ..definition.clone() };
-        let version = |id, number| Change::Version {
+        let version_change = |id, number| Change::Version {
             id,
             names: (app.to_owned(), name.to_owned()),
             number,
             definition: definition.clone(),
         };
 
-        let below = |count: usize, limit: usize, what: &str| {
+        let ensure_below_limit = |count: usize, limit: usize, what: &str| {
             if count < limit {
                 Ok(())
             } else {
@@ -283,47 +302,57 @@ impl Catalog {
             {
                 return Ok(Vec::from_iter(
                     (existing.latest.banned != definition.banned)
-                        .then(|| version(existing.id, existing.number())),
+                        .then(|| version_change(existing.id, existing.number())),
                 ));
             }
         }
 
-        below(
-            self.templates.values().map(|it| it.number() as usize).sum(),
+        ensure_below_limit(
+            self.templates.values().map(|template| template.number() as usize).sum(),
             ALL_VERSIONS_MAX,
             "versions of templates",
         )?;
         if let Some(existing) = existing {
-            below(existing.number() as usize, VERSIONS_MAX, "versions of this template")?;
-            return Ok(vec![version(existing.id, existing.number() + 1)]);
+            ensure_below_limit(
+                existing.number() as usize,
+                VERSIONS_MAX,
+                "versions of this template",
+            )?;
+            return Ok(vec![version_change(existing.id, existing.number() + 1)]);
         }
         if self.app(app).is_some() {
-            below(self.templates(app).count(), TEMPLATES_MAX, "templates in this application")?;
-            return Ok(vec![version(self.last_id + 1, 1)]);
+            ensure_below_limit(
+                self.templates(app).count(),
+                TEMPLATES_MAX,
+                "templates in this application",
+            )?;
+            return Ok(vec![version_change(self.last_id + 1, 1)]);
         }
 
-        below(self.apps.len(), APPS_MAX, "applications")?;
-        let new = App { id: self.last_id + 1, name: app.to_owned(), secret, token_epoch: 0 };
-        Ok(vec![Change::App(new), version(self.last_id + 2, 1)])
+        ensure_below_limit(self.apps.len(), APPS_MAX, "applications")?;
+        // Applications and templates take their ids from one counter.
+        let new_app = App { id: self.last_id + 1, name: app.to_owned(), secret, token_epoch: 0 };
+        Ok(vec![Change::App(new_app), version_change(self.last_id + 2, 1)])
     }
 
-    /// Applies a change.
+    /// Applies a committed change of the notification templates or their applications.
     pub fn apply(&mut self, change: &Change) {
         match change {
             Change::App(app) => {
-                let templates = self.apps.remove(&app.name).map(|it| it.1).unwrap_or_default();
+                let templates =
+                    self.apps.remove(&app.name).map(|(_, templates)| templates).unwrap_or_default();
                 self.apps.insert(app.name.clone(), (Arc::new(app.clone()), templates));
                 self.last_id = self.last_id.max(app.id);
             }
             Change::Version { id, names: (app, name), number, definition } => {
                 let Some((_, names)) = self.apps.get_mut(app) else { return };
                 names.insert(name.clone(), *id);
-                let known = self
-                    .templates
-                    .get(id)
-                    .into_iter()
-                    .flat_map(|it| it.earlier.iter().chain([&it.latest]));
-                let earlier = known.take(number.saturating_sub(1) as usize).cloned().collect();
+                let existing_versions = self.templates.get(id).into_iter().flat_map(|template| {
+                    template.earlier_versions.iter().chain([&template.latest])
+                });
+                // A change with the number of the current version replaces it.
+                let earlier =
+                    existing_versions.take(number.saturating_sub(1) as usize).cloned().collect();
                 let latest = Arc::new(definition.clone());
                 self.templates.insert(
                     *id,
@@ -331,28 +360,32 @@ impl Catalog {
                         id: *id,
                         app: app.clone(),
                         name: name.clone(),
-                        earlier,
+                        earlier_versions: earlier,
                         latest,
                     }),
                 );
                 self.last_id = self.last_id.max(*id);
             }
             Change::NoTemplate(id) => {
-                if let Some(template) = self.templates.remove(id) {
-                    self.apps.get_mut(&template.app).map(|it| it.1.remove(&template.name));
+                if let Some(template) = self.templates.remove(id)
+                    && let Some((_, template_ids)) = self.apps.get_mut(&template.app)
+                {
+                    template_ids.remove(&template.name);
                 }
             }
             Change::NoApp(name) => drop(self.apps.remove(name)),
-            Change::Erasure(user, time) => _ = self.erasures.insert(*user, *time),
-            Change::ForgetErasures(before) => self.erasures.retain(|_, time| *time >= *before),
+            Change::Erasure(user, time) => _ = self.erased_users.insert(*user, *time),
+            Change::ForgetErasures(cutoff_ms) => {
+                self.erased_users.retain(|_, time| *time >= *cutoff_ms);
+            }
             Change::LastId(id) => self.last_id = self.last_id.max(*id),
         }
     }
 
-    /// The changes that rebuild this catalogue. An unused one has none, so that an earlier release can read the snapshot.
+    /// Returns the changes that rebuild this catalogue of notification templates, for a metadata snapshot. An unused one has none, so that an earlier release can read the snapshot.
     pub fn to_changes(&self) -> impl Iterator<Item = Change> {
         let versions = self.templates.values().flat_map(|template| {
-            template.earlier.iter().chain([&template.latest]).zip(1..).map(
+            template.earlier_versions.iter().chain([&template.latest]).zip(1..).map(
                 |(definition, number)| Change::Version {
                     id: template.id,
                     names: (template.app.clone(), template.name.clone()),
@@ -362,12 +395,12 @@ impl Catalog {
             )
         });
 
-        let last = (self.last_id > 0).then_some(Change::LastId(self.last_id));
-        let erasures = self.erasures.iter().map(|(user, time)| Change::Erasure(*user, *time));
+        let last_id = (self.last_id > 0).then_some(Change::LastId(self.last_id));
+        let erasures = self.erased_users.iter().map(|(user, time)| Change::Erasure(*user, *time));
         self.apps()
-            .map(|it| Change::App(App::clone(it)))
+            .map(|app| Change::App(App::clone(app)))
             .chain(versions)
-            .chain(last)
+            .chain(last_id)
             .chain(erasures)
     }
 }

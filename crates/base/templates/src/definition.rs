@@ -52,10 +52,11 @@ pub struct Definition {
     pub banned: Option<bool>,
 }
 
-/// A refusal of a definition or of a message's data.
+/// Why a definition or a message's data is rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:6166554:BadField:FieldError"]
 pub struct BadField {
-    /// The field, if the refusal is about one.
+    /// The field, if the error is about one.
     pub field: Option<String>,
     /// What is wrong. It names the field.
     pub message: String,
@@ -86,8 +87,9 @@ pub struct FilledField {
 }
 
 impl BadField {
-    /// A refusal of a field. `reason` is a sentence.
+    /// Creates the error for a field. `reason` is a sentence.
     #[must_use]
+    #[deprecated = "RN:pub:9715111:of:for_field"]
     pub fn of(name: &str, reason: &str) -> BadField {
         let name = &name[..name.floor_char_boundary(NAME_BYTES_MAX)];
         BadField {
@@ -104,108 +106,117 @@ impl From<String> for BadField {
 }
 
 impl Definition {
-    /// Validates the definition, normalizes its text, and fills in the types of its fields.
+    /// Validates the definition of a notification template, normalizes its text, and fills in the types of its fields.
+    #[deprecated = "RN:pub:9319039:complete:validate_and_normalize"]
     pub fn complete(mut self) -> Result<Definition, BadField> {
         check_line("The title", &self.title, TITLE_CHARS_MAX)?;
-        self.category.iter().try_for_each(|it| check_name("The category", it))?;
+        self.category.iter().try_for_each(|category| check_name("The category", category))?;
         self.wechat_id
             .iter()
-            .try_for_each(|it| check_line("The wechat_id", it, TITLE_CHARS_MAX))?;
+            .try_for_each(|id| check_line("The wechat_id", id, TITLE_CHARS_MAX))?;
         self.channels = Definition::channels_of(self.channels)?;
         if self.fields.len() > FIELDS_MAX {
             return Err(format!("A template has at most {FIELDS_MAX} fields.").into());
         }
 
-        for at in 0..self.fields.len() {
-            let name = self.fields[at].name.clone();
-            if self.position(&name) != Some(at) {
+        for index in 0..self.fields.len() {
+            let name = self.fields[index].name.clone();
+            if self.field_index(&name) != Some(index) {
                 return Err(BadField::of(&name, "The template has it twice."));
             }
-            self.fields[at].complete().map_err(|it| BadField::of(&name, &it))?;
+            self.fields[index]
+                .validate_and_infer_type()
+                .map_err(|reason| BadField::of(&name, &reason))?;
         }
 
-        self.text = self.text.map(|it| it.replace("\r\n", "\n")).filter(|it| !it.trim().is_empty());
-        self.text.iter().try_for_each(|it| self.check_text(it))?;
-        let of_field = |it: &TemplateField| {
-            it.label().len() + it.values.iter().map(|it| it.len() + 1).sum::<usize>()
+        self.text =
+            self.text.map(|text| text.replace("\r\n", "\n")).filter(|text| !text.trim().is_empty());
+        self.text.iter().try_for_each(|text| self.check_text(text))?;
+        let field_bytes = |field: &TemplateField| {
+            field.label().len() + field.values.iter().map(|value| value.len() + 1).sum::<usize>()
         };
         let bytes = self.text.as_ref().map_or(0, String::len)
-            + self.fields.iter().map(of_field).sum::<usize>();
+            + self.fields.iter().map(field_bytes).sum::<usize>();
         if bytes > DEFINITION_BYTES_MAX {
             return Err(format!("The text, the labels and the values have more than {DEFINITION_BYTES_MAX} bytes together.").into());
         }
         Ok(self)
     }
 
-    /// Checks a list of channels, and returns it sorted and without duplicates. Leaves out the inbox, which gets every message anyway.
+    /// Validates a notification's delivery channels, and returns them sorted and without duplicates. Leaves out the inbox, which gets every message anyway.
+    #[deprecated = "RN:pub:8360984:channels_of:normalize_channels"]
     pub fn channels_of(mut channels: Vec<String>) -> Result<Vec<String>, String> {
-        channels.retain(|it| it != "inbox");
+        channels.retain(|channel| channel != "inbox");
         channels.sort_unstable();
         channels.dedup();
         if channels.len() > CHANNELS_MAX {
             return Err(format!("A message has at most {CHANNELS_MAX} channels."));
         }
-        channels
-            .iter()
-            .try_for_each(|it| check_name("The name of a channel, which is never a URL,", it))?;
+        channels.iter().try_for_each(|channel| {
+            check_name("The name of a channel, which is never a URL,", channel)
+        })?;
         Ok(channels)
     }
 
     /// Checks the body of a template: it has no control characters but line breaks, and its placeholders name existing fields, none too
     /// often.
     fn check_text(&self, text: &str) -> Result<(), BadField> {
-        if text.chars().any(|it| it != '\n' && is_control(it)) {
+        if text.chars().any(|character| character != '\n' && is_control(character)) {
             return Err("The text has a control character other than a line break."
                 .to_owned()
                 .into());
         }
 
-        let names = Vec::from_iter(pieces(text).filter_map(|it| it.1));
-        if let Some(field) = self
-            .fields
-            .iter()
-            .find(|field| names.iter().filter(|it| **it == field.name).count() > PLACEHOLDERS_MAX)
-        {
+        let placeholders =
+            Vec::from_iter(split_placeholders(text).filter_map(|(_, placeholder)| placeholder));
+        if let Some(field) = self.fields.iter().find(|field| {
+            placeholders.iter().filter(|name| **name == field.name).count() > PLACEHOLDERS_MAX
+        }) {
             return Err(BadField::of(
                 &field.name,
                 &format!("The text names it more than {PLACEHOLDERS_MAX} times."),
             ));
         }
 
-        let unknown = names.into_iter().find(|it| self.position(it).is_none());
-        unknown.map_or(Ok(()), |it| {
-            Err(BadField::of(it, "The text names it, and the template lacks it."))
+        let unknown = placeholders.into_iter().find(|name| self.field_index(name).is_none());
+        unknown.map_or(Ok(()), |name| {
+            Err(BadField::of(name, "The text names it, and the template lacks it."))
         })
     }
 
-    fn position(&self, name: &str) -> Option<usize> {
-        self.fields.iter().position(|it| it.name == name)
+    fn field_index(&self, name: &str) -> Option<usize> {
+        self.fields.iter().position(|field| field.name == name)
     }
 
-    /// Checks a message's data. Returns the values in the order of the fields.
+    /// Validates a notification's data against this template. Returns the values in the order of the template's fields.
+    #[deprecated = "RN:pub:7300029:values_of:validate_values"]
     pub fn values_of(&self, mut data: BTreeMap<String, String>) -> Result<Vec<String>, BadField> {
-        if let Some(name) = data.keys().find(|it| self.position(it).is_none()) {
-            let known = Vec::from_iter(self.fields.iter().map(|it| &*it.name)).join(", ");
-            return Err(BadField::of(name, &format!("The template has only these: {known}.")));
+        if let Some(name) = data.keys().find(|name| self.field_index(name).is_none()) {
+            let field_names =
+                Vec::from_iter(self.fields.iter().map(|field| &*field.name)).join(", ");
+            return Err(BadField::of(
+                name,
+                &format!("The template has only these: {field_names}."),
+            ));
         }
 
-        let mut bytes = 0;
-        let take = |field: &TemplateField| {
-            let refuse = |reason: &str| BadField::of(&field.name, reason);
-            let value = data.remove(&field.name).ok_or_else(|| refuse("It is missing."))?;
-            field.check(&value).map_err(|it| refuse(&it))?;
-            bytes += value.len();
-            if bytes > VALUES_BYTES_MAX {
-                return Err(refuse(&format!(
+        let mut total_bytes = 0;
+        let take_value = |field: &TemplateField| {
+            let field_error = |reason: &str| BadField::of(&field.name, reason);
+            let value = data.remove(&field.name).ok_or_else(|| field_error("It is missing."))?;
+            field.check_value(&value).map_err(|reason| field_error(&reason))?;
+            total_bytes += value.len();
+            if total_bytes > VALUES_BYTES_MAX {
+                return Err(field_error(&format!(
                     "With it, the values have more than {VALUES_BYTES_MAX} bytes."
                 )));
             }
             Ok(value)
         };
-        self.fields.iter().map(take).collect()
+        self.fields.iter().map(take_value).collect()
     }
 
-    /// Fills in values. A value that looks like a placeholder stays as it is.
+    /// Renders a notification: puts `values`, which are in the order of the fields, into the template's `{{name}}` placeholders. A template without a text gets one line per field. A value that looks like a placeholder stays as it is.
     #[must_use]
     pub fn render(&self, values: &[String]) -> Rendering {
         let fields =
@@ -215,28 +226,31 @@ impl Definition {
                 value: value.clone(),
             }));
 
-        let value = |name: Option<&str>| values.get(self.position(name?)?).map(String::as_str);
+        let value = |name: Option<&str>| values.get(self.field_index(name?)?).map(String::as_str);
         let text = match &self.text {
-            Some(text) => pieces(text)
-                .flat_map(|(plain, name)| [plain, value(name).unwrap_or_default()])
+            Some(text) => split_placeholders(text)
+                .flat_map(|(literal, name)| [literal, value(name).unwrap_or_default()])
                 .collect(),
-            None => Vec::from_iter(fields.iter().map(|it| format!("{}: {}", it.label, it.value)))
-                .join("\n"),
+            None => Vec::from_iter(
+                fields.iter().map(|field| format!("{}: {}", field.label, field.value)),
+            )
+            .join("\n"),
         };
         Rendering { title: self.title.clone(), text, fields }
     }
 }
 
-/// Splits a text into plain parts, each with the name in the placeholder after it.
-fn pieces(text: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
+/// Splits a template's text into literal parts, each with the name in the `{{name}}` placeholder after it. The last part has none.
+fn split_placeholders(text: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
     let mut rest = Some(text);
     std::iter::from_fn(move || {
         let text = rest.take()?;
-        let found =
-            text.split_once("{{").and_then(|(plain, after)| Some((plain, after.split_once("}}")?)));
-        let Some((plain, (name, after))) = found else { return Some((text, None)) };
+        let next_placeholder = text
+            .split_once("{{")
+            .and_then(|(literal, after)| Some((literal, after.split_once("}}")?)));
+        let Some((literal, (name, after))) = next_placeholder else { return Some((text, None)) };
         rest = Some(after);
         // WeChat shows its templates with `{{thing1.DATA}}`.
-        Some((plain, Some(name.trim().trim_end_matches(".DATA"))))
+        Some((literal, Some(name.trim().trim_end_matches(".DATA"))))
     })
 }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{NAME_BYTES_MAX, TEXT_CHARS, TITLE_CHARS_MAX};
-use crate::times;
+use crate::times::{self, DatePart};
 
 /// The type of a field. All types except `text` come from WeChat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,7 +27,7 @@ pub enum FieldType {
     Text,
 }
 
-const TYPES: [(FieldType, &str); 14] = [
+const FIELD_TYPE_NAMES: [(FieldType, &str); 14] = [
     (FieldType::Thing, "thing"),
     (FieldType::Number, "number"),
     (FieldType::Letter, "letter"),
@@ -94,18 +94,22 @@ impl TemplateField {
         self.label.as_deref().unwrap_or(&self.name)
     }
 
-    /// Checks the declaration, and fills in the type.
-    pub(crate) fn complete(&mut self) -> Result<(), String> {
+    /// Validates the declaration of a field of a notification template, and fills in its type. As in WeChat, a name such as `thing1` implies the type.
+    pub(crate) fn validate_and_infer_type(&mut self) -> Result<(), String> {
         check_name("The name", &self.name)?;
-        let stem = self.name.trim_end_matches(|it: char| it.is_ascii_digit());
-        let named = TYPES.iter().find(|it| it.1 == stem).map(|it| it.0);
-        let kind = self.kind.or(named).ok_or_else(|| {
-            let all = TYPES.map(|it| it.1).join(", ");
-            format!("It needs a type, or a name such as thing1. The types are {all}.")
+        let name_without_digits =
+            self.name.trim_end_matches(|character: char| character.is_ascii_digit());
+        let implied_type = FIELD_TYPE_NAMES
+            .iter()
+            .find(|(_, name)| *name == name_without_digits)
+            .map(|(kind, _)| *kind);
+        let kind = self.kind.or(implied_type).ok_or_else(|| {
+            let type_names = FIELD_TYPE_NAMES.map(|(_, name)| name).join(", ");
+            format!("It needs a type, or a name such as thing1. The types are {type_names}.")
         })?;
         self.kind = Some(kind);
-        self.label.iter().try_for_each(|it| check_line("The label", it, TITLE_CHARS_MAX))?;
-        self.values.iter().try_for_each(|it| check_line("A value", it, TITLE_CHARS_MAX))?;
+        self.label.iter().try_for_each(|label| check_line("The label", label, TITLE_CHARS_MAX))?;
+        self.values.iter().try_for_each(|value| check_line("A value", value, TITLE_CHARS_MAX))?;
         if (kind == FieldType::Enum) == self.values.is_empty() {
             return Err("An enum needs values, and no other type takes them.".to_owned());
         }
@@ -118,99 +122,116 @@ impl TemplateField {
         }
     }
 
-    /// Checks a value.
-    pub(crate) fn check(&self, value: &str) -> Result<(), String> {
+    /// Validates a value against the type of this notification template's field. The types and their length limits are WeChat's, except for `Text`.
+    pub(crate) fn check_value(&self, value: &str) -> Result<(), String> {
         check_line("The value", value, usize::MAX)?;
         let kind = self.kind.unwrap_or(FieldType::Text);
-        let count = value.chars().count();
-        let all =
-            |limit: usize, takes: fn(char) -> bool| count <= limit && value.chars().all(takes);
-        let length = self.max_length.unwrap_or(TEXT_CHARS.0) as usize;
-        let fits = match kind {
-            FieldType::Thing => count <= 20,
-            FieldType::Number => digits(value).is_some_and(|(whole, part)| whole + part <= 32),
-            FieldType::Letter => all(32, |it| it.is_ascii_alphabetic()),
-            FieldType::CharacterString => all(32, |it| it.is_ascii()),
-            FieldType::Symbol => all(5, is_symbol),
-            FieldType::Phrase => all(5, is_chinese),
+        let char_count = value.chars().count();
+        let has_only = |chars_max: usize, is_allowed: fn(char) -> bool| {
+            char_count <= chars_max && value.chars().all(is_allowed)
+        };
+        let (default_length, _) = TEXT_CHARS;
+        let text_chars_max = self.max_length.unwrap_or(default_length) as usize;
+        let is_valid = match kind {
+            FieldType::Thing => char_count <= 20,
+            FieldType::Number => {
+                count_digits(value).is_some_and(|(integer, fraction)| integer + fraction <= 32)
+            }
+            FieldType::Letter => has_only(32, |character| character.is_ascii_alphabetic()),
+            FieldType::CharacterString => has_only(32, |character| character.is_ascii()),
+            FieldType::Symbol => has_only(5, is_symbol),
+            FieldType::Phrase => has_only(5, is_chinese),
             FieldType::Name => {
-                all(if value.chars().any(is_chinese) { 10 } else { 20 }, |it| !it.is_numeric())
+                has_only(if value.chars().any(is_chinese) { 10 } else { 20 }, |character| {
+                    !character.is_numeric()
+                })
             }
             FieldType::Amount => is_amount(value),
             FieldType::PhoneNumber => {
-                all(17, |it| it.is_ascii() && !it.is_ascii_alphabetic())
-                    && value.contains(|it: char| it.is_ascii_digit())
+                has_only(17, |character| character.is_ascii() && !character.is_ascii_alphabetic())
+                    && value.contains(|character: char| character.is_ascii_digit())
             }
             FieldType::CarNumber => {
-                let takes = |(at, it): (usize, char)| {
-                    it.is_ascii_alphanumeric() || is_chinese(it) && (at == 0 || at + 1 == count)
+                let is_allowed_at = |(index, character): (usize, char)| {
+                    character.is_ascii_alphanumeric()
+                        || is_chinese(character) && (index == 0 || index + 1 == char_count)
                 };
-                count <= 8 && value.chars().enumerate().all(takes)
+                char_count <= 8 && value.chars().enumerate().all(is_allowed_at)
             }
-            FieldType::Time | FieldType::Date => times::is_valid(value, kind == FieldType::Date),
-            FieldType::Enum => self.values.iter().any(|it| it == value),
-            FieldType::Text => count <= length,
+            FieldType::Time => times::is_valid(value, DatePart::Optional),
+            FieldType::Date => times::is_valid(value, DatePart::Required),
+            FieldType::Enum => self.values.iter().any(|allowed| allowed == value),
+            FieldType::Text => char_count <= text_chars_max,
         };
 
         match kind {
-            _ if fits => Ok(()),
+            _ if is_valid => Ok(()),
             FieldType::Enum => Err(format!("It takes one of: {}.", self.values.join(", "))),
-            FieldType::Text => Err(format!("It takes up to {length} characters, not {count}.")),
-            FieldType::Thing => Err(format!("It takes {}, not {count}.", kind.demand())),
+            FieldType::Text => {
+                Err(format!("It takes up to {text_chars_max} characters, not {char_count}."))
+            }
+            FieldType::Thing => Err(format!("It takes {}, not {char_count}.", kind.demand())),
             _ => Err(format!("It takes {}.", kind.demand())),
         }
     }
 }
 
 /// Checks the name of an application, a template, a field or a channel. It can stand in a URL as it is.
-pub fn check_name(what: &str, name: &str) -> Result<(), String> {
-    let is_plain = name.bytes().all(|it| it.is_ascii_alphanumeric() || b"._-".contains(&it));
-    if is_plain && name.len() <= NAME_BYTES_MAX && name.contains(|it| it != '.') {
+pub fn check_name(label: &str, name: &str) -> Result<(), String> {
+    let has_valid_chars =
+        name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+    if has_valid_chars
+        && name.len() <= NAME_BYTES_MAX
+        && name.contains(|character| character != '.')
+    {
         return Ok(());
     }
     Err(format!(
-        "{what} needs 1 to {NAME_BYTES_MAX} ASCII letters, digits, '.', '_' or '-', and not only dots."
+        "{label} needs 1 to {NAME_BYTES_MAX} ASCII letters, digits, '.', '_' or '-', and not only dots."
     ))
 }
 
-/// Checks one line of text for people.
-pub fn check_line(what: &str, text: &str, chars_max: usize) -> Result<(), String> {
-    match text.chars().find(|it| is_control(*it)) {
-        Some(it) => Err(format!("{what} has the control character U+{:04X}.", u32::from(it))),
-        None if text.trim().is_empty() => Err(format!("{what} is empty.")),
+/// Checks that a text is one line for people to read: not empty, not too long, and without control characters. `label` names it in the error.
+pub fn check_line(label: &str, text: &str, chars_max: usize) -> Result<(), String> {
+    match text.chars().find(|character| is_control(*character)) {
+        Some(control) => {
+            Err(format!("{label} has the control character U+{:04X}.", u32::from(control)))
+        }
+        None if text.trim().is_empty() => Err(format!("{label} is empty.")),
         None if text.chars().count() > chars_max => {
-            Err(format!("{what} has more than {chars_max} characters."))
+            Err(format!("{label} has more than {chars_max} characters."))
         }
         None => Ok(()),
     }
 }
 
 /// Whether a character is a control character. Unicode's line breaks count too, and so do the marks that reverse the text after them.
-pub(crate) fn is_control(it: char) -> bool {
-    it.is_control() || matches!(it, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+pub(crate) fn is_control(character: char) -> bool {
+    character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-fn is_chinese(it: char) -> bool {
-    matches!(it, '〇' | '\u{3400}'..='\u{4dbf}' | '\u{4e00}'..='\u{9fff}' | '\u{f900}'..='\u{faff}' | '\u{20000}'..='\u{323af}')
+fn is_chinese(character: char) -> bool {
+    matches!(character, '〇' | '\u{3400}'..='\u{4dbf}' | '\u{4e00}'..='\u{9fff}' | '\u{f900}'..='\u{faff}' | '\u{20000}'..='\u{323af}')
 }
 
-fn is_symbol(it: char) -> bool {
-    !it.is_alphanumeric() && !it.is_whitespace()
+fn is_symbol(character: char) -> bool {
+    !character.is_alphanumeric() && !character.is_whitespace()
 }
 
 /// Counts the digits before and after the decimal point. `None` if the text is not such a number.
-fn digits(number: &str) -> Option<(usize, usize)> {
-    let count =
-        |it: &str| (!it.is_empty() && it.bytes().all(|it| it.is_ascii_digit())).then_some(it.len());
+fn count_digits(number: &str) -> Option<(usize, usize)> {
+    let count = |text: &str| {
+        (!text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())).then_some(text.len())
+    };
     match number.split_once('.') {
-        Some((whole, part)) => count(whole).zip(count(part)),
+        Some((integer, fraction)) => count(integer).zip(count(fraction)),
         None => Some((count(number)?, 0)),
     }
 }
 
 fn is_amount(value: &str) -> bool {
-    let is_currency = |it| matches!(it, '$' | '¢'..='¥' | '฿' | '\u{20a0}'..='\u{20c0}' | '＄' | '￠' | '￡' | '￥' | '￦');
+    let is_currency = |character| matches!(character, '$' | '¢'..='¥' | '฿' | '\u{20a0}'..='\u{20c0}' | '＄' | '￠' | '￡' | '￥' | '￦');
     let number = value.strip_prefix(is_currency).unwrap_or(value);
-    digits(number.strip_suffix('元').unwrap_or(number))
-        .is_some_and(|(whole, part)| whole <= 10 && part <= 10)
+    count_digits(number.strip_suffix('元').unwrap_or(number))
+        .is_some_and(|(integer, fraction)| integer <= 10 && fraction <= 10)
 }

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::value::RawValue;
 
 /// The content of a string, or other JSON as it was typed. `None` for null.
-pub(super) fn text(json: &RawValue) -> Result<Option<String>, String> {
+pub(super) fn json_to_text(json: &RawValue) -> Result<Option<String>, String> {
     match json.get() {
         "null" => Ok(None),
         string if string.starts_with('"') => serde_json::from_str(string)
@@ -16,12 +16,12 @@ pub(super) fn text(json: &RawValue) -> Result<Option<String>, String> {
 
 /// Decodes the field `name` (such as `key`, `key_base64` or `key_hex`) into `bytes`. Ignores null. Fails if another of the three fields
 /// has already set them.
-pub(super) fn set_bytes(
+pub(super) fn decode_bytes_field(
     bytes: &mut Option<Vec<u8>>,
     name: &str,
     json: &RawValue,
 ) -> Result<(), String> {
-    let Some(text) = text(json)? else { return Ok(()) };
+    let Some(text) = json_to_text(json)? else { return Ok(()) };
     let (field, encoding) = name.split_once('_').unwrap_or((name, ""));
     let is_string = json.get().starts_with('"');
     let decoded = match encoding {

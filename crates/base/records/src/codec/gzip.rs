@@ -1,7 +1,7 @@
 //! Gzip: deflate data in one or more members. Levels 1 to 9; the library's default is 6.
 
 use super::capped::read_capped;
-use super::kind::{Codec, CodecError, failed};
+use super::kind::{Codec, CodecError, compression_error};
 use flate2::Compression;
 use flate2::bufread::MultiGzDecoder;
 use flate2::write::GzEncoder;
@@ -15,7 +15,7 @@ pub(super) fn compress(bytes: &[u8], level: Option<i32>) -> Result<Vec<u8>, Code
     encoder
         .write_all(bytes)
         .and_then(|()| encoder.finish())
-        .map_err(|error| failed(Codec::Gzip, error))
+        .map_err(|error| compression_error(Codec::Gzip, error))
 }
 
 pub(super) fn decompress(bytes: &[u8], cap: usize) -> Result<Vec<u8>, CodecError> {

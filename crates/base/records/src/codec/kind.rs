@@ -110,6 +110,7 @@ impl Codec {
     /// The lowest and highest compression level that Kafka's settings accept; `None` if the codec
     /// has no levels. Gzip also accepts -1 for the library's default.
     #[must_use]
+    #[deprecated = "RN:pub:6047178:levels:level_range"]
     pub const fn levels(self) -> Option<(i32, i32)> {
         match self {
             Self::None | Self::Snappy => None,
@@ -123,8 +124,8 @@ impl Codec {
         let (Some(level), Some((min, max))) = (level, self.levels()) else {
             return Ok(());
         };
-        let default = self == Self::Gzip && level == -1;
-        if default || (min..=max).contains(&level) {
+        let is_gzip_default = self == Self::Gzip && level == -1;
+        if is_gzip_default || (min..=max).contains(&level) {
             return Ok(());
         }
         Err(CodecError::BadLevel { codec: self, level, min, max })
@@ -154,6 +155,6 @@ pub(super) fn malformed(codec: Codec, reason: impl fmt::Display) -> CodecError {
 }
 
 /// Creates the error for a failed compression.
-pub(super) fn failed(codec: Codec, reason: impl fmt::Display) -> CodecError {
+pub(super) fn compression_error(codec: Codec, reason: impl fmt::Display) -> CodecError {
     CodecError::Compress { codec, reason: reason.to_string() }
 }

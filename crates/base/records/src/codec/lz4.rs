@@ -6,7 +6,7 @@
 //! it, and its blocks take 8 MiB each.
 
 use super::capped::read_capped;
-use super::kind::{Codec, CodecError, failed};
+use super::kind::{Codec, CodecError, compression_error};
 use lz4_flex::frame::{BlockMode, BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 use std::io::Write;
 
@@ -16,8 +16,8 @@ const MAGIC: [u8; 4] = 0x184d_2204_u32.to_le_bytes();
 pub(super) fn compress(bytes: &[u8]) -> Result<Vec<u8>, CodecError> {
     let info = FrameInfo::new().block_size(BlockSize::Max64KB).block_mode(BlockMode::Independent);
     let mut encoder = FrameEncoder::with_frame_info(info, Vec::with_capacity(bytes.len() / 2));
-    encoder.write_all(bytes).map_err(|error| failed(Codec::Lz4, error))?;
-    encoder.finish().map_err(|error| failed(Codec::Lz4, error))
+    encoder.write_all(bytes).map_err(|error| compression_error(Codec::Lz4, error))?;
+    encoder.finish().map_err(|error| compression_error(Codec::Lz4, error))
 }
 
 pub(super) fn decompress(bytes: &[u8], cap: usize) -> Result<Vec<u8>, CodecError> {

@@ -3,12 +3,13 @@
 //!
 //! We write the framed form with blocks of 32 KiB, like Kafka's broker. All clients can read it.
 
-use super::kind::{Codec, CodecError, failed, malformed};
+use super::kind::{Codec, CodecError, compression_error, malformed};
 
 /// The header of the framing: a name, the version, and the lowest compatible version.
-const FRAMING: [u8; 16] = [0x82, b'S', b'N', b'A', b'P', b'P', b'Y', 0, 0, 0, 0, 1, 0, 0, 0, 1];
+const XERIAL_HEADER: [u8; 16] =
+    [0x82, b'S', b'N', b'A', b'P', b'P', b'Y', 0, 0, 0, 0, 1, 0, 0, 0, 1];
 /// Length of the name, which distinguishes framed from raw data.
-const FRAMING_NAME_LEN: usize = 8;
+const XERIAL_MAGIC_LEN: usize = 8;
 /// Size of a block before compression, in bytes.
 const BLOCK_LEN: usize = 32 * 1024;
 /// The highest possible expansion. The densest element of the format turns 3 bytes into 64.
@@ -17,13 +18,15 @@ const EXPANSION_MAX: usize = 22;
 /// Compresses in the framing of Java's Snappy library: a header, and then blocks that each follow their length.
 pub(super) fn compress(bytes: &[u8]) -> Result<Vec<u8>, CodecError> {
     let mut encoder = snap::raw::Encoder::new();
-    let mut out = Vec::with_capacity(FRAMING.len() + bytes.len() / 2);
-    out.extend_from_slice(&FRAMING);
+    let mut out = Vec::with_capacity(XERIAL_HEADER.len() + bytes.len() / 2);
+    out.extend_from_slice(&XERIAL_HEADER);
     let mut block = vec![0; snap::raw::max_compress_len(bytes.len().min(BLOCK_LEN))];
     for chunk in bytes.chunks(BLOCK_LEN) {
-        let len =
-            encoder.compress(chunk, &mut block).map_err(|error| failed(Codec::Snappy, error))?;
-        let len_field = u32::try_from(len).map_err(|error| failed(Codec::Snappy, error))?;
+        let len = encoder
+            .compress(chunk, &mut block)
+            .map_err(|error| compression_error(Codec::Snappy, error))?;
+        let len_field =
+            u32::try_from(len).map_err(|error| compression_error(Codec::Snappy, error))?;
         out.extend_from_slice(&len_field.to_be_bytes());
         out.extend_from_slice(block.get(..len).unwrap_or_default());
     }
@@ -33,14 +36,14 @@ pub(super) fn compress(bytes: &[u8]) -> Result<Vec<u8>, CodecError> {
 /// Decompresses one raw Snappy block, or blocks in the framing of Java's library. Fails if the result exceeds `cap` bytes.
 pub(super) fn decompress(bytes: &[u8], cap: usize) -> Result<Vec<u8>, CodecError> {
     let mut out = Vec::new();
-    let Some(mut rest) = after_framing(bytes) else {
+    let Some(mut rest) = strip_xerial_header(bytes) else {
         decompress_block(bytes, &mut out, cap)?;
         return Ok(out);
     };
 
     while !rest.is_empty() {
         // The Java library repeats the header where streams were concatenated.
-        if let Some(after) = after_framing(rest) {
+        if let Some(after) = strip_xerial_header(rest) {
             rest = after;
             continue;
         }
@@ -64,9 +67,9 @@ pub(super) fn decompress(bytes: &[u8], cap: usize) -> Result<Vec<u8>, CodecError
     Ok(out)
 }
 
-fn after_framing(bytes: &[u8]) -> Option<&[u8]> {
-    let (header, rest) = bytes.split_first_chunk::<{ FRAMING.len() }>()?;
-    header.starts_with(&FRAMING[..FRAMING_NAME_LEN]).then_some(rest)
+fn strip_xerial_header(bytes: &[u8]) -> Option<&[u8]> {
+    let (header, rest) = bytes.split_first_chunk::<{ XERIAL_HEADER.len() }>()?;
+    header.starts_with(&XERIAL_HEADER[..XERIAL_MAGIC_LEN]).then_some(rest)
 }
 
 /// Decompresses one raw block and appends the result to `out`.
@@ -77,6 +80,7 @@ fn decompress_block(block: &[u8], out: &mut Vec<u8>, cap: usize) -> Result<(), C
         return Err(CodecError::TooLarge { cap });
     }
 
+    // Check the declared length before it decides an allocation.
     if len > block.len().saturating_mul(EXPANSION_MAX) {
         return Err(malformed(
             Codec::Snappy,

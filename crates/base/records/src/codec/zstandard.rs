@@ -3,7 +3,7 @@
 //! within that limit.
 
 use super::capped::read_capped;
-use super::kind::{Codec, CodecError, failed};
+use super::kind::{Codec, CodecError, compression_error};
 use zstd::stream::read::Decoder;
 use zstd::zstd_safe::CParameter;
 
@@ -20,7 +20,7 @@ pub(super) fn compress(bytes: &[u8], level: Option<i32>) -> Result<Vec<u8>, Code
         }
         compressor.compress(bytes)
     };
-    attempt().map_err(|error: std::io::Error| failed(Codec::Zstd, error))
+    attempt().map_err(|error: std::io::Error| compression_error(Codec::Zstd, error))
 }
 
 pub(super) fn decompress(bytes: &[u8], cap: usize) -> Result<Vec<u8>, CodecError> {

@@ -12,30 +12,31 @@ pub const ROCKETMQ_RETRY: &str = "rocketmq.retry";
 /// The value lists the topics that the message has been in, separated by commas.
 pub const DEAD_LETTER_SOURCES: &str = "__dlq.errors.sources";
 /// The sender of a delayed record, on the record's way to the leader. Consumers never get it.
+#[deprecated = "RN:pub:6520206:AUTHOR:AUTHOR_HEADER"]
 pub const AUTHOR: &str = "walser-author";
 
 /// When a stamp that a client has sent is true.
 #[derive(Clone, Copy)]
-pub(crate) enum Rule {
+pub(crate) enum StampRule {
     /// Never: only the broker writes it.
     BrokerOnly,
-    /// If it is the client's `Claimant::owner`.
-    OwnHash,
-    /// If its `user-id` is absent, or is the client's `Claimant::user`.
-    OwnUserId,
+    /// If it is the client's `ProducerIdentity::owner_hash`.
+    MatchesOwnerHash,
+    /// If its `user-id` is absent, or is the client's `ProducerIdentity::user`.
+    MatchesUserId,
 }
 
-const STAMPS: [(&str, Rule); 6] = [
-    (AMQP_PROPERTIES, Rule::OwnUserId),
-    (AMQP_DEATHS, Rule::BrokerOnly),
-    (ROCKETMQ_OWNER, Rule::OwnHash),
-    (ROCKETMQ_RETRY, Rule::BrokerOnly),
-    (DEAD_LETTER_SOURCES, Rule::BrokerOnly),
-    (AUTHOR, Rule::BrokerOnly),
+const STAMPS: [(&str, StampRule); 6] = [
+    (AMQP_PROPERTIES, StampRule::MatchesUserId),
+    (AMQP_DEATHS, StampRule::BrokerOnly),
+    (ROCKETMQ_OWNER, StampRule::MatchesOwnerHash),
+    (ROCKETMQ_RETRY, StampRule::BrokerOnly),
+    (DEAD_LETTER_SOURCES, StampRule::BrokerOnly),
+    (AUTHOR, StampRule::BrokerOnly),
 ];
 
 /// The rule for the header `name`, if it is a stamp.
 #[inline]
-pub(crate) fn rule_for(name: &[u8]) -> Option<Rule> {
+pub(crate) fn stamp_rule(name: &[u8]) -> Option<StampRule> {
     STAMPS.iter().find(|(stamp, _)| stamp.as_bytes() == name).map(|(_, rule)| *rule)
 }
