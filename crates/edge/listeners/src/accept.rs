@@ -19,12 +19,14 @@ use crate::proxy;
 const NO_DESCRIPTORS_PAUSE: Duration = Duration::from_millis(100);
 
 /// How many connections of load balancers may wait for their PROXY header at once.
-const HEADERS_MAX: usize = 4_096;
+const PENDING_PROXY_HEADERS_MAX: usize = 4_096;
 /// How long a load balancer may take to send the PROXY header.
-const HEADER_WAIT: Duration = Duration::from_secs(5);
+const PROXY_HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Serves each connection in a task of its own. Dropping the future ends them all, so they need not look for a stop.
-/// Operators see the connections in `table`.
+/// Accepts connections forever, and runs `serve` for each in a task of its own. Dropping the future aborts those tasks.
+///
+/// A connection from a load balancer first has to send its PROXY header. A connection above the limits in `counts` is closed at once. `table` is the list of open connections that operators see.
+#[deprecated = "RN:pub:6272211:accept:accept_loop"]
 pub async fn accept<F: Future<Output = ()> + Send + 'static>(
     listener: &mut Listener,
     counts: &Arc<Counts>,
@@ -32,31 +34,34 @@ pub async fn accept<F: Future<Output = ()> + Send + 'static>(
     serve: impl Fn(Stream, SocketAddr, ConnectionPermit) -> F,
 ) -> Infallible {
     let mut connections = JoinSet::new();
-    let mut proxied = JoinSet::new();
+    let mut awaiting_proxy_header = JoinSet::new();
     loop {
         let (stream, peer) = tokio::select! {
             biased;
+            // Reap the tasks of closed connections.
             Some(_) = connections.join_next() => continue,
-            Some(read) = proxied.join_next() => match read {
+            Some(header_result) = awaiting_proxy_header.join_next() => match header_result {
                 Ok(Some(connection)) => connection,
                 _ => continue,
             },
-            accepted = listener.accept(), if proxied.len() < HEADERS_MAX => match accepted {
-                Ok((stream, peer)) if proxy::is_expected(listener, peer.ip()) => {
-                    proxied.spawn(read_header(counts.protocol, stream, peer));
+            accepted = listener.accept(), if awaiting_proxy_header.len() < PENDING_PROXY_HEADERS_MAX => match accepted {
+                Ok((stream, peer)) if proxy::is_load_balancer(listener, peer.ip()) => {
+                    awaiting_proxy_header.spawn(read_proxy_header(counts.protocol, stream, peer));
                     continue;
                 }
                 Ok(connection) => connection,
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept connections; trying again shortly");
+                    // The process has probably run out of file descriptors, so retrying at once would spin.
                     env::clock::sleep(NO_DESCRIPTORS_PAUSE).await;
                     continue;
                 }
             },
         };
 
-        let Some(mut permit) = counts.take(peer) else { continue };
-        let registration = table.map(|it| it.register(counts.protocol, peer, stream.socket()));
+        let Some(mut permit) = counts.try_acquire(peer) else { continue };
+        let registration =
+            table.map(|table| table.register(counts.protocol, peer, stream.socket()));
         connections.spawn(Registration::scope(registration, |registration| {
             permit.registration = registration;
             serve(stream, peer, permit)
@@ -64,13 +69,13 @@ pub async fn accept<F: Future<Output = ()> + Send + 'static>(
     }
 }
 
-/// Reads the PROXY header of a load balancer. Returns the connection with the address of the client behind it.
-async fn read_header(
+/// Reads the PROXY header of a load balancer. Returns the connection with the address of the client behind it, or `None` if the header is missing or malformed.
+async fn read_proxy_header(
     protocol: &'static str,
     mut stream: Stream,
     balancer: SocketAddr,
 ) -> Option<(Stream, SocketAddr)> {
-    match env::clock::timeout(HEADER_WAIT, proxy::read(&mut stream)).await {
+    match env::clock::timeout(PROXY_HEADER_TIMEOUT, proxy::read_client_address(&mut stream)).await {
         Some(Ok(client)) => return Some((stream, client.unwrap_or(balancer))),
         // A health check may only open the port.
         Some(Err(error)) if error.kind() != std::io::ErrorKind::InvalidData => {}

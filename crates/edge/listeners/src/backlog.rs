@@ -7,119 +7,137 @@ use broker::budget::{Budget, DeliveryReservation};
 use env::clock::{Deadline, Timer};
 
 /// How often a full socket is checked.
-const PERIOD: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// While memory is short, a client has to read this many bytes within [`STALL_MAX`]. Its kernel asks for more only in large steps.
-const PROGRESS_BYTES: u64 = 64 << 10;
+const PROGRESS_BYTES_MIN: u64 = 64 << 10;
 const STALL_MAX: Duration = Duration::from_secs(5);
-/// Replaces [`STALL_MAX`] for a worker of a queue, while some room is left. RabbitMQ's sockets have this send timeout.
+/// Replaces [`STALL_MAX`] for a worker of a queue, while some memory is left. RabbitMQ's sockets have this send timeout.
 const BUSY_STALL_MAX: Duration = Duration::from_secs(30);
 
-const LIMIT: &str = "a connection was closed: it does not read its messages, and others wait for room in queued.max.request.bytes";
+const SLOW_CONSUMER_MESSAGE: &str = "a connection was closed: it does not read its messages, and others wait for room in queued.max.request.bytes";
 
 /// Watches a connection whose socket is full. Allocates nothing while the socket accepts every write.
 #[derive(Default)]
+#[deprecated = "RN:pub:7337222:Backlog:SlowConsumerMonitor"]
 pub struct Backlog(Option<Box<StalledSocket>>);
 
 struct StalledSocket {
-    room: DeliveryReservation,
+    reservation: DeliveryReservation,
     timer: Timer,
     /// What the connection had sent at the beginning of the period.
-    sent: u64,
+    sent_at_last_check: u64,
     /// For how long the connection has sent nothing.
-    silence: Duration,
-    lag: Lag,
+    stalled_for: Duration,
+    window: ProgressWindow,
 }
 
-/// What a connection has sent in how much time, since it last reached [`PROGRESS_BYTES`].
+/// What a connection has sent in how much time, since it last reached [`PROGRESS_BYTES_MIN`].
 #[derive(Default)]
-struct Lag {
+struct ProgressWindow {
     bytes: u64,
-    time: Duration,
+    elapsed: Duration,
 }
 
 /// A connection whose socket is full.
 #[derive(Clone, Copy, Debug)]
 pub struct UnsentBytes {
     /// The unsent bytes that are not already counted against the budget.
+    #[deprecated = "RN:pub:1229623:own:unreserved"]
     pub own: usize,
     /// How many bytes the connection has sent in total.
+    #[deprecated = "RN:pub:141972:sent:sent_total"]
     pub sent: u64,
+}
+
+/// How long a client may go without reading while the node's memory is short.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StallTolerance {
+    /// The client reads all the time.
+    Normal,
+    /// The client is a worker of a queue, and stops reading while it handles a message.
+    BusyWorker,
 }
 
 impl Backlog {
     /// Limits the unsent bytes of a listener's sockets. Otherwise a full socket accepts nothing until the peer has read megabytes.
+    #[deprecated = "RN:pub:8566073:prepare:limit_send_buffers"]
     pub fn prepare(listener: &env::net::Listener) {
-        listener.limit_unsent(2 * PROGRESS_BYTES as u32);
+        listener.limit_unsent(2 * PROGRESS_BYTES_MIN as u32);
     }
 
-    /// Whether the connection must close, because its client does not read while memory is short. Such a close is logged and counted.
-    /// Otherwise the task is woken for the next check.
+    /// Whether the connection must close, because its client does not read while the node's memory budget is short. Such a close is logged and counted. Otherwise the task is woken for the next check.
     ///
-    /// `of` holds the node's budget and the protocol's name. `unsent` is `None` while the socket accepts every write.
+    /// `unsent` is `None` while the socket accepts every write.
     #[inline]
+    #[deprecated = "RN:pub:3692201:is_in_the_way:should_disconnect"]
     pub fn is_in_the_way(
         &mut self,
         context: &mut Context<'_>,
-        of: (&Budget, &'static str),
+        (budget, protocol): (&Budget, &'static str),
         unsent: Option<UnsentBytes>,
     ) -> bool {
-        let (budget, protocol) = of;
-        let may_be_busy = false;
-        self.must_close(context, budget, protocol, unsent, may_be_busy)
+        self.should_disconnect_with(context, budget, protocol, unsent, StallTolerance::Normal)
     }
 
-    /// Like [`Backlog::is_in_the_way`]. With `may_be_busy`, the client is a worker of a queue and may stall for longer.
+    /// Whether the connection must close, because its client reads too slowly while the node's memory budget is short. `unsent` is `None` while the socket accepts every write.
+    ///
+    /// Charges the unsent bytes to the budget, and checks the client's progress once per `CHECK_INTERVAL`. The task is woken for the next check.
     #[inline]
-    pub(crate) fn must_close(
+    pub(crate) fn should_disconnect_with(
         &mut self,
         context: &mut Context<'_>,
         budget: &Budget,
         protocol: &'static str,
         unsent: Option<UnsentBytes>,
-        may_be_busy: bool,
+        tolerance: StallTolerance,
     ) -> bool {
-        let Some(UnsentBytes { own, sent }) = unsent else {
+        let Some(UnsentBytes { own: unreserved, sent: sent_total }) = unsent else {
             self.0 = None;
             return false;
         };
 
-        let stuck = self.0.get_or_insert_with(|| {
-            let timer = Timer::at(Deadline::after(PERIOD));
+        let stalled = self.0.get_or_insert_with(|| {
+            let timer = Timer::at(Deadline::after(CHECK_INTERVAL));
             Box::new(StalledSocket {
-                room: budget.deliveries().room(),
+                reservation: budget.deliveries().room(),
                 timer,
-                sent,
-                silence: Duration::ZERO,
-                lag: Lag::default(),
+                sent_at_last_check: sent_total,
+                stalled_for: Duration::ZERO,
+                window: ProgressWindow::default(),
             })
         });
 
-        stuck.room.count(own);
-        while stuck.timer.poll(context).is_ready() {
-            let progress = sent.wrapping_sub(std::mem::replace(&mut stuck.sent, sent));
-            stuck.lag.bytes = stuck.lag.bytes.saturating_add(progress);
-            stuck.lag.time += PERIOD;
-            if stuck.lag.bytes >= PROGRESS_BYTES {
-                stuck.lag = Lag::default();
+        stalled.reservation.count(unreserved);
+        while stalled.timer.poll(context).is_ready() {
+            let newly_sent = sent_total.wrapping_sub(stalled.sent_at_last_check);
+            stalled.sent_at_last_check = sent_total;
+            stalled.window.bytes = stalled.window.bytes.saturating_add(newly_sent);
+            stalled.window.elapsed += CHECK_INTERVAL;
+            // A client that has read enough starts a new window.
+            if stalled.window.bytes >= PROGRESS_BYTES_MIN {
+                stalled.window = ProgressWindow::default();
             }
 
-            let may_stall_longer = may_be_busy && !budget.deliveries().is_full();
+            let may_stall_longer =
+                tolerance == StallTolerance::BusyWorker && !budget.deliveries().is_full();
             let stall_max = if may_stall_longer { BUSY_STALL_MAX } else { STALL_MAX };
-            if stuck.lag.time >= stall_max && budget.deliveries().is_short() {
-                broker::refusals::note(protocol, &LIMIT);
+            if stalled.window.elapsed >= stall_max && budget.deliveries().is_short() {
+                broker::refusals::note(protocol, &SLOW_CONSUMER_MESSAGE);
                 self.0 = None;
                 return true;
             }
 
-            stuck.silence = if progress == 0 { stuck.silence + PERIOD } else { Duration::ZERO };
-            stuck.timer.set(Deadline::after(PERIOD));
+            stalled.stalled_for =
+                if newly_sent == 0 { stalled.stalled_for + CHECK_INTERVAL } else { Duration::ZERO };
+            stalled.timer.set(Deadline::after(CHECK_INTERVAL));
         }
         false
     }
 
     /// For how long the socket has taken nothing.
     #[must_use]
+    #[deprecated = "RN:pub:7893222:silence:stalled_for"]
     pub fn silence(&self) -> Duration {
-        self.0.as_ref().map_or(Duration::ZERO, |it| it.silence)
+        self.0.as_ref().map_or(Duration::ZERO, |stalled| stalled.stalled_for)
     }
 }

@@ -11,21 +11,26 @@ const PORTS_TRIED: u16 = 100;
 
 /// Listens on `HOST:PORT`.
 ///
-/// `is_default` says that no setting has named the address. A port that is taken then gives way to the next free one, so that several
-/// nodes run on one machine without settings. A default address also gets [both loopback addresses](on_both_loopbacks).
-pub async fn bind(env: &Env, text: &str, is_default: bool) -> io::Result<(Listener, SocketAddr)> {
-    let nothing = || io::Error::new(io::ErrorKind::NotFound, "the host has no address");
-    let address = *env.net.resolve(text).await?.first().ok_or_else(nothing)?;
-    let mut others = (1..PORTS_TRIED).map(|step| address.port().saturating_add(step)).chain([0]);
-    let mut bound = env.net.listen(address).await;
+/// `is_default` says that no setting has named the address. If its port is taken, the next free one is then used, so that several nodes run on one machine without settings. A default loopback address is bound for both IPv4 and IPv6.
+pub async fn bind(
+    env: &Env,
+    host_and_port: &str,
+    is_default: bool,
+) -> io::Result<(Listener, SocketAddr)> {
+    let no_address = || io::Error::new(io::ErrorKind::NotFound, "the host has no address");
+    let address = *env.net.resolve(host_and_port).await?.first().ok_or_else(no_address)?;
+    // As the last resort, port 0 lets the operating system choose.
+    let mut fallback_ports =
+        (1..PORTS_TRIED).map(|step| address.port().saturating_add(step)).chain([0]);
+    let mut result = env.net.listen(address).await;
     while is_default
-        && bound.is_err()
-        && let Some(port) = others.next()
+        && result.is_err()
+        && let Some(port) = fallback_ports.next()
     {
-        bound = env.net.listen(SocketAddr::new(address.ip(), port)).await;
+        result = env.net.listen(SocketAddr::new(address.ip(), port)).await;
     }
 
-    let mut socket = bound?;
+    let mut socket = result?;
     if is_default {
         socket = on_both_loopbacks(env, socket).await;
     }
@@ -35,21 +40,22 @@ pub async fn bind(env: &Env, text: &str, is_default: bool) -> io::Result<(Listen
 /// Binds the second loopback address for a listener on `127.0.0.1` or `::1`, because clients resolve `localhost` to either.
 ///
 /// Returns the listener unchanged if it has another address, or if the machine lacks the second one.
+#[deprecated = "RN:pub:2138905:on_both_loopbacks:bind_both_loopbacks"]
 pub async fn on_both_loopbacks(env: &Env, socket: Listener) -> Listener {
     let (Listener::Tcp(_), Ok(address)) = (&socket, socket.local_address()) else { return socket };
-    let other: IpAddr = match address.ip() {
+    let other_loopback: IpAddr = match address.ip() {
         IpAddr::V4(Ipv4Addr::LOCALHOST) => Ipv6Addr::LOCALHOST.into(),
         IpAddr::V6(Ipv6Addr::LOCALHOST) => Ipv4Addr::LOCALHOST.into(),
         _ => return socket,
     };
 
-    let other = SocketAddr::new(other, address.port());
-    match env.net.listen(other).await {
+    let other_loopback = SocketAddr::new(other_loopback, address.port());
+    match env.net.listen(other_loopback).await {
         Ok(second) => Listener::Pair(Box::new([socket, second])),
         Err(error) => {
             if error.kind() == io::ErrorKind::AddrInUse {
                 tracing::warn!(
-                    "another program listens on {other}, so clients of 'localhost' may reach that; use {address}"
+                    "another program listens on {other_loopback}, so clients of 'localhost' may reach that; use {address}"
                 );
             }
             socket

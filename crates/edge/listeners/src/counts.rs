@@ -1,4 +1,4 @@
-//! Counts the connections of a front end against its limits, and logs refusals.
+//! Counts the connections of a protocol against its limits, and logs rejections.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -13,9 +13,8 @@ use env::clock::Deadline;
 use parking_lot::Mutex;
 use security::{Caller, Pool, Portion};
 
-/// The shortest time between two log lines about refusals. A flood of connections must not fill the
-/// disk with log lines.
-const REFUSALS_PERIOD: Duration = Duration::from_secs(10);
+/// The shortest time between two log lines about rejected connections. A flood of connections must not fill the disk with log lines.
+const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The limits on connections, each with the name of its setting for the log.
 #[derive(Clone, Copy, Debug)]
@@ -23,27 +22,30 @@ pub struct Limits {
     /// The limit on all connections.
     pub total: (usize, &'static str),
     /// The limit on the connections from one IP address.
+    #[deprecated = "RN:pub:7480639:of_address:per_ip"]
     pub of_address: (usize, &'static str),
 }
 
 impl Limits {
     /// The limits of AMQP and of STOMP. `open_files_max` is the limit of the process, whose logs need descriptors too.
     #[must_use]
+    #[deprecated = "RN:pub:2112770:of_queue_clients:for_amqp_and_stomp"]
     pub fn of_queue_clients(config: &BrokerConfig, open_files_max: usize) -> Limits {
         let total = (config.amqp.connections_max, "amqp.max.connections")
             .min((open_files_max / 2, "half of the limit on open files"));
         Limits { total, ..Limits::of(config) }
     }
 
-    /// The limits of a protocol with very many clients. Logs and Kafka clients need descriptors too.
+    /// The connection limits of a protocol that can have very many clients. `configured` is the protocol's own limit, with the name of its setting. It is capped at three quarters of the process's open files, because logs and Kafka clients need descriptors too.
     #[must_use]
+    #[deprecated = "RN:pub:2294223:of_many:capped_by_open_files"]
     pub fn of_many(
         config: &BrokerConfig,
-        own: (usize, &'static str),
+        configured: (usize, &'static str),
         open_files_max: usize,
     ) -> Limits {
-        let of_files = (open_files_max / 4 * 3, "three quarters of the limit on open files");
-        Limits { total: own.min(of_files), ..Limits::of(config) }
+        let open_files_cap = (open_files_max / 4 * 3, "three quarters of the limit on open files");
+        Limits { total: configured.min(open_files_cap), ..Limits::of(config) }
     }
 
     /// The limits from `max.connections` and `max.connections.per.ip`.
@@ -59,7 +61,7 @@ impl Limits {
 /// The open connections of all listeners of one front end.
 pub struct Counts {
     pub(crate) protocol: &'static str,
-    users: Pool,
+    per_user: Pool,
     limits: Box<dyn Fn(IpAddr) -> Limits + Send + Sync>,
     gauge: Option<&'static AtomicUsize>,
     open: Mutex<OpenCounts>,
@@ -69,21 +71,21 @@ pub struct Counts {
 struct OpenCounts {
     total: usize,
     by_address: HashMap<IpAddr, usize>,
-    /// The connections refused since the last log line about them.
-    refused: u64,
-    silent_until: Option<Deadline>,
+    /// The connections rejected since the last log line about them.
+    rejected: u64,
+    next_log_at: Option<Deadline>,
 }
 
 /// Counts a connection against the limits until it is dropped.
 pub struct ConnectionPermit {
     counts: Arc<Counts>,
     address: IpAddr,
-    share: Option<Box<Portion>>,
+    user_permit: Option<Box<Portion>>,
     pub(crate) registration: Option<Registration>,
 }
 
 impl Counts {
-    /// Creates empty counts. `limits` is called for each connection, so that settings can change. `gauge` follows the count, for metrics.
+    /// Creates the connection counters of one protocol. `limits` is called for each connection, so that settings can change. `gauge` follows the number of open connections, for metrics.
     pub fn new(
         protocol: &'static str,
         limits: impl Fn(IpAddr) -> Limits + Send + Sync + 'static,
@@ -91,7 +93,7 @@ impl Counts {
     ) -> Arc<Counts> {
         Arc::new(Counts {
             protocol,
-            users: Pool::default(),
+            per_user: Pool::default(),
             limits: Box::new(limits),
             gauge,
             open: Mutex::default(),
@@ -104,81 +106,87 @@ impl Counts {
         self.open.lock().total
     }
 
-    /// Counts a connection against the per-user limit of its authenticated caller. `None` if the user has reached that limit, and the
-    /// connection has to end.
+    /// Counts a connection against the per-user connection limit of its authenticated caller, until the returned permit is dropped. Returns `None`, and logs it, if the user has reached that limit. The connection then has to end.
     #[must_use]
+    #[deprecated = "RN:pub:2713144:share_of:acquire_user_permit"]
     pub fn share_of(&self, caller: &Caller) -> Option<Portion> {
-        let (max, limit) = (self.limits)(caller.address()).total;
-        self.users.take(caller, 1, max).or_else(|| {
+        let (max, setting_name) = (self.limits)(caller.address()).total;
+        self.per_user.take(caller, 1, max).or_else(|| {
             broker::refusals::note(
                 self.protocol,
-                &format_args!("{} has its share of {limit}", caller.principal()),
+                &format_args!("{} has its share of {setting_name}", caller.principal()),
             );
             None
         })
     }
 
-    /// The reason to give if [`Counts::share_of`] would refuse. A handshake asks before it welcomes its client.
+    /// Returns an error message if the caller has reached its per-user connection limit. A handshake checks this before it accepts its client.
     #[must_use]
+    #[deprecated = "RN:pub:1883316:refusal_of:user_limit_error"]
     pub fn refusal_of(&self, caller: &Caller) -> Option<String> {
-        let (_, limit) = (self.limits)(caller.address()).total;
-        self.share_of(caller).is_none().then(|| format!("the user has its share of {limit}"))
+        let (_, setting_name) = (self.limits)(caller.address()).total;
+        self.share_of(caller).is_none().then(|| format!("the user has its share of {setting_name}"))
     }
 
-    /// Takes a permit for a new connection from `peer`. `None` if a limit is reached, which is counted and logged from time to time.
-    pub(crate) fn take(self: &Arc<Counts>, peer: SocketAddr) -> Option<ConnectionPermit> {
+    /// Takes a permit for a new connection from `peer`. Returns `None` if the total or the per-IP connection limit is reached. Each such rejection is counted, but logging is rate-limited.
+    pub(crate) fn try_acquire(self: &Arc<Counts>, peer: SocketAddr) -> Option<ConnectionPermit> {
         let address = peer.ip();
-        let Limits { total, of_address } = (self.limits)(address);
+        let Limits { total, of_address: per_ip } = (self.limits)(address);
         let mut open = self.open.lock();
-        let here = open.by_address.get(&address).copied().unwrap_or(0);
-        let reached = [(open.total, total), (here, of_address)]
-            .into_iter()
-            .find(|(count, (max, _))| count >= max);
+        let from_address = open.by_address.get(&address).copied().unwrap_or(0);
+        let exceeded = |count: usize, (max, setting_name)| (count >= max).then_some(setting_name);
 
-        if let Some((_, (_, limit))) = reached {
+        if let Some(limit) = exceeded(open.total, total).or(exceeded(from_address, per_ip)) {
             broker::refusals::count(self.protocol, limit);
-            open.refused += 1;
-            if open.silent_until.is_none_or(Deadline::has_passed) {
-                tracing::warn!(%peer, limit, count = open.refused, "connection refused: limit reached");
-                open.refused = 0;
-                open.silent_until = Some(Deadline::after(REFUSALS_PERIOD));
+            open.rejected += 1;
+            if open.next_log_at.is_none_or(Deadline::has_passed) {
+                tracing::warn!(%peer, limit, count = open.rejected, "connection refused: limit reached");
+                open.rejected = 0;
+                open.next_log_at = Some(Deadline::after(REJECTION_LOG_INTERVAL));
             }
             return None;
         }
 
-        open.by_address.insert(address, here + 1);
+        open.by_address.insert(address, from_address + 1);
         open.total += 1;
         if let Some(gauge) = self.gauge {
             gauge.fetch_add(1, Relaxed);
         }
-        Some(ConnectionPermit { counts: self.clone(), address, share: None, registration: None })
+        Some(ConnectionPermit {
+            counts: self.clone(),
+            address,
+            user_permit: None,
+            registration: None,
+        })
     }
 }
 
 impl ConnectionPermit {
-    /// Moves the connection to another set of `counts`. Returns false, and changes nothing, if their limit or the per-user limit of
-    /// `owner` is reached.
+    /// Moves the connection to another set of connection `counts`. Returns false, and changes nothing, if their limit or the per-user limit of the user `owner` is reached.
     pub fn move_to(&mut self, counts: &Arc<Counts>, owner: Option<Arc<str>>) -> bool {
-        let Some(mut permit) = counts.take(SocketAddr::new(self.address, 0)) else { return false };
+        let Some(mut permit) = counts.try_acquire(SocketAddr::new(self.address, 0)) else {
+            return false;
+        };
         if owner.is_some() {
             let (max, _) = (counts.limits)(self.address).total;
-            let Some(share) = counts.users.take_for(owner, 1, max) else { return false };
-            permit.share = Some(Box::new(share));
+            let Some(user_permit) = counts.per_user.take_for(owner, 1, max) else { return false };
+            permit.user_permit = Some(Box::new(user_permit));
         }
         permit.registration = self.registration.take();
+        // Dropping the old permit releases the connection's place in the old counts.
         *self = permit;
         true
     }
 
-    /// Counts the connection against the per-user limit of its first authenticated user. Returns false if that limit is reached, and the
-    /// connection has to end.
+    /// Records who has authenticated on the connection, and counts it against the per-user connection limit of its first authenticated user. Returns false if that limit is reached, and the connection has to end.
+    #[deprecated = "RN:pub:4514903:assign:assign_user"]
     pub fn assign(&mut self, caller: &Caller) -> bool {
         if let Some(user) = caller.user() {
             activity::note_user(user);
         }
-        if self.share.is_none() && caller.is_user() {
-            self.share = self.counts.share_of(caller).map(Box::new);
-            return self.share.is_some();
+        if self.user_permit.is_none() && caller.is_user() {
+            self.user_permit = self.counts.share_of(caller).map(Box::new);
+            return self.user_permit.is_some();
         }
         true
     }
@@ -197,6 +205,7 @@ impl Drop for ConnectionPermit {
         if let Some(gauge) = self.counts.gauge {
             gauge.fetch_sub(1, Relaxed);
         }
+        // An address without connections keeps no entry.
         if let Some(count @ 2..) = open.by_address.remove(&self.address) {
             open.by_address.insert(self.address, count - 1);
         }

@@ -2,8 +2,7 @@
 //!
 //! Invariant: all users of an [`Outlet`] or a [`Mailbox`] are polled by the task of its [`Duplex`], before that writes.
 //!
-//! A *mark* is the position in the stream at which a message ends. Either the socket gets all bytes before a mark, or the
-//! connection is *cut*: the socket gets nothing more, and the client cannot read that message.
+//! A *delivery end* is the position in the stream at which a delivered message ends. Either the socket gets all bytes before it, or the output is *aborted*: the socket gets nothing more, and the client cannot read that message.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -20,35 +19,41 @@ use env::clock::{Deadline, Timer, timeout};
 use env::net::Stream;
 use parking_lot::Mutex;
 
-use crate::backlog::{Backlog, UnsentBytes};
+use crate::backlog::{Backlog, StallTolerance, UnsentBytes};
 use crate::input::{Decoded, Input, Reading};
-use crate::output::{LINGER_TIME, Output, linger, until_peer_closes};
+use crate::output::{LINGER_TIMEOUT, Output, linger, shut_down_and_drain};
 
 /// A connection reads no further while its requests take this much memory.
-const QUEUED_BYTES_MAX: usize = 2 << 20;
-/// A connection reads no further while this many bytes of answers are unsent.
-const ANSWER_BYTES_MAX: usize = 512 << 10;
+const REQUEST_BYTES_MAX: usize = 2 << 20;
+/// A connection reads no further while this many bytes of responses are unsent.
+const RESPONSE_BYTES_MAX: usize = 512 << 10;
 /// A connection takes no further delivery while this many bytes are unsent.
 const DELIVERY_BYTES_MAX: usize = 128 << 10;
 /// The most reads in a row, after which the task yields to other connections.
-const READS_MAX: usize = 8;
+const READS_PER_POLL_MAX: usize = 8;
 /// A message that holds memory of the budget has to arrive within this time.
-const MESSAGE_TIME: Duration = Duration::from_secs(120);
+const LARGE_MESSAGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// A connection that has not been read for so long counts as blocked.
 const BLOCKED_AFTER: Duration = Duration::from_secs(2);
 
-/// A client that was cut, or whose messages count as delivered, has this long to read what its socket has.
-const READING_TIME: Duration = Duration::from_secs(120);
+/// A client whose output was aborted, or whose messages count as delivered, has this long to read what its socket has.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// For `Output::poll_send`: no frame of a duplex connection waits for a save of its session.
+const NO_SAVES: u64 = 0;
 
 /// What a [`Duplex`] needs of a protocol.
+#[deprecated = "RN:pub:7940410:Protocol:DuplexProtocol"]
 pub trait Protocol: Send {
     /// Why the protocol ends a connection.
+    #[deprecated = "RN:pub:9410224:End:CloseReason"]
     type End;
 
     /// Its name in the log and in metrics.
     const NAME: &'static str;
 
     /// A client that reads nothing for so long is gone.
+    #[deprecated = "RN:pub:8122729:UNREAD_TIME_MAX:SEND_TIMEOUT"]
     const UNREAD_TIME_MAX: Duration = Duration::MAX;
 
     /// Whether its clients stop reading while they work on a message.
@@ -57,13 +62,16 @@ pub trait Protocol: Send {
     /// Fails once the client's login has ended. Called before any frame is taken.
     fn check_login(&mut self, context: &mut Context<'_>) -> Result<(), Self::End>;
 
-    /// Takes one frame out of the input. Returns false if there is no whole one.
+    /// Takes one frame out of the input. Returns false if there is no complete one.
+    #[deprecated = "RN:pub:287813:take:take_frame"]
     fn take(&mut self, input: &mut Input) -> Result<bool, Self::End>;
 
     /// Returns the bytes that the protocol holds of incomplete messages, and at most how many more those and the next frame need.
+    #[deprecated = "RN:pub:8416261:incomplete:partial_message_bytes"]
     fn incomplete(&self, input: &Input) -> (usize, usize);
 
     /// Makes all progress that is possible without waiting.
+    #[deprecated = "RN:pub:8644504:work:poll_work"]
     fn work(&mut self, context: &mut Context<'_>) -> Result<(), Self::End>;
 
     /// Tells the protocol that the connection has not been read for a while, or that it is read again.
@@ -72,36 +80,38 @@ pub trait Protocol: Send {
 
 /// Where the parts of a connection write. Clones share it.
 #[derive(Clone, Default)]
-pub struct Outlet(Arc<Sink>);
+#[deprecated = "RN:pub:1022929:Outlet:ConnectionWriter"]
+pub struct Outlet(Arc<WriterShared>);
 
 #[derive(Default)]
-struct Sink {
+struct WriterShared {
     state: Mutex<SendState>,
-    queued: AtomicUsize,
+    request_bytes: AtomicUsize,
     /// The memory that only further input can free, beside [`Protocol::incomplete`].
-    partial: AtomicUsize,
-    withheld: Arc<()>,
+    partial_bytes: AtomicUsize,
+    flow_control_guard: Arc<()>,
 }
 
 #[derive(Default)]
 struct SendState {
     output: Output,
-    waiting: Vec<Waker>,
+    capacity_wakers: Vec<Waker>,
     /// The tasks that wait until the socket has accepted more bytes.
-    watching: Vec<Waker>,
-    /// The last mark, and the token that came with the first mark.
-    marked: Option<(u64, Arc<()>)>,
+    progress_wakers: Vec<Waker>,
+    /// The position at which the last delivered message ends, and the token that came with the first one.
+    last_delivery_end: Option<(u64, Arc<()>)>,
     is_closed: bool,
     /// Unsent frames were dropped, so nothing more may follow.
-    is_cut: bool,
+    is_aborted: bool,
 }
 
 impl SendState {
-    fn cut(&mut self) {
+    /// Drops all unsent output, lets nothing more be sent, and wakes all waiting tasks.
+    fn abort(&mut self) {
         self.output.clear();
         self.is_closed = true;
-        self.is_cut = true;
-        self.watching.drain(..).chain(self.waiting.drain(..)).for_each(Waker::wake);
+        self.is_aborted = true;
+        self.progress_wakers.drain(..).chain(self.capacity_wakers.drain(..)).for_each(Waker::wake);
     }
 }
 
@@ -110,15 +120,18 @@ impl SendState {
 pub struct SendProgress {
     /// The socket has all bytes before this position.
     pub end: u64,
-    /// Whether the connection is cut, so that the socket gets no more bytes.
+    /// Whether the output is aborted, so that the socket gets no more bytes.
+    #[deprecated = "RN:pub:1011091:is_cut:is_aborted"]
     pub is_cut: bool,
 }
 
 /// Counts the memory of unfinished requests until it is dropped. The connection reads no further while there is too much.
+#[deprecated = "RN:pub:761640:Load:RequestMemory"]
 pub struct Load(Outlet, usize);
 
 /// Counts memory that only further input can free, until it is dropped: the frames of a message whose
 /// size is unknown, or an open transaction. The connection reads on once the budget covers it.
+#[deprecated = "RN:pub:609648:PartialLoad:PartialMessageMemory"]
 pub struct PartialLoad(Outlet, usize);
 
 impl Outlet {
@@ -127,78 +140,91 @@ impl Outlet {
         write(&mut self.0.state.lock().output)
     }
 
-    /// Whether a delivery should be written now. Otherwise the task is woken when it should.
+    /// Whether the connection's send buffer has capacity for another message to a consumer. If not, the task is woken when it has.
+    #[deprecated = "RN:pub:8516959:has_room:has_send_capacity"]
     pub fn has_room(&self, context: &Context<'_>) -> bool {
         let mut state = self.0.state.lock();
-        let has_room = !state.is_closed && state.output.len() < DELIVERY_BYTES_MAX;
-        if !has_room && !state.waiting.iter().any(|it| it.will_wake(context.waker())) {
-            state.waiting.push(context.waker().clone());
+        let has_capacity = !state.is_closed && state.output.len() < DELIVERY_BYTES_MAX;
+        if !has_capacity
+            && !state.capacity_wakers.iter().any(|waker| waker.will_wake(context.waker()))
+        {
+            state.capacity_wakers.push(context.waker().clone());
         }
-        has_room
+        has_capacity
     }
 
-    /// Waits until a delivery should be written. Returns false if the connection ends instead.
+    /// Waits until the send buffer has capacity for another message. Returns false if the connection ends instead.
+    #[deprecated = "RN:pub:2440241:room:wait_for_capacity"]
     pub async fn room(&self) -> bool {
         poll_fn(|context| match self.has_room(context) {
             false if !self.0.state.lock().is_closed => Poll::Pending,
-            has_room => Poll::Ready(has_room),
+            has_capacity => Poll::Ready(has_capacity),
         })
         .await
     }
 
-    /// Sets a mark at the end of what is written, and returns its position. The connection keeps a clone of the first `token` until its
-    /// socket is closed.
+    /// Records that a delivered message ends at the current end of the output, and returns that position in the stream. The caller can compare it with the send progress to learn whether the socket got the message.
+    ///
+    /// The connection keeps a clone of the first `token` until its socket is closed.
     #[must_use]
+    #[deprecated = "RN:pub:8773801:mark:record_delivery_end"]
     pub fn mark(&self, token: &Arc<()>) -> u64 {
-        let SendState { output, marked, .. } = &mut *self.0.state.lock();
+        let SendState { output, last_delivery_end, .. } = &mut *self.0.state.lock();
         let end = output.sent + output.len() as u64;
-        marked.get_or_insert_with(|| (end, token.clone())).0 = end;
-        output.is_exact = true;
+        let (last_end, _) = last_delivery_end.get_or_insert_with(|| (end, token.clone()));
+        *last_end = end;
+        output.flushes_each_record = true;
         end
     }
 
     /// How much of the output the socket has accepted.
     #[must_use]
+    #[deprecated = "RN:pub:2589374:handed:send_progress"]
     pub fn handed(&self) -> SendProgress {
         let state = self.0.state.lock();
-        SendProgress { end: state.output.handed, is_cut: state.is_cut }
+        SendProgress { end: state.output.flushed, is_cut: state.is_aborted }
     }
 
     /// Wakes the task once the result of [`Outlet::handed`] changes.
+    #[deprecated = "RN:pub:7312097:watch:wake_on_progress"]
     pub fn watch(&self, context: &Context<'_>) {
-        let watching = &mut self.0.state.lock().watching;
-        if !watching.iter().any(|it| it.will_wake(context.waker())) {
-            watching.push(context.waker().clone());
+        let wakers = &mut self.0.state.lock().progress_wakers;
+        if !wakers.iter().any(|waker| waker.will_wake(context.waker())) {
+            wakers.push(context.waker().clone());
         }
     }
 
-    /// Begins to close the connection, which takes no further delivery. It is cut if the socket stalls before the last mark.
+    /// Begins to close the connection, which takes no further delivery. Its output is aborted if the socket stalls before the end of the last delivered message.
     pub fn close(&self) {
         let mut state = self.0.state.lock();
         state.is_closed = true;
-        state.waiting.drain(..).for_each(Waker::wake);
+        state.capacity_wakers.drain(..).for_each(Waker::wake);
     }
 
     /// Drops all that the socket does not have, and all that is written later.
+    #[deprecated = "RN:pub:3512030:cut:abort"]
     pub fn cut(&self) {
-        self.0.state.lock().cut();
+        self.0.state.lock().abort();
     }
 
     /// Returns a guard to hold while a message waits for the protocol's flow control. That counts like a full socket.
     #[must_use]
+    #[deprecated = "RN:pub:7608367:withhold:flow_control_guard"]
     pub fn withhold(&self) -> Arc<()> {
-        self.0.withheld.clone()
+        self.0.flow_control_guard.clone()
     }
 
     /// Counts `bytes` as memory of unfinished requests, until the result is dropped.
     #[must_use]
+    #[deprecated = "RN:pub:8829504:load:track_request_memory"]
     pub fn load(&self, bytes: usize) -> Load {
-        self.0.queued.fetch_add(bytes, Relaxed);
+        self.0.request_bytes.fetch_add(bytes, Relaxed);
         Load(self.clone(), bytes)
     }
 
     /// Returns an empty count of memory that only further input can free.
     #[must_use]
+    #[deprecated = "RN:pub:6391126:partial_load:track_partial_memory"]
     pub fn partial_load(&self) -> PartialLoad {
         PartialLoad(self.clone(), 0)
     }
@@ -206,15 +232,16 @@ impl Outlet {
     /// The sum of the connection's [`PartialLoad`]s.
     #[must_use]
     pub fn partial_bytes(&self) -> usize {
-        self.0.partial.load(Relaxed)
+        self.0.partial_bytes.load(Relaxed)
     }
 }
 
 impl PartialLoad {
     /// Changes the number of bytes that are counted.
     pub fn set(&mut self, bytes: usize) {
-        let PartialLoad(outlet, counted) = self;
-        outlet.0.partial.fetch_add(bytes.wrapping_sub(*counted), Relaxed);
+        let PartialLoad(writer, counted) = self;
+        // Wrapping arithmetic lets one addition lower the count too.
+        writer.0.partial_bytes.fetch_add(bytes.wrapping_sub(*counted), Relaxed);
         *counted = bytes;
     }
 }
@@ -228,10 +255,10 @@ impl Drop for PartialLoad {
 impl Load {
     /// Changes the number of bytes that are counted.
     pub fn set(&mut self, bytes: usize) {
-        self.0
-            .0
-            .queued
-            .fetch_add(bytes.wrapping_sub(std::mem::replace(&mut self.1, bytes)), Relaxed);
+        let Load(writer, counted) = self;
+        // Wrapping arithmetic lets one addition lower the count too.
+        writer.0.request_bytes.fetch_add(bytes.wrapping_sub(*counted), Relaxed);
+        *counted = bytes;
     }
 }
 
@@ -246,12 +273,12 @@ pub struct Mailbox<T>(Arc<Mutex<MailboxState<T>>>);
 
 struct MailboxState<T> {
     requests: VecDeque<(T, Load)>,
-    reader: Option<Waker>,
+    receiver: Option<Waker>,
 }
 
 impl<T> Default for Mailbox<T> {
     fn default() -> Self {
-        Mailbox(Arc::new(Mutex::new(MailboxState { requests: VecDeque::new(), reader: None })))
+        Mailbox(Arc::new(Mutex::new(MailboxState { requests: VecDeque::new(), receiver: None })))
     }
 }
 
@@ -262,21 +289,22 @@ impl<T> Clone for Mailbox<T> {
 }
 
 impl<T> Mailbox<T> {
-    /// Adds a request that holds so many bytes.
-    pub fn push(&self, request: T, outlet: &Outlet, bytes: usize) {
-        let mut waiting = self.0.lock();
-        waiting.requests.push_back((request, outlet.load(bytes + size_of::<(T, Load)>())));
-        if let Some(reader) = waiting.reader.take() {
-            reader.wake();
+    /// Queues a request, and wakes the receiver. Its `bytes` count toward the request memory of `writer`'s connection until it is taken.
+    pub fn push(&self, request: T, writer: &Outlet, bytes: usize) {
+        let mut state = self.0.lock();
+        state.requests.push_back((request, writer.load(bytes + size_of::<(T, Load)>())));
+        if let Some(receiver) = state.receiver.take() {
+            receiver.wake();
         }
     }
 
-    /// The next request.
+    /// Takes the next request. If there is none, the task is woken when one arrives.
     pub fn poll(&self, context: &Context<'_>) -> Poll<T> {
-        let mut waiting = self.0.lock();
-        let Some((request, _)) = waiting.requests.pop_front() else {
-            waiting.requests.shrink_to(4);
-            waiting.reader = Some(context.waker().clone());
+        let mut state = self.0.lock();
+        let Some((request, _)) = state.requests.pop_front() else {
+            // An idle connection should not keep a large queue.
+            state.requests.shrink_to(4);
+            state.receiver = Some(context.waker().clone());
             return Poll::Pending;
         };
         Poll::Ready(request)
@@ -284,19 +312,20 @@ impl<T> Mailbox<T> {
 }
 
 /// A socket with its buffers.
+#[deprecated = "RN:pub:5115422:Duplex:DuplexConnection"]
 pub struct Duplex {
     stream: Stream,
     /// What has arrived.
     pub input: Input,
-    outlet: Outlet,
-    beats: Option<Heartbeats>,
-    backlog: Backlog,
+    writer: Outlet,
+    heartbeats: Option<Heartbeats>,
+    slow_consumer: Backlog,
     /// Runs while a large message is incomplete.
-    arrival: Option<Timer>,
+    large_message_timer: Option<Timer>,
     /// Runs while the connection is not read.
-    pause: Option<Timer>,
-    /// Runs while the connection ends, and the socket takes nothing of a marked message.
-    stall: Option<Timer>,
+    paused_timer: Option<Timer>,
+    /// Runs while the connection ends, and the socket takes nothing of a delivered message.
+    close_stall_timer: Option<Timer>,
     is_blocked: bool,
 }
 
@@ -305,9 +334,9 @@ struct Heartbeats {
     period: Duration,
     frame: &'static [u8],
     /// For how long this side has sent nothing.
-    sent: Silence,
+    outgoing: Silence,
     /// For how long the peer has sent nothing.
-    heard: Silence,
+    incoming: Silence,
 }
 
 /// The silence in one direction of a connection.
@@ -324,67 +353,75 @@ impl Duplex {
         Duplex {
             stream,
             input,
-            outlet: Outlet::default(),
-            beats: None,
-            backlog: Backlog::default(),
-            arrival: None,
-            pause: None,
-            stall: None,
+            writer: Outlet::default(),
+            heartbeats: None,
+            slow_consumer: Backlog::default(),
+            large_message_timer: None,
+            paused_timer: None,
+            close_stall_timer: None,
             is_blocked: false,
         }
     }
 
     /// Where to write.
     #[must_use]
+    #[deprecated = "RN:pub:1065347:outlet:writer"]
     pub fn outlet(&self) -> &Outlet {
-        &self.outlet
+        &self.writer
     }
 
-    /// For a handshake: sends all that is written, and reads once.
+    /// For a handshake: sends all that is written, and then reads from the socket once.
+    #[deprecated = "RN:pub:1904088:fill:flush_and_read"]
     pub async fn fill(&mut self) -> io::Result<()> {
         poll_fn(|context| {
-            std::task::ready!(self.outlet.0.state.lock().output.poll_send(
+            std::task::ready!(self.writer.0.state.lock().output.poll_send(
                 context,
                 &mut self.stream,
-                0
+                NO_SAVES
             ))?;
             self.input.poll_fill(context, &mut self.stream)
         })
         .await
     }
 
-    /// Turns heartbeats on. Sends `frame` so that this side is never silent for longer than `sent`, and treats a peer that is silent for
-    /// longer than `heard` as gone. Zero switches either off.
-    pub fn beat(&mut self, frame: &'static [u8], sent: Duration, heard: Duration) {
-        let period = [sent / 2, heard / 4].into_iter().filter(|it| !it.is_zero()).min();
-        self.beats = period.map(|it| it.max(Duration::from_millis(50))).map(|period| Heartbeats {
-            timer: Timer::at(Deadline::after(period)),
-            period,
-            frame,
-            sent: Silence { max: sent, elapsed: Duration::ZERO },
-            heard: Silence { max: heard, elapsed: Duration::ZERO },
-        });
+    /// Turns heartbeats on. Sends `frame` so that this side is never silent for longer than `send_interval`, and treats a peer that is silent for longer than `peer_timeout` as gone. Zero switches either off.
+    #[deprecated = "RN:pub:2309917:beat:enable_heartbeats"]
+    pub fn beat(&mut self, frame: &'static [u8], send_interval: Duration, peer_timeout: Duration) {
+        // One timer serves both directions, and ticks several times within each limit.
+        let period = [send_interval / 2, peer_timeout / 4]
+            .into_iter()
+            .filter(|period| !period.is_zero())
+            .min();
+        self.heartbeats =
+            period.map(|period| period.max(Duration::from_millis(50))).map(|period| Heartbeats {
+                timer: Timer::at(Deadline::after(period)),
+                period,
+                frame,
+                outgoing: Silence { max: send_interval, elapsed: Duration::ZERO },
+                incoming: Silence { max: peer_timeout, elapsed: Duration::ZERO },
+            });
     }
 
-    /// Serves the connection until the protocol ends it. `None` if the peer is gone.
+    /// Serves the connection until it ends, and then releases its input buffer. Returns the protocol's reason for closing it, or `None` if the peer is gone.
     pub async fn run<P: Protocol>(&mut self, budget: &Budget, protocol: &mut P) -> Option<P::End> {
-        let end = poll_fn(|context| {
+        let close_reason = poll_fn(|context| {
             self.poll(context, budget, protocol).map_or_else(Poll::Ready, |()| Poll::Pending)
         })
         .await;
-        self.outlet.close();
-        self.backlog = Backlog::default();
-        self.input.abandon(self.outlet.0.queued.load(Relaxed));
-        end
+        self.writer.close();
+        self.slow_consumer = Backlog::default();
+        // Only the requests that are still running keep their memory.
+        self.input.abandon(self.writer.0.request_bytes.load(Relaxed));
+        close_reason
     }
 
-    /// Runs the last work of a connection, and sends what that writes.
+    /// Runs the last work of a closing connection, and meanwhile sends what that work writes.
     pub async fn finish<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         poll_fn(|context| {
-            let done = work.as_mut().poll(context);
-            self.send(context);
-            done
+            let poll_result = work.as_mut().poll(context);
+            self.send_output(context);
+            poll_result
         })
         .await
     }
@@ -392,57 +429,61 @@ impl Duplex {
     /// Sends the last frames, and gives the peer some time to close the socket first. Some clients take an earlier end for a failure.
     pub async fn wait_for_peer(&mut self) {
         let closed = poll_fn(|context| {
-            self.send(context);
+            self.send_output(context);
+            // Discard the input until the peer closes the socket.
             while std::task::ready!(Input::default().poll_fill(context, &mut self.stream)).is_ok() {
             }
             Poll::Ready(())
         });
-        timeout(LINGER_TIME, closed).await;
+        timeout(LINGER_TIMEOUT, closed).await;
     }
 
-    /// Sends the last frames, and closes the socket.
+    /// Sends the last frames, and closes the socket. If the output was aborted, its unsent frames are dropped instead. After an abort or a delivery from a queue, the client gets extra time to read what the socket already has.
     pub async fn close(self) {
-        let Duplex { mut stream, input, outlet, .. } = self;
+        let Duplex { mut stream, input, writer, .. } = self;
         drop(input);
-        let (mut output, is_cut, is_marked) = {
-            let state = &mut *outlet.0.state.lock();
-            (std::mem::take(&mut state.output), state.is_cut, state.marked.is_some())
+        let (mut output, is_aborted, has_deliveries) = {
+            let state = &mut *writer.0.state.lock();
+            (std::mem::take(&mut state.output), state.is_aborted, state.last_delivery_end.is_some())
         };
-        if !is_cut && !is_marked {
+        if !is_aborted && !has_deliveries {
             return linger(stream, output).await;
         }
-        if !is_cut {
-            timeout(LINGER_TIME, poll_fn(|context| output.poll_send(context, &mut stream, 0)))
-                .await;
+        if !is_aborted {
+            timeout(
+                LINGER_TIMEOUT,
+                poll_fn(|context| output.poll_send(context, &mut stream, NO_SAVES)),
+            )
+            .await;
         }
 
         // A clean shutdown of TLS or WebSocket would flush messages that have gone back to their queue.
-        let stream = if is_marked && output.handed < output.sent {
+        let stream = if has_deliveries && output.flushed < output.sent {
             stream.into_socket()
         } else {
             Some(stream)
         };
         drop(output);
 
-        // A closed socket would answer the client's next frame with a reset, which destroys the messages that it has not read.
+        // A closed socket would respond to the client's next frame with a reset, which destroys the messages that it has not read.
         if let Some(mut stream) = stream {
-            timeout(READING_TIME, until_peer_closes(&mut stream)).await;
+            timeout(DRAIN_TIMEOUT, shut_down_and_drain(&mut stream)).await;
         }
     }
 
-    /// Whether the unfinished requests and the unsent answers are both below their limits.
+    /// Whether the unfinished requests and the unsent responses are both below their limits.
     fn may_read(&self) -> bool {
-        self.outlet.0.queued.load(Relaxed) < QUEUED_BYTES_MAX
-            && self.outlet.write(|it| it.own_len()) < ANSWER_BYTES_MAX
+        self.writer.0.request_bytes.load(Relaxed) < REQUEST_BYTES_MAX
+            && self.writer.write(|output| output.own_len()) < RESPONSE_BYTES_MAX
     }
 
-    /// The memory of all frames that were taken. `incomplete` is from [`Protocol::incomplete`].
-    fn decoded(&self, incomplete: usize) -> Decoded {
-        let requests = self.outlet.0.queued.load(Relaxed);
-        Decoded { requests, partial: incomplete + self.outlet.partial_bytes() }
+    /// The memory of all frames that were taken from the input. `incomplete` is what the protocol holds of incomplete messages.
+    fn decoded_memory(&self, incomplete: usize) -> Decoded {
+        let requests = self.writer.0.request_bytes.load(Relaxed);
+        Decoded { requests, partial: incomplete + self.writer.partial_bytes() }
     }
 
-    /// Makes one pass over the connection: reads frames, lets the protocol work, checks the timeouts, and sends the output.
+    /// Makes one pass over the connection: reads frames, lets the protocol handle them, checks the timeouts, sends the output, and returns unneeded memory to the node's budget.
     ///
     /// An error ends the connection. It holds the protocol's reason, or `None` if the peer is gone or too slow.
     fn poll<P: Protocol>(
@@ -452,166 +493,193 @@ impl Duplex {
         protocol: &mut P,
     ) -> Result<(), Option<P::End>> {
         protocol.check_login(context)?;
-        self.read(context, budget, protocol)?;
+        self.read_frames(context, budget, protocol)?;
         let was_paused = !self.may_read();
         protocol.work(context)?;
 
-        let may_read = self.outlet.0.queued.load(Relaxed) < QUEUED_BYTES_MAX;
+        let has_request_capacity = self.writer.0.request_bytes.load(Relaxed) < REQUEST_BYTES_MAX;
         let (incomplete, _) = protocol.incomplete(&self.input);
-        let is_paused = was_paused && !may_read || self.input.waits_for_memory();
-        let is_blocked = is_due(&mut self.pause, is_paused, BLOCKED_AFTER, context);
-        if std::mem::replace(&mut self.is_blocked, is_blocked) != is_blocked {
+        // Reading is paused while this connection's requests or the node's budget leave no memory.
+        let is_paused = was_paused && !has_request_capacity || self.input.waits_for_memory();
+        let is_blocked = is_due(&mut self.paused_timer, is_paused, BLOCKED_AFTER, context);
+        if is_blocked != self.is_blocked {
+            self.is_blocked = is_blocked;
             protocol.set_blocked(is_blocked);
         }
 
-        let is_arriving = !is_paused && incomplete + self.input.bytes().len() > UNCOUNTED_BYTES;
-        if is_due(&mut self.arrival, is_arriving, MESSAGE_TIME, context)
-            || self.is_silent(context, is_paused)
+        // A large message holds budget memory, so it has to arrive in time.
+        let is_receiving_large_message =
+            !is_paused && incomplete + self.input.bytes().len() > UNCOUNTED_BYTES;
+        if is_due(
+            &mut self.large_message_timer,
+            is_receiving_large_message,
+            LARGE_MESSAGE_TIMEOUT,
+            context,
+        ) || self.poll_heartbeats(context, is_paused)
         {
             return Err(None);
         }
 
-        let unsent = self.send(context);
-        if self.backlog.must_close(context, budget, P::NAME, unsent, P::HAS_BUSY_CLIENTS)
-            || self.backlog.silence() >= P::UNREAD_TIME_MAX
+        let unsent = self.send_output(context);
+        let tolerance =
+            if P::HAS_BUSY_CLIENTS { StallTolerance::BusyWorker } else { StallTolerance::Normal };
+        if self.slow_consumer.should_disconnect_with(context, budget, P::NAME, unsent, tolerance)
+            || self.slow_consumer.silence() >= P::UNREAD_TIME_MAX
         {
-            self.outlet.cut();
+            self.writer.cut();
             return Err(None);
         }
 
-        let reading = if self.may_read() {
+        let read_state = if self.may_read() {
             Reading::Active
-        } else if self.outlet.write(|output| output.len()) > 0 {
+        } else if self.writer.write(|output| output.len()) > 0 {
             Reading::PausedByPeer
         } else {
             Reading::PausedByNode
         };
-        let decoded = self.decoded(incomplete);
-        if self.input.settle(context, P::NAME, &self.stream, decoded, reading).is_err() {
+        let decoded = self.decoded_memory(incomplete);
+        if self.input.settle(context, P::NAME, &self.stream, decoded, read_state).is_err() {
             return Err(None);
         }
 
+        // The socket was not polled while reading was paused, so it would not wake the task.
         if was_paused && self.may_read() {
             context.waker().wake_by_ref();
         }
         Ok(())
     }
 
-    /// Passes whole frames to the protocol and reads more, until the socket is empty, memory is short or `READS_MAX` is reached.
+    /// Passes complete frames to the protocol and reads more, until the socket is empty, memory is short or `READS_PER_POLL_MAX` is reached.
     ///
     /// An error ends the connection. It holds the protocol's reason, or `None` if the peer is gone.
-    fn read<P: Protocol>(
+    fn read_frames<P: Protocol>(
         &mut self,
         context: &mut Context<'_>,
         budget: &Budget,
         protocol: &mut P,
     ) -> Result<(), Option<P::End>> {
-        for _ in 0..READS_MAX {
+        for _ in 0..READS_PER_POLL_MAX {
             if !self.may_read() {
                 return Ok(());
             }
 
-            let before = self.outlet.0.queued.load(Relaxed);
+            let request_bytes_before = self.writer.0.request_bytes.load(Relaxed);
             while protocol.take(&mut self.input)? {}
-            let queued = self.outlet.0.queued.load(Relaxed);
+            let request_bytes = self.writer.0.request_bytes.load(Relaxed);
             let (incomplete, missing) = protocol.incomplete(&self.input);
-            if queued > before {
-                self.arrival = None;
-                // Only the protocol's work shows whether these frames end the message of the loan.
-                if self.input.borrows() {
+            if request_bytes > request_bytes_before {
+                self.large_message_timer = None;
+                // The connection holds reserve memory of the budget to finish a message, and others may be waiting for it. Only the protocol's work shows whether these frames end that message.
+                if self.input.holds_reserve_memory() {
                     break;
                 }
             }
 
-            let decoded = self.decoded(incomplete);
+            let decoded = self.decoded_memory(incomplete);
             if self.input.poll_room(context, budget, decoded, missing).is_pending() {
                 return Ok(());
             }
 
             match self.input.poll_fill(context, &mut self.stream) {
                 Poll::Ready(Ok(())) => {
-                    if let Some(beats) = &mut self.beats {
-                        beats.heard.elapsed = Duration::ZERO;
+                    if let Some(heartbeats) = &mut self.heartbeats {
+                        heartbeats.incoming.elapsed = Duration::ZERO;
                     }
                 }
                 Poll::Ready(Err(_)) => return Err(None),
                 Poll::Pending => return Ok(()),
             }
         }
+        // Yield to other connections, and continue in the next poll.
         context.waker().wake_by_ref();
         Ok(())
     }
 
-    /// Sends the heartbeats that are due. Returns whether the peer has been silent for too long.
-    fn is_silent(&mut self, context: &mut Context<'_>, is_paused: bool) -> bool {
-        let Some(Heartbeats { timer, period, frame, sent, heard }) = &mut self.beats else {
+    /// Sends the heartbeats that are due. Returns whether the peer has been silent for too long. The peer's silence does not count while `is_paused`, because this side then does not read.
+    fn poll_heartbeats(&mut self, context: &mut Context<'_>, is_paused: bool) -> bool {
+        let Some(Heartbeats { timer, period, frame, outgoing, incoming }) = &mut self.heartbeats
+        else {
             return false;
         };
 
         while timer.poll(context).is_ready() {
             timer.set(Deadline::after(*period));
-            sent.elapsed += *period;
-            heard.elapsed = if is_paused { Duration::ZERO } else { heard.elapsed + *period };
-            if !sent.max.is_zero() && sent.elapsed >= sent.max {
-                self.outlet.write(|output| {
+            outgoing.elapsed += *period;
+            incoming.elapsed = if is_paused { Duration::ZERO } else { incoming.elapsed + *period };
+            if !outgoing.max.is_zero() && outgoing.elapsed >= outgoing.max {
+                self.writer.write(|output| {
+                    // Any unsent frame serves as a heartbeat.
                     if output.len() == 0 {
                         output.tail().extend_from_slice(frame);
                     }
                 });
             }
         }
-        !heard.max.is_zero() && heard.elapsed > heard.max
+        !incoming.max.is_zero() && incoming.elapsed > incoming.max
     }
 
-    /// Sends what is written, and returns what the backlog has to count. A failed write only cuts the output, because what the peer has sent before may still be readable.
-    fn send(&mut self, context: &mut Context<'_>) -> Option<UnsentBytes> {
-        let mut state = self.outlet.0.state.lock();
+    /// Sends as much of the output as the socket accepts, and wakes the tasks that wait for progress or capacity. Returns the unsent bytes for the slow-consumer check, or `None` if nothing is held up.
+    ///
+    /// A failed write only aborts the output, because what the peer has sent before may still be readable.
+    fn send_output(&mut self, context: &mut Context<'_>) -> Option<UnsentBytes> {
+        let mut state = self.writer.0.state.lock();
         if state.output.len() > 0
-            && let Some(beats) = &mut self.beats
+            && let Some(heartbeats) = &mut self.heartbeats
         {
-            beats.sent.elapsed = Duration::ZERO;
+            heartbeats.outgoing.elapsed = Duration::ZERO;
         }
 
-        let before = state.output.handed;
-        if state.is_cut
-            || matches!(state.output.poll_send(context, &mut self.stream, 0), Poll::Ready(Err(_)))
-        {
-            state.cut();
+        let flushed_before = state.output.flushed;
+        let must_abort = state.is_aborted || {
+            let result = state.output.poll_send(context, &mut self.stream, NO_SAVES);
+            matches!(result, Poll::Ready(Err(_)))
+        };
+        if must_abort {
+            state.abort();
         }
 
-        let Output { sent, handed, .. } = state.output;
-        if handed != before {
-            state.watching.drain(..).for_each(Waker::wake);
-            self.stall = None;
+        let Output { sent, flushed, .. } = state.output;
+        if flushed != flushed_before {
+            state.progress_wakers.drain(..).for_each(Waker::wake);
+            self.close_stall_timer = None;
         }
 
-        let is_owed = state.is_closed && state.marked.as_ref().is_some_and(|it| handed < it.0);
-        if is_due(&mut self.stall, is_owed && !state.is_cut, LINGER_TIME, context) {
-            state.cut();
+        // A closing connection waits only a short time for the socket to take its last delivered message.
+        let has_unsent_delivery = state.is_closed
+            && state.last_delivery_end.as_ref().is_some_and(|(end, _)| flushed < *end);
+        if is_due(
+            &mut self.close_stall_timer,
+            has_unsent_delivery && !state.is_aborted,
+            LINGER_TIMEOUT,
+            context,
+        ) {
+            state.abort();
         }
         if !state.is_closed && state.output.len() < DELIVERY_BYTES_MAX / 2 {
-            for waker in std::mem::take(&mut state.waiting) {
+            for waker in std::mem::take(&mut state.capacity_wakers) {
                 waker.wake();
             }
         }
 
-        state.output.unsent().or((Arc::strong_count(&self.outlet.0.withheld) > 1)
-            .then_some(UnsentBytes { own: 0, sent }))
+        // A message that waits for the protocol's flow control counts like a full socket.
+        let is_flow_controlled = Arc::strong_count(&self.writer.0.flow_control_guard) > 1;
+        state.output.unsent().or(is_flow_controlled.then_some(UnsentBytes { own: 0, sent }))
     }
 }
 
-/// Whether a condition has held for `time` without a break. `holds` is its current value, and `timer` runs while it holds.
+/// Whether a condition has been true for `duration` without a break. `condition` is its current value, and `timer` runs while it is true.
+#[deprecated = "RN:pub:64366:is_due:has_lasted"]
 pub fn is_due(
     timer: &mut Option<Timer>,
-    holds: bool,
-    time: Duration,
+    condition: bool,
+    duration: Duration,
     context: &mut Context<'_>,
 ) -> bool {
-    if !holds {
+    if !condition {
         *timer = None;
         return false;
     }
-    timer.get_or_insert_with(|| Timer::at(Deadline::after(time))).poll(context).is_ready()
+    timer.get_or_insert_with(|| Timer::at(Deadline::after(duration))).poll(context).is_ready()
 }
 
 #[cfg(test)]
@@ -622,7 +690,7 @@ mod tests {
     async fn a_wait_for_room_ends_with_its_connection() {
         for end in [Outlet::close, Outlet::cut] {
             let outlet = Outlet::default();
-            outlet.write(|it| it.tail().resize(DELIVERY_BYTES_MAX, 0));
+            outlet.write(|output| output.tail().resize(DELIVERY_BYTES_MAX, 0));
             let waiter = outlet.clone();
             let waiting = tokio::spawn(async move { waiter.room().await });
             tokio::task::yield_now().await;

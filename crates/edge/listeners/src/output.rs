@@ -20,14 +20,15 @@ use crate::input::Input;
 /// A payload up to this size is copied. Connections share a larger one.
 const COPIED_BYTES_MAX: usize = 8 << 10;
 /// How long the last frames of a connection may take.
-pub(crate) const LINGER_TIME: Duration = Duration::from_secs(2);
+pub(crate) const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most parts in one vectored write.
 const PARTS_MAX: usize = 16;
 /// The first size of the buffer. It spares the smallest steps of its growth.
-const FIRST_BYTES: usize = 512;
+const INITIAL_CAPACITY: usize = 512;
 
 /// What a connection has to send.
 #[derive(Default)]
+#[deprecated = "RN:pub:147103:Output:OutputBuffer"]
 pub struct Output {
     parts: VecDeque<Part>,
     /// The buffer for new frames. It is sent after `parts`.
@@ -42,9 +43,9 @@ pub struct Output {
     /// How many bytes the stream has accepted in total.
     pub(crate) sent: u64,
     /// How many of the `sent` bytes have certainly reached the socket. TLS and WebSocket may still buffer the rest.
-    pub(crate) handed: u64,
-    /// Whether TLS and WebSocket get one unit at a time, so that the peer can read nothing after `handed`.
-    pub(crate) is_exact: bool,
+    pub(crate) flushed: u64,
+    /// Whether TLS and WebSocket get one record at a time, so that the peer can read nothing after `flushed`.
+    pub(crate) flushes_each_record: bool,
 }
 
 struct Part {
@@ -64,6 +65,7 @@ impl Output {
 
     /// The unsent bytes that are not shared with other connections.
     #[must_use]
+    #[deprecated = "RN:pub:4593826:own_len:unshared_len"]
     pub fn own_len(&self) -> usize {
         self.len() - self.shared_bytes
     }
@@ -77,7 +79,7 @@ impl Output {
     /// Where the next frame is written.
     pub fn tail(&mut self) -> &mut Vec<u8> {
         if self.tail.capacity() == 0 {
-            self.tail.reserve(FIRST_BYTES);
+            self.tail.reserve(INITIAL_CAPACITY);
         }
         &mut self.tail
     }
@@ -87,14 +89,16 @@ impl Output {
         self.put_part(payload, payload);
     }
 
-    /// Adds a payload that is a slice of `owner`. A large one is not copied.
+    /// Appends a payload that is a slice of `owner` to the output. A small one is copied, and a large one is shared with the other connections that send it.
+    #[deprecated = "RN:pub:9382552:put_part:put_payload_slice"]
     pub fn put_part(&mut self, payload: &[u8], owner: &Bytes) {
         if payload.len() <= COPIED_BYTES_MAX {
             self.tail.extend_from_slice(payload);
             return;
         }
 
-        self.seal_tail();
+        // The frames written so far have to be sent first.
+        self.enqueue_tail();
         self.part_bytes += payload.len();
         self.shared_bytes += payload.len();
         self.parts.push_back(Part {
@@ -104,57 +108,62 @@ impl Output {
         });
     }
 
-    /// All further frames wait for the save with this number.
+    /// Holds back all further frames until the save of the client's session with the number `save` has finished.
+    #[deprecated = "RN:pub:6667476:hold:hold_until_saved"]
     pub fn hold(&mut self, save: u64) {
         if save > self.tail_awaited_save {
-            self.seal_tail();
+            self.enqueue_tail();
             self.tail_awaited_save = save;
         }
     }
 
-    /// Drops the frames that wait for a save after number `saved`. Frames that are added later wait for no save.
-    pub fn drop_held(&mut self, saved: u64) {
-        self.seal_tail();
-        while let Some(part) = self.parts.pop_back_if(|it| it.awaited_save > saved) {
-            self.uncount(&part, part.bytes.len());
+    /// Drops the frames that wait for a save of the client's session after number `last_saved`. Frames that are added later wait for no save.
+    #[deprecated = "RN:pub:1744036:drop_held:drop_unsaved"]
+    pub fn drop_held(&mut self, last_saved: u64) {
+        self.enqueue_tail();
+        while let Some(part) = self.parts.pop_back_if(|part| part.awaited_save > last_saved) {
+            self.subtract_unsent(&part, part.bytes.len());
         }
         self.tail_awaited_save = 0;
     }
 
-    /// Drops all frames, but keeps the counters `sent` and `handed`.
+    /// Drops all frames, but keeps the counters `sent` and `flushed`.
     pub(crate) fn clear(&mut self) {
-        *self = Output { sent: self.sent, handed: self.handed, ..Output::default() };
+        *self = Output { sent: self.sent, flushed: self.flushed, ..Output::default() };
     }
 
-    /// Sends and flushes every frame that does not wait for a save after number `saved`.
+    /// Writes the buffered frames to the stream with vectored writes, and flushes it.
+    ///
+    /// A frame may wait until the client's session has been saved. Saves are numbered, and sending stops at the first frame that waits for one after `last_saved`.
     pub fn poll_send(
         &mut self,
         context: &mut Context<'_>,
         stream: &mut Stream,
-        saved: u64,
+        last_saved: u64,
     ) -> Poll<io::Result<()>> {
-        let unit = stream.unit_bytes();
+        let record_bytes = stream.unit_bytes();
         loop {
-            let mut room = usize::MAX;
-            if self.is_exact
-                && let Some(unit) = unit
+            let mut write_limit = usize::MAX;
+            // TLS and WebSocket buffer what is written. Flushing after each of their records shows exactly what the socket has.
+            if self.flushes_each_record
+                && let Some(record_bytes) = record_bytes
             {
                 ready!(self.poll_flush(context, stream))?;
-                room = unit;
+                write_limit = record_bytes;
             }
-            if self.parts.is_empty() && self.tail_awaited_save <= saved {
-                self.seal_tail();
+            if self.parts.is_empty() && self.tail_awaited_save <= last_saved {
+                self.enqueue_tail();
             }
 
             let mut slices = [IoSlice::new(&[]); PARTS_MAX];
             let mut count = 0;
-            let sendable = self.parts.iter().take_while(|part| part.awaited_save <= saved);
+            let sendable = self.parts.iter().take_while(|part| part.awaited_save <= last_saved);
             for (slice, part) in slices.iter_mut().zip(sendable) {
-                let len = part.bytes.len().min(room);
+                let len = part.bytes.len().min(write_limit);
                 *slice = IoSlice::new(&part.bytes[..len]);
                 count += 1;
-                room -= len;
-                if room == 0 {
+                write_limit -= len;
+                if write_limit == 0 {
                     break;
                 }
             }
@@ -165,15 +174,18 @@ impl Output {
 
             let written = match &slices[..count] {
                 [only] => ready!(Pin::new(&mut *stream).poll_write(context, only))?,
-                several => ready!(Pin::new(&mut *stream).poll_write_vectored(context, several))?,
+                slices_to_write => {
+                    ready!(Pin::new(&mut *stream).poll_write_vectored(context, slices_to_write))?
+                }
             };
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
 
             self.advance(written);
-            if unit.is_none() {
-                self.handed = self.sent;
+            // Without such a layer, written bytes are in the socket at once.
+            if record_bytes.is_none() {
+                self.flushed = self.sent;
             }
         }
 
@@ -185,7 +197,7 @@ impl Output {
         self.poll_flush(context, stream)
     }
 
-    /// Flushes the stream if it has accepted bytes since the last flush. All sent bytes then count as handed to the socket.
+    /// Flushes the stream if it has accepted bytes since the last flush. All sent bytes have then reached the socket.
     fn poll_flush(
         &mut self,
         context: &mut Context<'_>,
@@ -194,7 +206,7 @@ impl Output {
         if self.needs_flush {
             ready!(Pin::new(stream).poll_flush(context))?;
             self.needs_flush = false;
-            self.handed = self.sent;
+            self.flushed = self.sent;
         }
         Poll::Ready(Ok(()))
     }
@@ -208,7 +220,7 @@ impl Output {
         {
             let count = written.min(part.bytes.len());
             part.bytes.advance(count);
-            self.uncount(&part, count);
+            self.subtract_unsent(&part, count);
             written -= count;
             if !part.bytes.is_empty() {
                 self.parts.push_front(part);
@@ -217,15 +229,15 @@ impl Output {
     }
 
     /// Subtracts `count` bytes of `part` from the counters of unsent bytes.
-    fn uncount(&mut self, part: &Part, count: usize) {
+    fn subtract_unsent(&mut self, part: &Part, count: usize) {
         self.part_bytes -= count;
         if part.is_shared {
             self.shared_bytes -= count;
         }
     }
 
-    /// Moves the tail to the end of `parts`.
-    fn seal_tail(&mut self) {
+    /// Moves `tail`, the buffer in which new frames are encoded, to the end of the send queue `parts`. It keeps the number of the session save that it has to wait for.
+    fn enqueue_tail(&mut self) {
         if !self.tail.is_empty() {
             self.part_bytes += self.tail.len();
             self.parts.push_back(Part {
@@ -237,25 +249,26 @@ impl Output {
     }
 }
 
-/// Sends the last frames, and closes the socket. Closing it with unread input could destroy them at the client.
+/// Sends the last frames, and closes the socket once the peer has closed its side or a timeout has passed. Closing it with unread input could destroy those frames at the client.
 pub async fn linger(mut stream: Stream, mut output: Output) {
     let closing = async {
         if poll_fn(|context| output.poll_send(context, &mut stream, u64::MAX)).await.is_ok() {
-            until_peer_closes(&mut stream).await;
+            shut_down_and_drain(&mut stream).await;
         }
     };
-    timeout(LINGER_TIME, closing).await;
+    timeout(LINGER_TIMEOUT, closing).await;
 }
 
 /// Shuts down the sending side, and discards input until the peer closes its side.
-pub(crate) async fn until_peer_closes(stream: &mut Stream) {
-    let mut is_shut = false;
+pub(crate) async fn shut_down_and_drain(stream: &mut Stream) {
+    let mut is_shut_down = false;
     let closing = poll_fn(|context| {
-        if !is_shut {
-            is_shut = Pin::new(&mut *stream).poll_shutdown(context)?.is_ready();
+        if !is_shut_down {
+            is_shut_down = Pin::new(&mut *stream).poll_shutdown(context)?.is_ready();
         }
         while ready!(Input::default().poll_fill(context, stream)).is_ok() {}
-        if is_shut { Poll::Ready(Ok(())) } else { Poll::Pending }
+        if is_shut_down { Poll::Ready(Ok(())) } else { Poll::Pending }
     });
+    // The connection ends either way, so an error does not matter.
     let _: io::Result<()> = closing.await;
 }

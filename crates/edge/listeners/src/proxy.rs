@@ -13,14 +13,16 @@ use config::SecurityConfig;
 use env::net::{Listener, Stream};
 use tokio::io::AsyncReadExt;
 
-use self::header::{Header, parse};
+use self::header::{ParsedHeader, parse};
 
-/// Marks a listener if the settings put load balancers in front of it.
+/// Marks a listener as being behind load balancers that use the PROXY protocol, if the settings list any. An empty list of ports means all ports.
 #[must_use]
+#[deprecated = "RN:pub:6603674:behind:apply_proxy_settings"]
 pub fn behind(listener: Listener, config: &SecurityConfig) -> Listener {
-    let is_listed = |it: SocketAddr| config.proxied_ports.contains(&it.port());
-    let is_meant = config.proxied_ports.is_empty() || listener.local_address().is_ok_and(is_listed);
-    if is_meant && !config.proxies.is_empty() {
+    let is_listed = |address: SocketAddr| config.proxied_ports.contains(&address.port());
+    let is_proxied_port =
+        config.proxied_ports.is_empty() || listener.local_address().is_ok_and(is_listed);
+    if is_proxied_port && !config.proxies.is_empty() {
         Listener::Proxied(Box::new(listener), config.proxies.clone())
     } else {
         listener
@@ -28,20 +30,20 @@ pub fn behind(listener: Listener, config: &SecurityConfig) -> Listener {
 }
 
 /// Whether `peer` is a listed load balancer of this listener, and so has to send a PROXY header.
-pub(crate) fn is_expected(listener: &Listener, peer: IpAddr) -> bool {
-    matches!(listener, Listener::Proxied(_, all) if all.iter().any(|it| is_in_network(it, peer) == Some(true)))
+pub(crate) fn is_load_balancer(listener: &Listener, peer: IpAddr) -> bool {
+    matches!(listener, Listener::Proxied(_, networks) if networks.iter().any(|network| is_in_network(network, peer) == Some(true)))
 }
 
 /// Reads the PROXY header and no byte more, because TLS may follow. Returns the client's address, if the header has one.
-pub(crate) async fn read(stream: &mut Stream) -> io::Result<Option<SocketAddr>> {
+pub(crate) async fn read_client_address(stream: &mut Stream) -> io::Result<Option<SocketAddr>> {
     let mut bytes = Vec::new();
     loop {
         match parse(&bytes).ok_or(io::ErrorKind::InvalidData)? {
-            Header::Whole(client) => return Ok(client),
-            Header::Lacks(count) => {
-                let known = bytes.len();
-                bytes.resize(known + count, 0);
-                stream.read_exact(&mut bytes[known..]).await?;
+            ParsedHeader::Complete(client) => return Ok(client),
+            ParsedHeader::Incomplete(missing) => {
+                let old_len = bytes.len();
+                bytes.resize(old_len + missing, 0);
+                stream.read_exact(&mut bytes[old_len..]).await?;
             }
         }
     }

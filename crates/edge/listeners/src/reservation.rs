@@ -1,8 +1,6 @@
 //! The memory of a transaction.
 //!
-//! While the budget has plenty of room, a client may keep a transaction open for as long as it likes.
-//! What does not fit counts like an incomplete message: the connection waits for memory, and is closed
-//! if its client stalls while others wait. Only a transaction above a fixed size is refused.
+//! While the budget has plenty of memory, a client may keep a transaction open for as long as it likes. What does not fit counts like an incomplete message: the connection waits for memory, and is closed if its client stalls while others wait. Only a transaction above a fixed size is rejected.
 
 use broker::budget::{Budget, Grant, UNCOUNTED_BYTES};
 use security::Caller;
@@ -10,20 +8,21 @@ use security::Caller;
 use crate::duplex::{Load, Outlet, PartialLoad};
 
 /// About what an item of a reservation takes beside its bytes.
-const ITEM_BYTES: usize = 128;
+const ITEM_OVERHEAD_BYTES: usize = 128;
 
 /// The memory of a transaction, from its beginning to the end of its commit.
+#[deprecated = "RN:pub:6777424:Reservation:TransactionMemory"]
 pub struct Reservation {
     budget: Budget,
-    outlet: Outlet,
+    writer: Outlet,
     grant: Grant,
     bytes: usize,
     /// The part of `bytes` that `grant` holds, or that needs no grant.
-    kept: usize,
+    granted_bytes: usize,
     excess: Excess,
 }
 
-/// Charges the bytes that could not be kept to the connection.
+/// Charges the bytes that the budget has not granted to the connection.
 enum Excess {
     Open(PartialLoad),
     /// A commit cannot wait for memory, so it may grow only to `bytes_max` while memory is short.
@@ -34,47 +33,50 @@ enum Excess {
 }
 
 impl Reservation {
-    /// Creates an empty reservation that is charged to `caller`, on the connection of `outlet`.
+    /// Starts to count the memory of a client's transaction. It is charged to `caller` in the node's memory budget, and what the budget does not grant is charged to the connection of `writer`.
     #[must_use]
     pub fn new(
         budget: &Budget,
         caller: &Caller,
         protocol: &'static str,
-        outlet: &Outlet,
+        writer: &Outlet,
     ) -> Reservation {
         Reservation {
             budget: budget.clone(),
-            outlet: outlet.clone(),
+            writer: writer.clone(),
             grant: budget.grant_for(budget.payer(caller, protocol)),
             bytes: 0,
-            kept: 0,
-            excess: Excess::Open(outlet.partial_load()),
+            granted_bytes: 0,
+            excess: Excess::Open(writer.partial_load()),
         }
     }
 
-    /// Adds an item of so many bytes. Returns false if the transaction is too large.
+    /// Adds the memory of one more operation in the client's transaction. What the node's budget does not grant is charged to the connection, which slows its reading. Returns false if the transaction is too large.
     pub fn grow(&mut self, bytes: usize) -> bool {
-        self.bytes += bytes + ITEM_BYTES;
+        self.bytes += bytes + ITEM_OVERHEAD_BYTES;
+        // The first few kilobytes are free.
         if self.grant.try_keep(self.bytes.saturating_sub(UNCOUNTED_BYTES)) {
-            self.kept = self.bytes;
+            self.granted_bytes = self.bytes;
         }
 
-        let excess = self.bytes - self.kept;
+        let ungranted_bytes = self.bytes - self.granted_bytes;
         match &mut self.excess {
-            Excess::Open(load) => {
-                load.set(excess);
-                excess == 0 || self.bytes.max(self.outlet.partial_bytes()) <= self.budget.keepable()
+            Excess::Open(connection_charge) => {
+                connection_charge.set(ungranted_bytes);
+                // The limit is the most that the budget could grant on an idle node.
+                ungranted_bytes == 0
+                    || self.bytes.max(self.writer.partial_bytes()) <= self.budget.keepable()
             }
-            Excess::Committing { load, bytes_max } => {
-                load.set(excess);
-                excess == 0 || self.bytes <= *bytes_max
+            Excess::Committing { load: connection_charge, bytes_max } => {
+                connection_charge.set(ungranted_bytes);
+                ungranted_bytes == 0 || self.bytes <= *bytes_max
             }
         }
     }
 
-    /// Notes that the client has asked for the commit, so that the memory no longer waits for it.
+    /// Records that the client has requested the commit, so that the memory no longer waits for more input.
     pub fn begin_commit(&mut self) {
-        let load = self.outlet.load(self.bytes - self.kept);
+        let load = self.writer.load(self.bytes - self.granted_bytes);
         self.excess = Excess::Committing { load, bytes_max: 2 * self.bytes };
     }
 }

@@ -21,19 +21,19 @@ pub struct Service {
     supervisor: Supervisor,
     tasks: Tasks,
     counts: Arc<Counts>,
-    table: Arc<Connections>,
+    connection_table: Arc<Connections>,
     is_closed: Arc<AtomicBool>,
 }
 
 impl Service {
-    /// Creates a service that does not listen yet.
+    /// Creates the acceptor of one protocol, which does not listen yet. `counts` enforces its connection limits, and `table` lists its open connections for operators.
     #[must_use]
     pub fn new(counts: Arc<Counts>, table: &Arc<Connections>) -> Service {
         Service {
             supervisor: Supervisor::default(),
             tasks: Tasks::default(),
             counts,
-            table: table.clone(),
+            connection_table: table.clone(),
             is_closed: Arc::default(),
         }
     }
@@ -50,23 +50,25 @@ impl Service {
         self.counts.clone()
     }
 
-    /// Accepts the connections of a listener in a supervised task. `open` performs the handshake. Its future is boxed, so that an
-    /// established connection does not keep that memory.
+    /// Accepts the connections of a listener in a task whose panic stops the node.
+    ///
+    /// `handshake` returns the future that serves the connection and the authenticated caller, or `None` if it fails. It is boxed, so that an established connection does not keep its memory.
     pub fn listen<F>(
         &self,
         mut listener: Listener,
-        open: impl Fn(Stream, SocketAddr) -> F + Send + Sync + 'static,
+        handshake: impl Fn(Stream, SocketAddr) -> F + Send + Sync + 'static,
     ) where
         F: Future<Output = Option<Serving>> + Send + 'static,
     {
         let counts = self.counts.clone();
         let is_closed = self.is_closed.clone();
         let serve = move |stream, peer, mut permit: ConnectionPermit| {
-            let is_open = !is_closed.load(Ordering::Acquire);
-            let opening = is_open.then(|| Box::pin(open(stream, peer)));
+            let is_accepting = !is_closed.load(Ordering::Acquire);
+            let pending_handshake = is_accepting.then(|| Box::pin(handshake(stream, peer)));
             async move {
-                let Some(opening) = opening else { return };
-                let Some((serving, caller)) = opening.await else { return };
+                let Some(pending_handshake) = pending_handshake else { return };
+                let Some((serving, caller)) = pending_handshake.await else { return };
+                // A user who has reached the per-user connection limit is disconnected.
                 let is_within_limit = caller.is_none_or(|caller| permit.assign(&caller));
                 if is_within_limit {
                     serving.await;
@@ -76,7 +78,7 @@ impl Service {
         };
 
         crate::backlog::Backlog::prepare(&listener);
-        let table = self.table.clone();
+        let table = self.connection_table.clone();
         self.tasks.spawn_supervised(&self.supervisor, async move {
             accept(&mut listener, &counts, Some(&table), serve).await
         });

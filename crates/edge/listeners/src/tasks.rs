@@ -7,7 +7,7 @@ use env::Supervisor;
 use tokio::sync::watch;
 
 /// How long a stop waits for the connections to end. They do not finish their requests.
-const STOP_WAIT: Duration = Duration::from_secs(2);
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs tasks until a stop. Clones share them.
 #[derive(Clone, Default)]
@@ -19,7 +19,7 @@ impl Tasks {
         self.spawn_boxed(Box::pin(async { drop(task.await) }));
     }
 
-    /// Like [`Tasks::spawn`], for a task that the front end needs. Its panic stops the node.
+    /// Runs a task until it ends or all tasks are stopped. If it panics, the supervisor stops the node.
     #[track_caller]
     pub fn spawn_supervised<T>(
         &self,
@@ -45,6 +45,7 @@ impl Tasks {
 
     /// Returns a guard that [`Tasks::stop`] waits for. A child task holds one if it ends with a task that was spawned here.
     #[must_use]
+    #[deprecated = "RN:pub:2901932:hold:stop_guard"]
     pub fn hold(&self) -> impl Send + use<> {
         self.0.subscribe()
     }
@@ -52,6 +53,6 @@ impl Tasks {
     /// Ends all tasks, and waits for that.
     pub async fn stop(&self) {
         self.0.send_replace(true);
-        env::clock::timeout(STOP_WAIT, self.0.closed()).await;
+        env::clock::timeout(STOP_TIMEOUT, self.0.closed()).await;
     }
 }

@@ -17,15 +17,15 @@ pub enum Tls {
     Required,
 }
 
-/// Performs the TLS handshake if the connection uses TLS, and notes the client's certificate in `entrance`. `protocols` are the names
-/// offered through ALPN.
+/// Performs the TLS handshake if the connection uses TLS, and records the client's certificate in `connection_info`. `alpn_protocols` are the names offered through ALPN.
 #[env::boxed]
+#[deprecated = "RN:pub:936565:secure:accept_tls"]
 pub async fn secure(
-    guard: &Guard,
+    authenticator: &Guard,
     stream: Stream,
-    entrance: &mut Entrance,
-    (tls, protocols): (Tls, &[&[u8]]),
-    within: Duration,
+    connection_info: &mut Entrance,
+    (tls, alpn_protocols): (Tls, &[&[u8]]),
+    timeout: Duration,
 ) -> io::Result<Stream> {
     if tls == Tls::Off {
         return Ok(stream);
@@ -33,25 +33,25 @@ pub async fn secure(
     // Boxed, so that an idle connection does not keep the memory of a handshake.
     let handshake = Box::pin(async {
         if tls == Tls::Required || stream.starts_with_tls().await {
-            guard.accept_tls(stream, protocols, entrance).await
+            authenticator.accept_tls(stream, alpn_protocols, connection_info).await
         } else {
             Ok(stream)
         }
     });
-    env::clock::timeout(within, handshake).await.ok_or(io::ErrorKind::TimedOut)?
+    env::clock::timeout(timeout, handshake).await.ok_or(io::ErrorKind::TimedOut)?
 }
 
-/// Like [`secure`], without a time limit. It also returns the caller, if a client certificate alone authenticates it.
+/// Performs the TLS handshake if the connection uses TLS, without a time limit. Also returns the caller, if a client certificate alone authenticates it.
 #[env::boxed]
 pub async fn secure_with_login(
-    guard: &Guard,
+    authenticator: &Guard,
     stream: Stream,
-    entrance: &mut Entrance,
+    connection_info: &mut Entrance,
     tls: Tls,
-    protocols: &[&[u8]],
+    alpn_protocols: &[&[u8]],
 ) -> io::Result<(Stream, Option<Caller>)> {
     if tls == Tls::Required || (tls == Tls::Optional && stream.starts_with_tls().await) {
-        guard.accept_tls_with_login(stream, protocols, entrance).await
+        authenticator.accept_tls_with_login(stream, alpn_protocols, connection_info).await
     } else {
         Ok((stream, None))
     }

@@ -41,63 +41,64 @@ pub struct HandshakeOptions<'a> {
 type PrefixedStream = Join<Chain<io::Cursor<Bytes>, ReadHalf<Stream>>, WriteHalf<Stream>>;
 
 #[derive(Debug)]
-struct Socket {
+struct WebSocketLayer {
     messages: WebSocketStream<PrefixedStream>,
-    below: Option<Arc<env::net::Socket>>,
+    tcp_socket: Option<Arc<env::net::Socket>>,
     unread: Bytes,
     is_text: bool,
 }
 
-/// Performs the WebSocket handshake, at any path, and returns the byte stream inside. `start` holds the bytes of the HTTP request that
-/// were read already. The caller sets a time limit.
+/// Performs the WebSocket handshake, at any path, and returns the byte stream inside. `already_read` holds the bytes of the HTTP request that were read from `stream` before. The caller sets a time limit.
 pub async fn accept(
     stream: Stream,
-    start: Bytes,
+    already_read: Bytes,
     options: HandshakeOptions<'_>,
 ) -> io::Result<Stream> {
     let config = WebSocketConfig::default()
         .read_buffer_size(READ_BYTES)
         .write_buffer_size(0)
-        // Answers to pings would pile up for a client that does not read.
+        // Responses to pings would pile up for a client that does not read.
         .max_write_buffer_size(4 * WRITE_BYTES_MAX)
         .max_frame_size(Some(options.message_bytes_max))
         .max_message_size(Some(options.message_bytes_max));
 
-    let below = stream.socket();
+    let tcp_socket = stream.socket();
     let (reader, writer) = tokio::io::split(stream);
-    let rewound = tokio::io::join(AsyncReadExt::chain(io::Cursor::new(start), reader), writer);
+    let rewound =
+        tokio::io::join(AsyncReadExt::chain(io::Cursor::new(already_read), reader), writer);
     let messages = tokio_tungstenite::accept_hdr_async_with_config(rewound, options, Some(config));
     let messages = messages.await.map_err(io::Error::other)?;
-    Ok(Stream::Layered(Box::new(Socket {
+    Ok(Stream::Layered(Box::new(WebSocketLayer {
         messages,
-        below,
+        tcp_socket,
         unread: Bytes::new(),
         is_text: options.is_text,
     })))
 }
 
 impl Callback for HandshakeOptions<'_> {
-    /// Checks the origin of an upgrade request, and chooses the subprotocol.
+    /// Checks the origin of a WebSocket upgrade request, and chooses the subprotocol.
     fn on_request(
         self,
         request: &Request,
         mut response: Response,
     ) -> Result<Response, ErrorResponse> {
-        let refusal = |status, text: String| {
-            let mut refusal = ErrorResponse::new(Some(text));
-            *refusal.status_mut() = status;
-            refusal
+        let rejection = |status, text: String| {
+            let mut rejection = ErrorResponse::new(Some(text));
+            *rejection.status_mut() = status;
+            rejection
         };
         let headers = request.headers();
-        let text = |name| headers.get(name).map(|it| it.to_str().unwrap_or_default());
+        let header_text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
 
-        if let (Some(allowed), Some(origin)) = (self.origins, text(ORIGIN))
-            && !is_origin_allowed(origin, text(HOST).unwrap_or_default(), allowed)
+        if let (Some(allowed), Some(origin)) = (self.origins, header_text(ORIGIN))
+            && !is_origin_allowed(origin, header_text(HOST).unwrap_or_default(), allowed)
         {
             let advice = "This broker has no authentication. Add the page's origin to http.allowed.origins.\n";
-            return Err(refusal(StatusCode::FORBIDDEN, advice.to_owned()));
+            return Err(rejection(StatusCode::FORBIDDEN, advice.to_owned()));
         }
 
+        // The client of a text protocol need not offer a subprotocol.
         if self.subprotocols.is_empty()
             || (self.is_text && !headers.contains_key(SEC_WEBSOCKET_PROTOCOL))
         {
@@ -105,11 +106,12 @@ impl Callback for HandshakeOptions<'_> {
         }
 
         let offers =
-            headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|it| it.to_str().ok());
-        let known = |offer: &str| self.subprotocols.iter().find(|it| **it == offer.trim());
-        let Some(chosen) = offers.flat_map(|it| it.split(',')).find_map(known) else {
+            headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|value| value.to_str().ok());
+        let find_supported =
+            |offer: &str| self.subprotocols.iter().find(|name| **name == offer.trim());
+        let Some(chosen) = offers.flat_map(|list| list.split(',')).find_map(find_supported) else {
             let advice = format!("Ask for the subprotocol {}.\n", self.subprotocols.join(" or "));
-            return Err(refusal(StatusCode::BAD_REQUEST, advice));
+            return Err(rejection(StatusCode::BAD_REQUEST, advice));
         };
 
         response.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(chosen));
@@ -123,15 +125,16 @@ impl Callback for HandshakeOptions<'_> {
 /// their origin. That counts only for an IP address, because anybody can point a host name at the broker.
 fn is_origin_allowed(origin: &str, host: &str, allowed: &[String]) -> bool {
     let origin = origin.to_ascii_lowercase();
-    let uri = origin.parse::<Uri>().ok().filter(|it| it.scheme().is_some());
-    let is_near = uri.as_ref().and_then(Uri::authority).is_some_and(|it| {
-        let address = it.host().trim_matches(['[', ']']).parse::<IpAddr>();
-        it.host() == "localhost" || address.is_ok_and(|address| address.is_loopback() || it == host)
+    let uri = origin.parse::<Uri>().ok().filter(|uri| uri.scheme().is_some());
+    let is_local_or_broker = uri.as_ref().and_then(Uri::authority).is_some_and(|authority| {
+        let address = authority.host().trim_matches(['[', ']']).parse::<IpAddr>();
+        authority.host() == "localhost"
+            || address.is_ok_and(|address| address.is_loopback() || authority == host)
     });
-    is_near || allowed.contains(&origin)
+    is_local_or_broker || allowed.contains(&origin)
 }
 
-impl Layer for Socket {
+impl Layer for WebSocketLayer {
     fn poll_readable(&self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
@@ -141,7 +144,7 @@ impl Layer for Socket {
     }
 
     fn socket(&self) -> Option<Arc<env::net::Socket>> {
-        self.below.clone()
+        self.tcp_socket.clone()
     }
 
     fn into_below(self: Box<Self>) -> Option<Stream> {
@@ -150,7 +153,8 @@ impl Layer for Socket {
     }
 }
 
-impl AsyncRead for Socket {
+impl AsyncRead for WebSocketLayer {
+    /// Reads the payloads of WebSocket messages as one stream of bytes. A text message is an error unless the protocol is text.
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -167,6 +171,7 @@ impl AsyncRead for Socket {
                     return Poll::Ready(Err(io::Error::other("a text message")));
                 }
                 Some(Message::Close(_)) | None => return Poll::Ready(Ok(())),
+                // Pings and pongs carry no data for the protocol.
                 Some(_) => {}
             }
         }
@@ -177,7 +182,8 @@ impl AsyncRead for Socket {
     }
 }
 
-impl AsyncWrite for Socket {
+impl AsyncWrite for WebSocketLayer {
+    /// Sends up to `WRITE_BYTES_MAX` bytes as one WebSocket message: as text if the protocol is text and they are valid UTF-8, and otherwise as binary.
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -189,8 +195,8 @@ impl AsyncWrite for Socket {
             Some(text) => Message::text(text),
             None => Message::Binary(Bytes::copy_from_slice(bytes)),
         };
-        let sent = self.messages.start_send_unpin(message);
-        Poll::Ready(sent.map(|()| bytes.len()).map_err(io::Error::other))
+        let result = self.messages.start_send_unpin(message);
+        Poll::Ready(result.map(|()| bytes.len()).map_err(io::Error::other))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

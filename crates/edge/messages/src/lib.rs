@@ -12,9 +12,9 @@ pub const HEADERS_MAX: usize = 1_024;
 
 /// The header with the media type of a value.
 pub const CONTENT_TYPE: &str = "content-type";
-/// The header that names the request that a message answers.
+/// The header that names the request that a message responds to.
 pub const CORRELATION_ID: &str = "correlation-id";
-/// The header that says where the answer goes.
+/// The header that says where the response goes.
 pub const REPLY_TO: &str = "reply-to";
 /// The header with the application's name for a message.
 pub const MESSAGE_ID: &str = "message-id";
@@ -23,12 +23,16 @@ pub const TRACE_PARENT: &str = "traceparent";
 /// The second one.
 pub const TRACE_STATE: &str = "tracestate";
 /// The headers in which applications name their messages, for a person who looks for one.
+#[deprecated = "RN:pub:9695251:GIVEN_IDS:APPLICATION_ID_HEADERS"]
 pub const GIVEN_IDS: [&str; 4] = [MESSAGE_ID, CORRELATION_ID, "Nats-Msg-Id", TRACE_PARENT];
 /// The headers that only AMQP and STOMP read begin with this.
+#[deprecated = "RN:pub:399660:AMQP:AMQP_HEADER_PREFIX"]
 pub const AMQP: &str = "amqp.";
 /// Precedes a header of an AMQP or STOMP message whose name [is reserved](is_reserved).
+#[deprecated = "RN:pub:8598427:AMQP_ESCAPE:AMQP_ESCAPE_PREFIX"]
 pub const AMQP_ESCAPE: &str = "amqp.user.";
 /// The header with the exchange that a message was published to. Without it, that is the default exchange.
+#[deprecated = "RN:pub:9850048:EXCHANGE:EXCHANGE_HEADER"]
 pub const EXCHANGE: &str = "amqp.exchange";
 
 /// The header with the id of a message.
@@ -63,10 +67,12 @@ pub const FLAG_HEADER: &str = "rocketmq.flag";
 pub const RETRY_HEADER: &str = records::stamps::ROCKETMQ_RETRY;
 
 /// This prefix and a topic name form the name of a pseudo-group, whose dead letters are that topic's unresolved transactions.
+#[deprecated = "RN:pub:5068466:UNRESOLVED:UNRESOLVED_GROUP_PREFIX"]
 pub const UNRESOLVED: &str = "unresolved.";
 
-/// The id of a record in a topic and partition: the one stored in its headers, or else one derived from its position and content.
+/// Returns the message id of a record. That is the id in its headers, which the broker sets on a copy such as a dead letter and a RocketMQ producer sets itself. Otherwise it is derived from the record's position and a checksum of its content.
 #[must_use]
+#[deprecated = "RN:pub:3209223:full_id_of:full_message_id"]
 pub fn full_id_of<'a>(
     record: &Record<'a>,
     (topic, partition): (&str, i32),
@@ -85,53 +91,58 @@ pub fn full_id_of<'a>(
         .map_or_else(|| derive().into(), Cow::Borrowed)
 }
 
-/// The id of a record as RocketMQ's consumers get it: [`full_id_of`], shortened by [`short_id`].
+/// Returns the message id of a record as RocketMQ's consumers get it: the producer's own id, or else one derived from the original record's topic, partition, offset and timestamp.
 #[must_use]
+#[deprecated = "RN:pub:6176647:id_of:short_message_id"]
 pub fn id_of<'a>(
     record: &Record<'a>,
     (topic, partition): (&str, i32),
     offset: i64,
     timestamp: i64,
 ) -> Cow<'a, str> {
-    if let Some(given) = stored_id(record, ID_HEADER) {
-        return given.into();
+    if let Some(producer_id_header) = stored_id(record, ID_HEADER) {
+        return producer_id_header.into();
     }
-    if has_reuse_mark(record) {
+    // An earlier record had the same position, so the id needs the checksum of the content too.
+    if has_reused_offset(record) {
         return full_id_of(record, (topic, partition), offset, timestamp);
     }
-    let stored = stored_id(record, FIRST_ID).map(without_checksum);
-    stored.map_or_else(|| derived_id(topic, partition, offset, timestamp).into(), Cow::Borrowed)
+    let original_id = stored_id(record, FIRST_ID).map(without_checksum);
+    original_id
+        .map_or_else(|| derived_id(topic, partition, offset, timestamp).into(), Cow::Borrowed)
 }
 
 /// A record's full id without its checksum, unless only that tells it from an earlier record.
 #[must_use]
 pub fn short_id<'a>(record: &Record<'_>, full_id: &'a str) -> &'a str {
-    if has_reuse_mark(record) { full_id } else { without_checksum(full_id) }
+    if has_reused_offset(record) { full_id } else { without_checksum(full_id) }
 }
 
-fn has_reuse_mark(record: &Record<'_>) -> bool {
+fn has_reused_offset(record: &Record<'_>) -> bool {
     text(record, records::id::REUSE_MARK).is_some()
 }
 
 fn stored_id<'a>(record: &Record<'a>, header: &str) -> Option<&'a str> {
-    text(record, header).filter(|it| !it.is_empty())
+    text(record, header).filter(|id| !id.is_empty())
 }
 
 /// An opaque hash of the caller's principal. It marks the owner of a message without showing the user's name to consumers.
 #[must_use]
+#[deprecated = "RN:pub:4694176:owner_of:owner_hash"]
 pub fn owner_of(caller: &Caller) -> String {
-    owner_named(caller.principal())
+    hash_principal(caller.principal())
 }
 
-/// Whether an owner is a user, and not a client without a login.
+/// Whether an owner hash is that of a user, and not of an unauthenticated client.
 #[must_use]
+#[deprecated = "RN:pub:321757:is_user:is_authenticated_owner"]
 pub fn is_user(owner: &str) -> bool {
-    static NOBODY: std::sync::LazyLock<String> =
-        std::sync::LazyLock::new(|| owner_named(broker::access::ANONYMOUS));
-    owner != *NOBODY
+    static ANONYMOUS_HASH: std::sync::LazyLock<String> =
+        std::sync::LazyLock::new(|| hash_principal(broker::access::ANONYMOUS));
+    owner != *ANONYMOUS_HASH
 }
 
-fn owner_named(principal: &str) -> String {
+fn hash_principal(principal: &str) -> String {
     let digest = Hash::Sha256.sign(&Secret::new(OWNER_HEADER), principal.as_bytes());
     hex::encode(&digest.expose()[..16])
 }
@@ -139,14 +150,16 @@ fn owner_named(principal: &str) -> String {
 /// Whether a half or delayed message belongs to `owner`. One that was sent without authentication belongs to everybody.
 #[must_use]
 pub fn is_owned_by(record: &Record<'_>, owner: &str) -> bool {
-    text(record, OWNER_HEADER).is_none_or(|it| it == owner)
+    text(record, OWNER_HEADER).is_none_or(|stored_owner| stored_owner == owner)
 }
 
 /// The value of the last header with this name, if it is UTF-8.
 #[must_use]
+#[deprecated = "RN:pub:6648052:text:header_text"]
 pub fn text<'a>(record: &Record<'a>, name: &str) -> Option<&'a str> {
-    let named = record.headers.take(HEADERS_MAX).filter(|(it, _)| *it == name.as_bytes());
-    str::from_utf8(named.last()?.1?).ok()
+    let headers = record.headers.take(HEADERS_MAX);
+    let (_, value) = headers.filter(|(key, _)| *key == name.as_bytes()).last()?;
+    str::from_utf8(value?).ok()
 }
 
 /// The key that orders a message, which RocketMQ calls its message group. The keys of records from other producers count only with
@@ -159,13 +172,14 @@ pub fn message_group<'a>(record: &Record<'a>, all_keys: bool) -> Option<&'a [u8]
 
 /// Whether a header means something to the broker or to one of its protocols. A client's own header must not pose as one.
 #[must_use]
+#[deprecated = "RN:pub:1447221:is_reserved:is_reserved_header"]
 pub fn is_reserved(name: &str) -> bool {
-    ["mqtt.", "rocketmq.", AMQP, "walser-", "__dlq."].iter().any(|it| name.starts_with(it))
+    ["mqtt.", "rocketmq.", AMQP, "walser-", "__dlq."].iter().any(|prefix| name.starts_with(prefix))
         || [CONTENT_TYPE, CORRELATION_ID, REPLY_TO].contains(&name)
 }
 
-/// The headers from which a protocol makes its message of a record that any protocol wrote. AMQP's fields are left out, because they
-/// repeat the message in its own encoding.
+/// Returns the headers of a record that consumers of every protocol may see. The `amqp.*` headers are left out, because they repeat the message in AMQP's own encoding. Escaped headers of the application stay.
+#[deprecated = "RN:pub:1965628:shared_headers:protocol_neutral_headers"]
 pub fn shared_headers<'a>(
     record: &Record<'a>,
 ) -> impl Iterator<Item = records::stamps::Header<'a>> + Clone + use<'a> {

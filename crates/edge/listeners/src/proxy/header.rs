@@ -9,57 +9,68 @@ const V2_START: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 const V2_FIXED_BYTES: usize = 16;
 /// The addresses, and what balancers add about TLS and their networks.
 const V2_BYTES_MAX: usize = 4_096;
+/// The command of a load balancer that connects for itself.
+const V2_LOCAL: u8 = 0x20;
+/// The command of a load balancer that forwards a client.
+const V2_PROXY: u8 = 0x21;
+const TCP_OVER_IPV4: u8 = 0x11;
+const TCP_OVER_IPV6: u8 = 0x21;
 
 /// What the first bytes of a connection are.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Header {
+pub(super) enum ParsedHeader {
     /// The beginning of a header that has at least so many more bytes.
-    Lacks(usize),
+    Incomplete(usize),
     /// A complete header. It has no address if the balancer connects for itself, as for a health check.
-    Whole(Option<SocketAddr>),
+    Complete(Option<SocketAddr>),
 }
 
 /// Parses the bytes read so far as a PROXY header of either version. `None` if they cannot be the start of one.
-pub(super) fn parse(bytes: &[u8]) -> Option<Header> {
-    let begins = |start: &[u8]| start.iter().zip(bytes).all(|it| it.0 == it.1);
+pub(super) fn parse(bytes: &[u8]) -> Option<ParsedHeader> {
+    let could_start_with =
+        |signature: &[u8]| signature.iter().zip(bytes).all(|(expected, byte)| expected == byte);
     match bytes.len() {
-        0 => Some(Header::Lacks(1)),
-        _ if begins(V1_START) => parse_line(bytes),
-        known @ ..V2_FIXED_BYTES => begins(V2_START).then(|| Header::Lacks(V2_FIXED_BYTES - known)),
-        _ => parse_block(bytes.strip_prefix(V2_START)?),
+        0 => Some(ParsedHeader::Incomplete(1)),
+        _ if could_start_with(V1_START) => parse_v1(bytes),
+        len @ ..V2_FIXED_BYTES => {
+            could_start_with(V2_START).then(|| ParsedHeader::Incomplete(V2_FIXED_BYTES - len))
+        }
+        _ => parse_v2(bytes.strip_prefix(V2_START)?),
     }
 }
 
-/// Parses a version 1 header, which is a line of text. `None` if it is malformed or too long.
-fn parse_line(bytes: &[u8]) -> Option<Header> {
+/// Parses a version 1 header of the PROXY protocol, which is a line of text. `None` if it is malformed or too long.
+fn parse_v1(bytes: &[u8]) -> Option<ParsedHeader> {
     let Some(line) = bytes.strip_suffix(b"\r\n") else {
-        let lacking = if bytes.ends_with(b"\r") { 1 } else { 2 };
-        return (bytes.len() + lacking <= V1_BYTES_MAX).then_some(Header::Lacks(lacking));
+        let missing = if bytes.ends_with(b"\r") { 1 } else { 2 };
+        return (bytes.len() + missing <= V1_BYTES_MAX)
+            .then_some(ParsedHeader::Incomplete(missing));
     };
     match Vec::from_iter(str::from_utf8(line).ok()?.split(' '))[..] {
-        [_, "UNKNOWN", ..] => Some(Header::Whole(None)),
-        [_, "TCP4" | "TCP6", source, _, port, _] => {
-            Some(Header::Whole(Some(SocketAddr::new(source.parse().ok()?, port.parse().ok()?))))
-        }
+        [_, "UNKNOWN", ..] => Some(ParsedHeader::Complete(None)),
+        [_, "TCP4" | "TCP6", source, _, port, _] => Some(ParsedHeader::Complete(Some(
+            SocketAddr::new(source.parse().ok()?, port.parse().ok()?),
+        ))),
         _ => None,
     }
 }
 
-/// Parses a binary version 2 header, from after its signature. `None` if it is malformed or too long.
-fn parse_block(bytes: &[u8]) -> Option<Header> {
+/// Parses a binary version 2 header of the PROXY protocol, from after its signature. `None` if it is malformed or too long.
+fn parse_v2(bytes: &[u8]) -> Option<ParsedHeader> {
     let (&[command, family, high, low], rest) = bytes.split_first_chunk()?;
     let len = usize::from(u16::from_be_bytes([high, low]));
-    if !matches!(command, 0x20 | 0x21) || len > V2_BYTES_MAX {
+    if !matches!(command, V2_LOCAL | V2_PROXY) || len > V2_BYTES_MAX {
         return None;
     }
     if rest.len() < len {
-        return Some(Header::Lacks(len - rest.len()));
+        return Some(ParsedHeader::Incomplete(len - rest.len()));
     }
 
-    let port = |at: usize| Some(u16::from_be_bytes(*rest.get(at..)?.first_chunk()?));
-    Some(Header::Whole(match (command, family) {
-        (0x21, 0x11) => Some((*rest.first_chunk::<4>()?, port(8)?).into()),
-        (0x21, 0x21) => Some((*rest.first_chunk::<16>()?, port(32)?).into()),
+    let port_at = |position: usize| Some(u16::from_be_bytes(*rest.get(position..)?.first_chunk()?));
+    // The source address comes first. The source port follows the destination address.
+    Some(ParsedHeader::Complete(match (command, family) {
+        (V2_PROXY, TCP_OVER_IPV4) => Some((*rest.first_chunk::<4>()?, port_at(8)?).into()),
+        (V2_PROXY, TCP_OVER_IPV6) => Some((*rest.first_chunk::<16>()?, port_at(32)?).into()),
         _ => None,
     }))
 }
@@ -73,10 +84,10 @@ mod tests {
         let mut known = 0;
         loop {
             match parse(bytes.get(..known)?)? {
-                Header::Lacks(count) => known += count,
-                Header::Whole(it) => {
+                ParsedHeader::Incomplete(count) => known += count,
+                ParsedHeader::Complete(client) => {
                     assert_eq!(known, bytes.len());
-                    return Some(it.map(|it| it.to_string()).unwrap_or_default());
+                    return Some(client.map(|address| address.to_string()).unwrap_or_default());
                 }
             }
         }
