@@ -19,20 +19,20 @@ use records::{Offset, Timestamp};
 use tokio::runtime::Handle;
 use tokio::sync::{OnceCell, watch};
 
-use crate::folder::{Folder, Lists, MARKER_BYTES_MAX, marker_of};
+use crate::folder::{Folder, MARKER_BYTES_MAX, ManifestCache, marker_of};
 use crate::manifest::Entry;
 use crate::object::Object;
 
 /// How many objects are downloaded ahead of a sequential reader, which comes from the previous object. Other readers get one.
 const READ_AHEAD_OBJECTS: usize = 4;
-/// An object that nobody has used for this long can be evicted to make room.
-const IDLE: Duration = Duration::from_secs(3);
-/// An object that nobody has used for this long is evicted even if there is room.
+/// An object that nobody has used for this long can be evicted to free memory.
+const EVICTABLE_AFTER: Duration = Duration::from_secs(3);
+/// An object that nobody has used for this long is evicted even if memory is free.
 const EXPIRES_AFTER: Duration = Duration::from_secs(30);
 /// How long readers get the error of a failed download, before one of them tries again.
-const FAILURE_LASTS: Duration = Duration::from_millis(500);
+const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 /// How often the first queued download checks for free memory.
-const ROOM_CHECK: Duration = Duration::from_millis(5);
+const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Downloads that run or wait. A client can ask for any number of offsets.
 const DOWNLOADS_MAX: usize = 1_024;
 
@@ -51,6 +51,7 @@ pub struct Download(watch::Receiver<Option<BucketError>>);
 
 impl Download {
     /// Waits until another read may succeed, or gets the failure.
+    #[deprecated = "RN:pub:764252:ended:wait"]
     pub async fn ended(mut self) {
         let _ = self.0.wait_for(Option::is_some).await;
     }
@@ -59,9 +60,11 @@ impl Download {
 /// What was missing when a read from the bucket failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MissingPart {
-    /// A usable answer: the request to the bucket failed.
+    /// A usable response: the request to the bucket failed.
+    #[deprecated = "RN:pub:7679183:Answer:Response"]
     Answer,
     /// A manifest or a page.
+    #[deprecated = "RN:pub:3368892:List:Manifest"]
     List,
     /// The entry for the offset: a rebuilt manifest has a hole there.
     Entry,
@@ -69,133 +72,148 @@ pub enum MissingPart {
     Object,
 }
 
-/// Records that a reader has asked for, and the bucket has not given.
+/// Records that a reader has requested, and the bucket has not returned.
 #[derive(Clone, Debug)]
+#[deprecated = "RN:pub:8629826:Loss:ReadFailure"]
 pub struct Loss {
     /// The offsets, as far as they are known.
     pub offsets: Range<Offset>,
-    /// What the bucket has answered.
+    /// What the bucket has responded.
     pub error: BucketError,
     /// What is missing.
+    #[deprecated = "RN:pub:163366:lack:missing"]
     pub lack: MissingPart,
     /// The manifest that the reader has used.
     pub manifest: Arc<str>,
     /// When the read failed, on the monotonic clock.
-    seen: Duration,
+    failed_at: Duration,
 }
 
 /// The downloads of one node. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct Cache(Option<Arc<Shared>>);
+#[deprecated = "RN:pub:3661545:Cache:RemoteLogCache"]
+pub struct Cache(Option<Arc<CacheInner>>);
 
 #[derive(Debug)]
-struct Shared {
+struct CacheInner {
     env: Env,
     runtime: Handle,
     bucket: Bucket,
     bytes_max: u64,
-    lists: Arc<Lists>,
-    state: Mutex<State>,
+    manifests: Arc<ManifestCache>,
+    state: Mutex<CacheState>,
     /// Downloads queue up on this lock for free memory.
-    admission: tokio::sync::Mutex<()>,
+    admission_lock: tokio::sync::Mutex<()>,
 }
 
-/// A folder, and an offset in it.
+/// A partition's prefix in the bucket, and an offset in that partition.
 type CacheKey = (Arc<str>, Offset);
-type Cell = Arc<OnceCell<Arc<Object>>>;
+type ObjectCell = Arc<OnceCell<Arc<Object>>>;
 
 #[derive(Debug, Default)]
-struct State {
-    /// The cached objects, by folder and end offset (exclusive).
+struct CacheState {
+    /// The cached objects, by partition prefix and end offset (exclusive).
     slots: BTreeMap<CacheKey, Slot>,
     downloads: HashMap<CacheKey, Download>,
-    losses: BTreeMap<Arc<str>, Loss>,
+    read_failures: BTreeMap<Arc<str>, Loss>,
 }
 
 #[derive(Debug)]
 struct Slot {
-    cell: Cell,
+    cell: ObjectCell,
     bytes: u64,
-    used: Duration,
-    is_begun: bool,
-    is_finished: bool,
+    last_used: Duration,
+    has_been_read: bool,
+    is_read_to_end: bool,
 }
 
 impl Cache {
-    /// Creates a cache of at most `bytes_max`. A node without a bucket uses `Cache::default` instead.
+    /// Creates the node's cache of objects downloaded from tiered storage, with at most `bytes_max`. A node without a bucket uses `RemoteLogCache::default` instead.
     #[must_use]
     pub fn new(env: &Env, bucket: Bucket, bytes_max: u64) -> Cache {
-        Cache(Some(Arc::new(Shared {
+        Cache(Some(Arc::new(CacheInner {
             env: env.clone(),
             runtime: Handle::current(),
             bucket,
             bytes_max,
-            lists: Default::default(),
+            manifests: Default::default(),
             state: Default::default(),
-            admission: Default::default(),
+            admission_lock: Default::default(),
         })))
     }
 
     /// The bucket of this node.
     #[must_use]
     pub fn bucket(&self) -> Option<&Bucket> {
-        self.0.as_ref().map(|it| &it.bucket)
+        self.0.as_ref().map(|shared| &shared.bucket)
     }
 
-    fn shared(&self) -> Result<&Arc<Shared>, BucketError> {
+    fn inner(&self) -> Result<&Arc<CacheInner>, BucketError> {
         self.0
             .as_ref()
             .ok_or_else(|| BucketError::Failed("this node has no remote.storage.url".to_owned()))
     }
 
-    /// Returns a handle to the folder `name`. All such handles share one cache of manifests.
+    /// Returns a handle to the partition whose objects have the prefix `name`. All such handles share one cache of manifests.
+    #[deprecated = "RN:pub:4892776:folder:partition"]
     pub fn folder(&self, name: &str) -> Result<Folder, BucketError> {
-        let shared = self.shared()?;
-        Ok(Folder { bucket: shared.bucket.clone(), name: name.into(), lists: shared.lists.clone() })
+        let shared = self.inner()?;
+        Ok(Folder {
+            bucket: shared.bucket.clone(),
+            prefix: name.into(),
+            manifests: shared.manifests.clone(),
+        })
     }
 
-    /// Returns the cached object that contains `offsets.start`, or starts its download. The first read of an object also starts to
-    /// download the following objects, up to `offsets.end`.
+    /// Returns the cached tiered-storage object that contains `offsets.start`. On a miss, starts or joins its download without waiting. `manifest` is the key of the manifest that lists the partition's objects.
+    ///
+    /// The first read of an object also starts to download the following objects, up to `offsets.end`.
+    #[deprecated = "RN:pub:5979664:object:get_or_download"]
     pub fn object(
         &self,
         manifest: &Arc<str>,
         offsets: Range<Offset>,
     ) -> Result<Arc<Object>, CacheMiss> {
-        let shared = self.shared().map_err(CacheMiss::Failed)?;
-        let folder = self.folder(Folder::name_of(manifest)).map_err(CacheMiss::Failed)?;
+        let inner = self.inner().map_err(CacheMiss::Failed)?;
+        let partition = self.folder(Folder::name_of(manifest)).map_err(CacheMiss::Failed)?;
         let offset = offsets.start;
-        let mut state = shared.state.lock();
-        let next = state
+        let mut state = inner.state.lock();
+        // Slots are keyed by their exclusive end offset.
+        let candidate = state
             .slots
-            .range_mut((folder.name.clone(), offset.next())..)
+            .range_mut((partition.prefix.clone(), offset.next())..)
             .next()
-            .filter(|((name, _), _)| *name == folder.name);
+            .filter(|((name, _), _)| *name == partition.prefix);
 
-        if let Some((_, slot)) = next
-            && let Some(object) = slot.cell.get().filter(|it| it.offsets.start <= offset).cloned()
+        if let Some((_, slot)) = candidate
+            && let Some(object) =
+                slot.cell.get().filter(|object| object.offsets.start <= offset).cloned()
         {
-            slot.used = shared.env.clock.monotonic();
-            if !std::mem::replace(&mut slot.is_begun, true) {
+            slot.last_used = inner.env.clock.monotonic();
+            let is_first_read = !slot.has_been_read;
+            slot.has_been_read = true;
+            if is_first_read {
+                // The reader is sequential if the preceding object is cached too.
                 let is_sequential =
-                    state.slots.contains_key(&(folder.name.clone(), object.offsets.start));
-                let ahead = shared.clone().read_ahead(
-                    folder,
+                    state.slots.contains_key(&(partition.prefix.clone(), object.offsets.start));
+                let read_ahead = inner.clone().read_ahead(
+                    partition,
                     manifest.clone(),
                     object.offsets.end..offsets.end,
                     if is_sequential { READ_AHEAD_OBJECTS } else { 1 },
                 );
-                shared.spawn(ahead);
+                inner.spawn(read_ahead);
             }
             return Ok(object);
         }
 
-        let key = (folder.name.clone(), offset);
+        let key = (partition.prefix.clone(), offset);
         if let Some(download) = state.downloads.get(&key) {
-            return Err(download
-                .0
-                .borrow()
-                .clone()
-                .map_or_else(|| CacheMiss::Pending(download.clone()), CacheMiss::Failed));
+            let error = download.0.borrow().clone();
+            return Err(match error {
+                Some(error) => CacheMiss::Failed(error),
+                None => CacheMiss::Pending(download.clone()),
+            });
         }
 
         if state.downloads.len() >= DOWNLOADS_MAX {
@@ -204,161 +222,182 @@ impl Cache {
             )));
         }
 
-        let (failure, download) = watch::channel(None);
+        let (error_sender, download) = watch::channel(None);
         state.downloads.insert(key.clone(), Download(download.clone()));
-        let task = shared.clone();
+        let cache = inner.clone();
         let manifest = manifest.clone();
-        shared.spawn(async move {
-            if let Err(error) = task.download(&folder, &manifest, offset).await {
-                failure.send_replace(Some(error));
-                env::clock::sleep(FAILURE_LASTS).await;
+        inner.spawn(async move {
+            if let Err(error) = cache.download(&partition, &manifest, offset).await {
+                error_sender.send_replace(Some(error));
+                // Until the entry is removed, readers get this error instead of starting another download.
+                env::clock::sleep(RETRY_BACKOFF).await;
             }
-            task.state.lock().downloads.remove(&key);
+            cache.state.lock().downloads.remove(&key);
         });
         Err(CacheMiss::Pending(Download(download)))
     }
 
-    /// Marks an object as read to its end, so that it can be evicted.
+    /// Marks a cached object as read to its end, so that it can be evicted. `manifest` is the key of its partition's manifest.
+    #[deprecated = "RN:pub:2476038:finish:mark_read_to_end"]
     pub fn finish(&self, manifest: &str, object: &Object) {
-        let Some(shared) = &self.0 else { return };
-        let mut state = shared.state.lock();
+        let Some(inner) = &self.0 else { return };
+        let mut state = inner.state.lock();
         let key: CacheKey = (Folder::name_of(manifest).into(), object.offsets.end);
         if let Some(slot) = state.slots.get_mut(&key) {
-            slot.is_finished = true;
+            slot.is_read_to_end = true;
         }
     }
 
-    /// The first record among these offsets with at least this timestamp.
+    /// Finds the first record in tiered storage among `offsets` whose timestamp is at least `timestamp`, as for `ListOffsets`. `manifest` is the key of the manifest that lists the partition's objects. Waits for the downloads that it needs.
     #[env::boxed]
+    #[deprecated = "RN:pub:4859938:first_since:offset_for_timestamp"]
     pub async fn first_since(
         &self,
         manifest: &Arc<str>,
         offsets: Range<Offset>,
-        time: Timestamp,
+        timestamp: Timestamp,
     ) -> Result<Option<TimedOffset>, BucketError> {
-        let folder = self.folder(Folder::name_of(manifest))?;
+        let partition = self.folder(Folder::name_of(manifest))?;
         let mut from = offsets.start;
         loop {
-            from = match next_since(&folder, manifest, from..offsets.end, time).await {
+            from = match next_search_offset(&partition, manifest, from..offsets.end, timestamp)
+                .await
+            {
                 Ok(Some(next)) => next,
                 Ok(None) => return Ok(None),
                 Err(error) => {
                     let offsets = from..from.next();
-                    let shared = self.shared()?;
-                    let error = shared
-                        .note_loss(&folder, manifest, error, offsets, MissingPart::List)
+                    let inner = self.inner()?;
+                    let error = inner
+                        .record_read_failure(
+                            &partition,
+                            manifest,
+                            error,
+                            offsets,
+                            MissingPart::List,
+                        )
                         .await;
                     return Err(error);
                 }
             };
 
+            // The empty range turns off read-ahead.
             match self.object(manifest, from..from) {
                 Err(CacheMiss::Pending(download)) => download.ended().await,
                 Err(CacheMiss::Failed(error)) => return Err(error),
                 Ok(object) => {
                     self.finish(manifest, &object);
                     let end = object.offsets.end;
-                    let searching = env::blocking(move || object.first_since(from, time));
-                    match searching.await.map_err(|error| BucketError::Failed(error.to_string()))? {
+                    let search = env::blocking(move || object.first_since(from, timestamp));
+                    match search.await.map_err(|error| BucketError::Failed(error.to_string()))? {
                         None => from = end,
-                        found => return Ok(found),
+                        timed_offset => return Ok(timed_offset),
                     }
                 }
             }
         }
     }
 
-    /// Calls `keeps` with each loss and its folder, and forgets those for which it returns false.
-    pub fn review_losses(&self, mut keeps: impl FnMut(&str, &mut Loss) -> bool) {
-        if let Some(shared) = &self.0 {
-            shared.state.lock().losses.retain(|folder, loss| keeps(folder, loss));
+    /// Calls `keep` with the last failed read of each partition and that partition's prefix. Forgets the failures for which it returns false.
+    #[deprecated = "RN:pub:9150001:review_losses:retain_read_failures"]
+    pub fn review_losses(&self, mut keep: impl FnMut(&str, &mut Loss) -> bool) {
+        if let Some(inner) = &self.0 {
+            inner.state.lock().read_failures.retain(|prefix, loss| keep(prefix, loss));
         }
     }
 
-    /// Frees the memory of objects that nobody reads, and forgets failures that no reader meets any more.
+    /// Evicts the cached objects that nobody has read for a while. Also forgets old failures of requests to the bucket, which may be temporary, but not those that found data missing.
+    #[deprecated = "RN:pub:1062843:forget_unused:evict_expired"]
     pub fn forget_unused(&self) {
-        if let Some(shared) = &self.0 {
-            let now = shared.env.clock.monotonic();
-            shared.state.lock().losses.retain(|_, it| {
-                it.lack != MissingPart::Answer || now.saturating_sub(it.seen) < 2 * EXPIRES_AFTER
+        if let Some(inner) = &self.0 {
+            let now = inner.env.clock.monotonic();
+            inner.state.lock().read_failures.retain(|_, loss| {
+                loss.lack != MissingPart::Answer
+                    || now.saturating_sub(loss.failed_at) < 2 * EXPIRES_AFTER
             });
-            shared.state.lock().slots.retain(|_, it| {
-                !it.cell.initialized() || now.saturating_sub(it.used) < EXPIRES_AFTER
+            // A slot whose download is still running has to stay.
+            inner.state.lock().slots.retain(|_, slot| {
+                !slot.cell.initialized() || now.saturating_sub(slot.last_used) < EXPIRES_AFTER
             });
         }
     }
 }
 
-impl Shared {
+impl CacheInner {
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let _entered = self.runtime.enter();
         env::spawn(task);
     }
 
-    /// Downloads the object that contains `offset` into the cache, once there is room. Records a failure as a [`Loss`].
+    /// Downloads the tiered-storage object that contains `offset` into the cache, once there is enough memory. `manifest` is the key of the manifest that lists the partition's objects. A failure is recorded with the offsets that could not be read.
     async fn download(
         &self,
-        folder: &Folder,
+        partition: &Folder,
         manifest: &Arc<str>,
         offset: Offset,
     ) -> Result<(), BucketError> {
-        let (error, offsets, lack) = match entry_at(folder, manifest, offset).await {
-            Ok(None) => (hole(folder, offset), offset..offset.next(), MissingPart::Entry),
+        let (error, offsets, missing) = match first_entry_ending_after(partition, manifest, offset)
+            .await
+        {
+            Ok(None) => (gap_error(partition, offset), offset..offset.next(), MissingPart::Entry),
             Ok(Some(entry)) if entry.first > offset.0 => {
-                (hole(folder, offset), offset..Offset(entry.first), MissingPart::Entry)
+                (gap_error(partition, offset), offset..Offset(entry.first), MissingPart::Entry)
             }
             Ok(Some(entry)) => {
-                let admission = self.admission.lock().await;
+                // The lock makes downloads wait for memory in order.
+                let admission = self.admission_lock.lock().await;
                 let cell = loop {
-                    match self.admit(folder, &entry) {
+                    match self.try_reserve_slot(partition, &entry) {
                         Some(cell) => break cell,
-                        None => env::clock::sleep(ROOM_CHECK).await,
+                        None => env::clock::sleep(MEMORY_POLL_INTERVAL).await,
                     }
                 };
 
                 drop(admission);
-                match self.fill(folder, &entry, &cell).await {
+                match self.download_into(partition, &entry, &cell).await {
                     Ok(()) => return Ok(()),
                     Err(error) => (error, offset..Offset(entry.end), MissingPart::Object),
                 }
             }
             Err(error) => (error, offset..offset.next(), MissingPart::List),
         };
-        Err(self.note_loss(folder, manifest, error, offsets, lack).await)
+        Err(self.record_read_failure(partition, manifest, error, offsets, missing).await)
     }
 
-    /// Records a failed read as the folder's [`Loss`], and returns the error for the reader. A missing or damaged object counts as a
-    /// failure of the whole bucket if the cluster's marker object cannot be read either.
-    async fn note_loss(
+    /// Records a failed read from tiered storage for its partition, and returns the error for the reader.
+    ///
+    /// A missing or damaged object counts as a failure of the whole bucket if the cluster's marker object, which always exists, cannot be read either. The bucket may then be the wrong one, or not mounted.
+    async fn record_read_failure(
         &self,
-        folder: &Folder,
+        partition: &Folder,
         manifest: &Arc<str>,
         error: BucketError,
         offsets: Range<Offset>,
-        lack: MissingPart,
+        missing: MissingPart,
     ) -> BucketError {
         let error = match error {
             BucketError::Failed(_) => error,
             _ => match self.bucket.get(&marker_of(manifest), MARKER_BYTES_MAX).await {
                 Ok(_) => error,
-                Err(failed @ BucketError::Failed(_)) => failed,
+                Err(request_error @ BucketError::Failed(_)) => request_error,
                 Err(other) => BucketError::Failed(other.to_string()),
             },
         };
 
-        let lack = if matches!(error, BucketError::Failed(_)) { MissingPart::Answer } else { lack };
+        let missing =
+            if matches!(error, BucketError::Failed(_)) { MissingPart::Answer } else { missing };
         let manifest = manifest.clone();
-        let seen = self.env.clock.monotonic();
-        let loss = Loss { offsets, error: error.clone(), lack, manifest, seen };
-        self.state.lock().losses.insert(folder.name.clone(), loss);
-        // The leader rebuilds a lost manifest from the names of the objects, so the reader only has to wait.
-        if lack == MissingPart::List { BucketError::Failed(error.to_string()) } else { error }
+        let failed_at = self.env.clock.monotonic();
+        let loss = Loss { offsets, error: error.clone(), lack: missing, manifest, failed_at };
+        self.state.lock().read_failures.insert(partition.prefix.clone(), loss);
+        // The leader rebuilds a lost manifest from the names of the objects, so the reader gets a retriable error.
+        if missing == MissingPart::List { BucketError::Failed(error.to_string()) } else { error }
     }
 
-    /// Starts to download up to `count` objects that cover `offsets`. Stops early instead of waiting for free memory.
+    /// Starts to download up to `count` tiered-storage objects that cover `offsets`. Stops early instead of waiting for free memory, or if another download is waiting for it.
     async fn read_ahead(
-        self: Arc<Shared>,
-        folder: Folder,
+        self: Arc<CacheInner>,
+        partition: Folder,
         manifest: Arc<str>,
         mut offsets: Range<Offset>,
         count: usize,
@@ -369,124 +408,145 @@ impl Shared {
             }
 
             // A failure is ignored here, because the reader runs into it again.
-            let Ok(Some(entry)) = entry_at(&folder, &manifest, offsets.start).await else { return };
-            let Some(cell) =
-                self.admission.try_lock().ok().and_then(|_admission| self.admit(&folder, &entry))
+            let Ok(Some(entry)) =
+                first_entry_ending_after(&partition, &manifest, offsets.start).await
+            else {
+                return;
+            };
+            let Some(cell) = self
+                .admission_lock
+                .try_lock()
+                .ok()
+                .and_then(|_admission| self.try_reserve_slot(&partition, &entry))
             else {
                 return;
             };
 
             offsets.start = Offset(entry.end);
             if !cell.initialized() {
-                let task = self.clone();
-                let folder = folder.clone();
-                self.spawn(async move { drop(task.fill(&folder, &entry, &cell).await) });
+                let cache = self.clone();
+                let partition = partition.clone();
+                self.spawn(
+                    async move { drop(cache.download_into(&partition, &entry, &cell).await) },
+                );
             }
         }
     }
 
-    /// Returns the cache cell for an object, and evicts finished or idle objects to make room for it. `None` if there is no room yet.
-    fn admit(&self, folder: &Folder, entry: &Entry) -> Option<Cell> {
-        let key = (folder.name.clone(), Offset(entry.end));
+    /// Reserves cache memory for the object of a manifest entry, and returns the cell to download it into. Evicts the least recently used objects that are idle or read to their end. Returns `None` if that does not free enough yet.
+    fn try_reserve_slot(&self, partition: &Folder, entry: &Entry) -> Option<ObjectCell> {
+        let key = (partition.prefix.clone(), Offset(entry.end));
         let now = self.env.clock.monotonic();
         let mut state = self.state.lock();
 
         // A rebuilt manifest can give an earlier first offset to the object with this end.
-        let is_same = |slot: &&Slot| {
+        let covers_entry = |slot: &&Slot| {
             slot.cell.get().is_none_or(|object| object.offsets.start.0 <= entry.first)
         };
-        if let Some(slot) = state.slots.get(&key).filter(is_same) {
+        if let Some(slot) = state.slots.get(&key).filter(covers_entry) {
             return Some(slot.cell.clone());
         }
 
+        // An empty cache takes any object, even one above the limit.
         while !state.slots.is_empty()
-            && state.slots.values().map(|it| it.bytes).sum::<u64>() + entry.bytes > self.bytes_max
+            && state.slots.values().map(|slot| slot.bytes).sum::<u64>() + entry.bytes
+                > self.bytes_max
         {
-            let is_evictable = |it: &Slot| {
-                it.cell.initialized() && (it.is_finished || now.saturating_sub(it.used) >= IDLE)
+            let is_evictable = |slot: &Slot| {
+                slot.cell.initialized()
+                    && (slot.is_read_to_end
+                        || now.saturating_sub(slot.last_used) >= EVICTABLE_AFTER)
             };
-            let oldest = state
-                .slots
-                .iter()
-                .filter(|(_, it)| is_evictable(it))
-                .min_by_key(|(_, it)| it.used)?
-                .0
-                .clone();
+            let evictable = state.slots.iter().filter(|(_, slot)| is_evictable(slot));
+            let (oldest, _) = evictable.min_by_key(|(_, slot)| slot.last_used)?;
+            let oldest = oldest.clone();
             state.slots.remove(&oldest);
         }
 
-        let cell = Cell::default();
+        let cell = ObjectCell::default();
         state.slots.insert(
             key,
             Slot {
                 cell: cell.clone(),
                 bytes: entry.bytes,
-                used: now,
-                is_begun: false,
-                is_finished: false,
+                last_used: now,
+                has_been_read: false,
+                is_read_to_end: false,
             },
         );
         Some(cell)
     }
 
-    /// Downloads an object into `cell`, unless another task has done so. A failure frees the slot, and a success clears the object's
-    /// loss.
-    async fn fill(&self, folder: &Folder, entry: &Entry, cell: &Cell) -> Result<(), BucketError> {
-        let outcome =
-            cell.get_or_try_init(async || folder.object(entry).await.map(Arc::new)).await.map(drop);
-        let key = (folder.name.clone(), Offset(entry.end));
+    /// Downloads the object of a manifest entry into its cache `cell`, unless another task has done so. A failure frees the cache slot. A success clears the partition's recorded read failure, if that was about this object.
+    async fn download_into(
+        &self,
+        partition: &Folder,
+        entry: &Entry,
+        cell: &ObjectCell,
+    ) -> Result<(), BucketError> {
+        let result = cell
+            .get_or_try_init(async || partition.object(entry).await.map(Arc::new))
+            .await
+            .map(drop);
+        let key = (partition.prefix.clone(), Offset(entry.end));
         let mut state = self.state.lock();
-        match state.slots.get_mut(&key).filter(|it| Arc::ptr_eq(&it.cell, cell)) {
+        match state.slots.get_mut(&key).filter(|slot| Arc::ptr_eq(&slot.cell, cell)) {
             // Protects the object from eviction until the reader that waited for it has read it.
-            Some(slot) if outcome.is_ok() => {
-                slot.used = self.env.clock.monotonic();
-                slot.is_finished = false;
+            Some(slot) if result.is_ok() => {
+                slot.last_used = self.env.clock.monotonic();
+                slot.is_read_to_end = false;
             }
             Some(_) => drop(state.slots.remove(&key)),
+            // The slot was evicted or replaced meanwhile.
             None => {}
         }
 
-        if outcome.is_ok()
+        if result.is_ok()
             && state
-                .losses
-                .get(&folder.name)
-                .is_some_and(|it| (entry.first..entry.end).contains(&it.offsets.start.0))
+                .read_failures
+                .get(&partition.prefix)
+                .is_some_and(|loss| (entry.first..entry.end).contains(&loss.offsets.start.0))
         {
-            state.losses.remove(&folder.name);
+            state.read_failures.remove(&partition.prefix);
         }
-        outcome
+        result
     }
 }
 
-/// The first entry that ends after an offset.
-async fn entry_at(
-    folder: &Folder,
-    manifest: &str,
+/// Returns the first entry of a partition's manifest that ends after `offset`. It begins after `offset` if the manifest has a gap there.
+async fn first_entry_ending_after(
+    partition: &Folder,
+    manifest_key: &str,
     offset: Offset,
 ) -> Result<Option<Entry>, BucketError> {
-    let list = folder.manifest(manifest).await?;
-    folder.find(&list, offset.0, i64::MIN).await
+    let manifest = partition.manifest(manifest_key).await?;
+    partition.find(&manifest, offset.0, i64::MIN).await
 }
 
-/// The offset at which a search by timestamp continues: the start of the first object with a record at or after `time`. If the manifest
-/// has a hole right before that object, or at the end of `offsets`, it is an offset in that hole. Earlier holes are skipped.
-async fn next_since(
-    folder: &Folder,
-    manifest: &str,
+/// Returns the offset at which a search by timestamp continues in tiered storage: the start of the first object with a record at or after `timestamp`. Returns `None` if `offsets` has no such object.
+///
+/// If the manifest has a gap right before that object, or at the end of `offsets`, it returns an offset in that gap, whose lost records may have matched. Earlier gaps are skipped.
+async fn next_search_offset(
+    partition: &Folder,
+    manifest_key: &str,
     offsets: Range<Offset>,
-    time: Timestamp,
+    timestamp: Timestamp,
 ) -> Result<Option<Offset>, BucketError> {
-    let list = folder.manifest(manifest).await?;
-    let late = folder.find(&list, offsets.start.0, time.0).await?;
-    let next = late.map_or(offsets.end, |it| Offset(it.first).min(offsets.end)).max(offsets.start);
-    if next > offsets.start
-        && folder.find(&list, next.0 - 1, i64::MIN).await?.is_none_or(|it| it.first >= next.0)
-    {
-        return Ok(Some(next - 1));
+    let manifest = partition.manifest(manifest_key).await?;
+    let matching = partition.find(&manifest, offsets.start.0, timestamp.0).await?;
+    let next = matching
+        .map_or(offsets.end, |entry| Offset(entry.first).min(offsets.end))
+        .max(offsets.start);
+    if next > offsets.start {
+        let previous = partition.find(&manifest, next.0 - 1, i64::MIN).await?;
+        let follows_gap = previous.is_none_or(|entry| entry.first >= next.0);
+        if follows_gap {
+            return Ok(Some(next - 1));
+        }
     }
     Ok((next < offsets.end).then_some(next))
 }
 
-fn hole(folder: &Folder, offset: Offset) -> BucketError {
-    BucketError::Missing(format!("the object for offset {offset} in {}", folder.name))
+fn gap_error(partition: &Folder, offset: Offset) -> BucketError {
+    BucketError::Missing(format!("the object for offset {offset} in {}", partition.prefix))
 }

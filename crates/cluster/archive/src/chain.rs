@@ -1,4 +1,4 @@
-//! Finds the objects of one history in a folder that also has those of others, such as a clone's.
+//! Finds the objects of one log history under a prefix that also has those of others, such as a clone's.
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -16,15 +16,15 @@ struct Candidate<'a> {
     bytes: u64,
 }
 
-/// Finds a chain of contiguous objects that covers `offsets` and has a total size of exactly `bytes`.
+/// Finds a chain of tiered-storage objects with contiguous offsets that covers `offsets` and has a total size of exactly `bytes`. It searches depth-first, backwards from the end, and gives up after a bounded number of tries.
 ///
-/// `sorted` is in the order of the ends. Among objects with the same end, the last is tried first.
-pub(crate) fn find(sorted: &[Entry], offsets: Range<i64>, bytes: u64) -> Option<Vec<Entry>> {
+/// `sorted` is ordered by end offset. Among objects with the same end, the last is tried first.
+pub(crate) fn find_chain(sorted: &[Entry], offsets: Range<i64>, bytes: u64) -> Option<Vec<Entry>> {
     let ending_at = |end: i64, depth: usize, later_bytes: u64| {
         let same_end = sorted
             .iter()
-            .skip(sorted.partition_point(|it| it.end < end))
-            .take_while(move |it| it.end == end);
+            .skip(sorted.partition_point(|entry| entry.end < end))
+            .take_while(move |entry| entry.end == end);
         same_end.map(move |entry| Candidate {
             entry,
             depth,
@@ -36,20 +36,23 @@ pub(crate) fn find(sorted: &[Entry], offsets: Range<i64>, bytes: u64) -> Option<
     }
 
     let mut chain = Vec::new();
-    let mut tried = HashSet::new();
-    let mut untried = Vec::from_iter(ending_at(offsets.end, 0, 0));
-    while let Some(next) = untried.pop()
-        && tried.len() < TRIES_PER_OBJECT * sorted.len()
+    let mut visited = HashSet::new();
+    let mut stack = Vec::from_iter(ending_at(offsets.end, 0, 0));
+    while let Some(candidate) = stack.pop()
+        && visited.len() < TRIES_PER_OBJECT * sorted.len()
     {
-        chain.truncate(next.depth);
-        chain.push(next.entry);
+        chain.truncate(candidate.depth);
+        chain.push(candidate.entry);
 
-        let first = next.entry.first;
-        if first <= offsets.start && next.bytes == bytes {
+        let first_offset = candidate.entry.first;
+        if first_offset <= offsets.start && candidate.bytes == bytes {
             return Some(chain.into_iter().rev().cloned().collect());
         }
-        if first > offsets.start && next.bytes < bytes && tried.insert((first, next.bytes)) {
-            untried.extend(ending_at(first, chain.len(), next.bytes));
+        if first_offset > offsets.start
+            && candidate.bytes < bytes
+            && visited.insert((first_offset, candidate.bytes))
+        {
+            stack.extend(ending_at(first_offset, chain.len(), candidate.bytes));
         }
     }
     None

@@ -1,4 +1,4 @@
-//! The folder of one partition in a bucket: writes, finds, rebuilds and deletes what is in it.
+//! The objects of one partition in a bucket, which share a prefix: writes, finds, rebuilds and deletes them.
 //!
 //! A crash can leave objects that no manifest lists. They are deleted once the log start offset has passed them.
 
@@ -14,49 +14,51 @@ use records::LeaderEpoch;
 use crate::chain;
 use crate::manifest::{Entry, Manifest};
 use crate::object::Object;
-use crate::seal::{self, LIST};
+use crate::seal::{self, MANIFEST_KIND};
 
 /// The entries on a page, which then covers about a gigabyte.
 const PAGE_ENTRIES: usize = if cfg!(test) { 3 } else { 256 };
 /// How many manifests and pages are cached in memory. Each takes about 30 KB.
-const LISTS_KEPT: usize = 128;
+const CACHED_MANIFESTS_MAX: usize = 128;
 /// The size of a manifest that lists 500 TB of records.
-const LIST_BYTES_MAX: u64 = 64 << 20;
-/// Names in one answer of S3.
-const LISTED_AT_ONCE: usize = 1_000;
-const MANIFESTS: &str = "manifests";
-const RECORDS: &str = "records";
+const MANIFEST_BYTES_MAX: u64 = 64 << 20;
+/// Keys in one list response of S3.
+const LIST_PAGE_KEYS: usize = 1_000;
+const MANIFESTS_DIR: &str = "manifests";
+const RECORDS_DIR: &str = "records";
 
 /// The manifests and pages that were used last, the newest first.
-pub(crate) type Lists = Mutex<VecDeque<(String, Arc<Manifest>)>>;
+pub(crate) type ManifestCache = Mutex<VecDeque<(String, Arc<Manifest>)>>;
 
 /// The largest marker object that is read. A marker is empty, but one that an operator has recreated need not be.
 pub const MARKER_BYTES_MAX: u64 = 4_096;
 
-/// The name of the empty object that marks a cluster's folder, from any name in that folder. Without it, a missing object
-/// says nothing: this is another bucket, or a directory that is not mounted.
+/// The key of the empty object that marks a cluster's prefix, from any key under that prefix. Without it, a missing object says nothing: this is another bucket, or a directory that is not mounted.
 #[must_use]
+#[deprecated = "RN:pub:9584208:marker_of:cluster_marker_key"]
 pub fn marker_of(name: &str) -> String {
     format!("{}/walser", name.split('/').next().unwrap_or_default())
 }
 
 /// The objects of one partition. Cheap to clone.
 #[derive(Clone, Debug)]
+#[deprecated = "RN:pub:4730040:Folder:RemotePartition"]
 pub struct Folder {
     pub(crate) bucket: Bucket,
-    pub(crate) name: Arc<str>,
-    pub(crate) lists: Arc<Lists>,
+    pub(crate) prefix: Arc<str>,
+    pub(crate) manifests: Arc<ManifestCache>,
 }
 
 impl Folder {
     /// Creates a handle with its own cache of manifests.
     #[must_use]
-    pub fn new(bucket: &Bucket, name: &str) -> Folder {
-        Folder { bucket: bucket.clone(), name: name.into(), lists: Arc::default() }
+    pub fn new(bucket: &Bucket, prefix: &str) -> Folder {
+        Folder { bucket: bucket.clone(), prefix: prefix.into(), manifests: Arc::default() }
     }
 
-    /// The name of the folder that contains `manifest`.
+    /// The prefix of the partition that the manifest with this key belongs to.
     #[must_use]
+    #[deprecated = "RN:pub:1753767:name_of:prefix_of"]
     pub fn name_of(manifest: &str) -> &str {
         manifest.rsplitn(3, '/').last().unwrap_or_default()
     }
@@ -64,63 +66,71 @@ impl Folder {
     /// The revision in the name of `manifest`.
     #[must_use]
     pub fn revision_of(manifest: &str) -> Option<u64> {
-        number(manifest)
+        leading_number(manifest)
     }
 
-    /// The whole name of an entry's object.
+    /// The full key of an entry's object.
     #[must_use]
+    #[deprecated = "RN:pub:8435932:path:object_key"]
     pub fn path(&self, entry: &Entry) -> String {
-        format!("{}/{RECORDS}/{}", self.name, entry.name)
+        format!("{}/{RECORDS_DIR}/{}", self.prefix, entry.name)
     }
 
     /// Stores an object with batches, and reads it back.
+    #[deprecated = "RN:pub:2162079:put:put_object"]
     pub async fn put(&self, entry: &Entry, content: Bytes) -> Result<(), BucketError> {
         self.bucket.put_verified(&self.path(entry), content).await
     }
 
-    /// Downloads and checks an object with batches.
+    /// Downloads the object with record batches that a manifest entry names, and verifies its checksum.
     #[env::boxed]
+    #[deprecated = "RN:pub:4812741:object:get_object"]
     pub async fn object(&self, entry: &Entry) -> Result<Object, BucketError> {
-        let name = self.path(entry);
+        let key = self.path(entry);
         let entry = entry.clone();
-        let stored = self.bucket.get(&name, entry.bytes).await?;
-        let opening = env::blocking(move || Object::open(&name, &entry, &stored));
-        opening.await.map_err(|error| BucketError::Failed(error.to_string()))?
+        let stored = self.bucket.get(&key, entry.bytes).await?;
+        let parsing = env::blocking(move || Object::open(&key, &entry, &stored));
+        parsing.await.map_err(|error| BucketError::Failed(error.to_string()))?
     }
 
-    /// Reads a manifest or a page by its whole name.
+    /// Reads a manifest, which lists a partition's objects in tiered storage, or one of its pages of older entries. Both never change, so they are cached by `key`.
     #[env::boxed]
-    pub async fn manifest(&self, name: &str) -> Result<Arc<Manifest>, BucketError> {
-        let known = self
-            .lists
+    #[deprecated = "RN:pub:5260503:manifest:get_manifest"]
+    pub async fn manifest(&self, key: &str) -> Result<Arc<Manifest>, BucketError> {
+        let cached_manifest = self
+            .manifests
             .lock()
             .iter()
-            .find(|(cached, _)| cached == name)
-            .map(|(_, list)| list.clone());
-        let list = match known {
-            Some(list) => list,
+            .find(|(cached_key, _)| cached_key == key)
+            .map(|(_, manifest)| manifest.clone());
+        let manifest = match cached_manifest {
+            Some(manifest) => manifest,
             None => {
-                let content =
-                    seal::open(name, &self.bucket.get(name, LIST_BYTES_MAX).await?, LIST)?;
+                let content = seal::open(
+                    key,
+                    &self.bucket.get(key, MANIFEST_BYTES_MAX).await?,
+                    MANIFEST_KIND,
+                )?;
                 Arc::new(
                     postcard::from_bytes(&content)
-                        .map_err(|_| BucketError::Damaged(name.to_owned()))?,
+                        .map_err(|_| BucketError::Damaged(key.to_owned()))?,
                 )
             }
         };
-        self.remember(name, list.clone());
-        Ok(list)
+        self.remember(key, manifest.clone());
+        Ok(manifest)
     }
 
     /// Keeps a manifest in memory for a while, whether or not the bucket has it.
-    pub fn remember(&self, name: &str, list: Arc<Manifest>) {
-        let mut lists = self.lists.lock();
-        lists.retain(|(cached, _)| cached != name);
-        lists.truncate(LISTS_KEPT - 1);
-        lists.push_front((name.to_owned(), list));
+    #[deprecated = "RN:pub:3653849:remember:cache_manifest"]
+    pub fn remember(&self, key: &str, manifest: Arc<Manifest>) {
+        let mut manifests = self.manifests.lock();
+        manifests.retain(|(cached, _)| cached != key);
+        manifests.truncate(CACHED_MANIFESTS_MAX - 1);
+        manifests.push_front((key.to_owned(), manifest));
     }
 
-    /// All objects of a manifest that end after `start`.
+    /// Returns the entries of all objects in a manifest that end after the offset `start`. Older entries are on pages, which are objects of their own and are downloaded as needed.
     #[env::boxed]
     pub async fn entries(
         &self,
@@ -134,57 +144,65 @@ impl Folder {
             }
         }
         entries.extend_from_slice(&manifest.objects);
-        entries.retain(|it| it.end > start);
+        entries.retain(|entry| entry.end > start);
         Ok(entries)
     }
 
-    /// The first object that ends after `from`, and has a record with at least this timestamp.
+    /// Finds the first object in a manifest that ends after the offset `from`, and has a record with at least `min_timestamp`. Older entries are on pages, which are objects of their own and are downloaded as needed.
     #[env::boxed]
+    #[deprecated = "RN:pub:6511725:find:find_entry"]
     pub async fn find(
         &self,
         manifest: &Manifest,
         from: i64,
-        since: i64,
+        min_timestamp: i64,
     ) -> Result<Option<Entry>, BucketError> {
-        let fits = |it: &&Entry| it.end > from && it.max_timestamp >= since;
-        for page in manifest.pages.iter().filter(fits) {
-            if let Some(entry) = self.manifest(&self.path(page)).await?.objects.iter().find(fits) {
+        let matches = |entry: &&Entry| entry.end > from && entry.max_timestamp >= min_timestamp;
+        for page in manifest.pages.iter().filter(matches) {
+            if let Some(entry) = self.manifest(&self.path(page)).await?.objects.iter().find(matches)
+            {
                 return Ok(Some(entry.clone()));
             }
         }
-        Ok(manifest.objects.iter().find(fits).cloned())
+        Ok(manifest.objects.iter().find(matches).cloned())
     }
 
-    /// The size of the objects that end after `start`.
+    /// The total size of the objects in a manifest that end after the offset `start`. The entry of a page, which lists many older objects, has their total size. So only a page that straddles `start` is downloaded.
     #[env::boxed]
     pub async fn size_from(&self, manifest: &Manifest, start: i64) -> Result<u64, BucketError> {
-        let size = |list: &[Entry]| {
-            list.iter().filter(|it| it.end > start).map(|it| it.bytes).fold(0, u64::saturating_add)
+        let size_after_start = |entries: &[Entry]| {
+            entries
+                .iter()
+                .filter(|entry| entry.end > start)
+                .map(|entry| entry.bytes)
+                .fold(0, u64::saturating_add)
         };
-        let whole = size(&manifest.pages).saturating_add(size(&manifest.objects));
-        match manifest.pages.iter().find(|it| it.first < start && start < it.end) {
+        let total =
+            size_after_start(&manifest.pages).saturating_add(size_after_start(&manifest.objects));
+        match manifest.pages.iter().find(|page| page.first < start && start < page.end) {
             Some(page) => {
-                let rest = size(&self.manifest(&self.path(page)).await?.objects);
-                Ok(whole.saturating_sub(page.bytes).saturating_add(rest))
+                let page_bytes_after_start =
+                    size_after_start(&self.manifest(&self.path(page)).await?.objects);
+                Ok(total.saturating_sub(page.bytes).saturating_add(page_bytes_after_start))
             }
-            None => Ok(whole),
+            None => Ok(total),
         }
     }
 
-    /// Moves older entries to pages, and stores those.
+    /// Keeps a manifest small: moves each `PAGE_ENTRIES` of its oldest entries into a page, uploads that as an object of its own, and lists the page instead.
     #[env::boxed]
     pub async fn put_pages(&self, manifest: &mut Manifest) -> Result<(), BucketError> {
         while let Some(objects @ [first, .., last]) = manifest.objects.get(..PAGE_ENTRIES) {
             let page = Manifest { pages: Vec::new(), objects: objects.to_vec() };
             let (content, crc) = encode(&page)?;
-            let bytes = objects.iter().map(|it| it.bytes).sum();
+            let bytes = objects.iter().map(|entry| entry.bytes).sum();
             let entry = Entry {
                 first: first.first,
                 bytes,
                 max_timestamp: page.max_timestamp(),
                 ..last.clone()
             }
-            .named(LeaderEpoch::ZERO, &crc, Entry::OF_PAGE);
+            .with_name(LeaderEpoch::ZERO, &crc, Entry::PAGE_EXTENSION);
             self.put(&entry, content).await?;
             manifest.objects.drain(..PAGE_ENTRIES);
             manifest.pages.push(entry);
@@ -192,7 +210,7 @@ impl Folder {
         Ok(())
     }
 
-    /// Stores a manifest with its new pages, and returns its whole name.
+    /// Uploads a manifest of the partition's objects under a new revision, and returns its key. Its older entries first move to pages, which are objects of their own.
     #[env::boxed]
     pub async fn put_manifest(
         &self,
@@ -201,147 +219,164 @@ impl Folder {
     ) -> Result<String, BucketError> {
         self.put_pages(manifest).await?;
         let (content, crc) = encode(manifest)?;
-        let name = format!("{}/{MANIFESTS}/{revision:020}-{crc}.manifest", self.name);
-        self.bucket.put_verified(&name, content).await.map(|()| name)
+        let key = format!("{}/{MANIFESTS_DIR}/{revision:020}-{crc}.manifest", self.prefix);
+        self.bucket.put_verified(&key, content).await.map(|()| key)
     }
 
-    /// Lists the readable manifests whose revision is at least `revision`. Returns the name and the revision of each, and the leader
-    /// epoch in the name of its last object.
+    /// Lists the readable manifests of this partition whose revision is at least `min_revision`. Returns the key and the revision of each, and the leader epoch that uploaded its last object. Empty, missing and damaged ones are left out.
     #[env::boxed]
-    pub async fn newest_from(&self, revision: u64) -> Result<Vec<(String, u64, i32)>, BucketError> {
-        let names = self.bucket.list(&format!("{}/{MANIFESTS}", self.name), usize::MAX).await?;
-        let mut found = Vec::new();
-        for (name, its_revision) in
-            names.iter().filter_map(|name| Some((name, number(name).filter(|it| *it >= revision)?)))
-        {
-            let reading = async {
-                let manifest = self.manifest(name).await?;
-                self.find(
-                    &manifest,
-                    manifest.entries().next_back().map_or(0, |it| it.end - 1),
-                    i64::MIN,
-                )
-                .await
+    #[deprecated = "RN:pub:3295132:newest_from:manifests_since"]
+    pub async fn newest_from(
+        &self,
+        min_revision: u64,
+    ) -> Result<Vec<(String, u64, i32)>, BucketError> {
+        let keys =
+            self.bucket.list(&format!("{}/{MANIFESTS_DIR}", self.prefix), usize::MAX).await?;
+        let mut manifests = Vec::new();
+        for key in &keys {
+            let Some(revision) = leading_number(key).filter(|parsed| *parsed >= min_revision)
+            else {
+                continue;
             };
-            match reading.await {
-                Ok(last) => found.extend(
-                    last.and_then(|it| Entry::parse(&it.name, 0))
-                        .map(|(_, epoch)| (name.clone(), its_revision, epoch)),
+            let find_last_entry = async {
+                let manifest = self.manifest(key).await?;
+                let last_offset = manifest.entries().next_back().map_or(0, |entry| entry.end - 1);
+                self.find(&manifest, last_offset, i64::MIN).await
+            };
+            match find_last_entry.await {
+                Ok(last) => manifests.extend(
+                    last.and_then(|entry| Entry::from_name(&entry.name, 0))
+                        .map(|(_, epoch)| (key.clone(), revision, epoch)),
                 ),
                 Err(BucketError::Missing(_) | BucketError::Damaged(_)) => {}
                 Err(error) => return Err(error),
             }
         }
-        Ok(found)
+        Ok(manifests)
     }
 
     /// The names of the objects and pages in the bucket.
+    #[deprecated = "RN:pub:7748806:names:list_names"]
     pub async fn names(&self) -> Result<Vec<String>, BucketError> {
-        let names = self.bucket.list(&format!("{}/{RECORDS}", self.name), usize::MAX).await?;
-        Ok(names.iter().map(|it| last_part(it).to_owned()).collect())
+        let names = self.bucket.list(&format!("{}/{RECORDS_DIR}", self.prefix), usize::MAX).await?;
+        Ok(names.iter().map(|key| base_name(key).to_owned()).collect())
     }
 
     /// The objects with batches that the bucket has, each with the epoch in its name.
+    #[deprecated = "RN:pub:5067790:objects:list_objects"]
     pub async fn objects(&self, now_ms: i64) -> Result<Vec<(Entry, i32)>, BucketError> {
-        Ok(self.names().await?.iter().filter_map(|it| Entry::parse(it, now_ms)).collect())
+        Ok(self.names().await?.iter().filter_map(|name| Entry::from_name(name, now_ms)).collect())
     }
 
-    /// The whole name of the manifest with the highest revision, if that is above `revision`.
+    /// The key of the partition's manifest with the highest revision, if that is above `revision`.
+    #[deprecated = "RN:pub:628051:manifest_after:latest_manifest_after"]
     pub async fn manifest_after(&self, revision: u64) -> Result<Option<String>, BucketError> {
-        let names = self.bucket.list(&format!("{}/{MANIFESTS}", self.name), usize::MAX).await?;
+        let names =
+            self.bucket.list(&format!("{}/{MANIFESTS_DIR}", self.prefix), usize::MAX).await?;
         Ok(names
             .into_iter()
-            .filter(|it| it.ends_with(".manifest") && number(it) > Some(revision))
+            .filter(|name| name.ends_with(".manifest") && leading_number(name) > Some(revision))
             .max())
     }
 
-    /// Reconstructs a lost manifest from a chain of contiguous objects that covers `offsets` and has a total size of `bytes`. Unlike
-    /// [`Folder::rebuild`], this skips the objects of another history, such as those of a clone.
+    /// Reconstructs a lost manifest from a listing of the bucket. It looks for contiguous objects that cover `offsets` and have a total size of exactly `bytes`, and returns `None` if there are none.
+    ///
+    /// Unlike [`Folder::rebuild`], this skips the objects of another history of the log, such as those that a clone of the cluster has uploaded.
     #[env::boxed]
+    #[deprecated = "RN:pub:7360376:retrace:rebuild_exact"]
     pub async fn retrace(
         &self,
         offsets: Range<i64>,
         bytes: u64,
         now_ms: i64,
     ) -> Result<Option<Manifest>, BucketError> {
-        let mut found = self.objects(now_ms).await?;
-        found.sort_by_key(|(entry, epoch)| (entry.end, *epoch));
+        let mut listed = self.objects(now_ms).await?;
+        // Among objects with the same end, the search tries the last first, which has the newest leader epoch.
+        listed.sort_by_key(|(entry, epoch)| (entry.end, *epoch));
 
-        let found = Vec::from_iter(found.into_iter().map(|(entry, _)| entry));
-        let objects = chain::find(&found, offsets, bytes);
+        let entries = Vec::from_iter(listed.into_iter().map(|(entry, _)| entry));
+        let objects = chain::find_chain(&entries, offsets, bytes);
         Ok(objects.map(|objects| Manifest { pages: Vec::new(), objects }))
     }
 
-    /// Rebuilds a manifest from the names of the objects. Offsets that no object covers remain a hole in it.
+    /// Rebuilds a partition's lost manifest from a listing of the bucket. Each object's name has its offsets and the leader epoch of its uploader. Offsets that no object covers remain a gap.
     #[env::boxed]
     pub async fn rebuild(&self, offsets: Range<i64>, now_ms: i64) -> Result<Manifest, BucketError> {
-        let mut found = self.objects(now_ms).await?;
-        found.sort_unstable_by_key(|(it, _)| it.first);
+        let mut listed = self.objects(now_ms).await?;
+        listed.sort_unstable_by_key(|(entry, _)| entry.first);
 
-        let mut later = found.into_iter().peekable();
+        let mut upcoming = listed.into_iter().peekable();
         let mut covering = Vec::new();
         let mut manifest = Manifest::default();
-        let mut at = offsets.start;
-        while at < offsets.end {
-            covering.extend(std::iter::from_fn(|| later.next_if(|(it, _)| it.first <= at)));
-            covering.retain(|(it, _)| it.end > at);
-            let mut end = later.peek().map_or(offsets.end, |(it, _)| it.first.min(offsets.end));
+        let mut offset = offsets.start;
+        while offset < offsets.end {
+            covering.extend(std::iter::from_fn(|| {
+                upcoming.next_if(|(entry, _)| entry.first <= offset)
+            }));
+            covering.retain(|(entry, _)| entry.end > offset);
+            // The best object can change where the next one begins.
+            let mut end =
+                upcoming.peek().map_or(offsets.end, |(entry, _)| entry.first.min(offsets.end));
 
             // The newest epoch wins: an earlier leader may have uploaded records that an unclean election has discarded.
-            if let Some((entry, _)) = covering.iter().max_by_key(|(it, epoch)| (*epoch, it.end)) {
+            if let Some((entry, _)) =
+                covering.iter().max_by_key(|(entry, epoch)| (*epoch, entry.end))
+            {
                 end = end.min(entry.end);
-                match manifest.objects.last_mut().filter(|it| it.name == entry.name) {
+                match manifest.objects.last_mut().filter(|last| last.name == entry.name) {
                     Some(last) => last.end = end,
-                    None => manifest.objects.push(Entry { first: at, end, ..entry.clone() }),
+                    None => manifest.objects.push(Entry { first: offset, end, ..entry.clone() }),
                 }
             }
-            at = end;
+            offset = end;
         }
         Ok(manifest)
     }
 
     /// Deletes the objects and pages that end at or before `start`.
     pub async fn delete_below(&self, start: i64) -> Result<(), BucketError> {
-        self.delete_first(RECORDS, start.unsigned_abs().saturating_add(1)).await
+        self.delete_numbered_below(RECORDS_DIR, start.unsigned_abs().saturating_add(1)).await
     }
 
     /// Deletes the manifests before a revision.
     pub async fn delete_before(&self, revision: u64) -> Result<(), BucketError> {
-        self.delete_first(MANIFESTS, revision).await
+        self.delete_numbered_below(MANIFESTS_DIR, revision).await
     }
 
-    /// Deletes the objects in the subfolder `part` whose names begin with a number below `bound`.
+    /// Deletes the partition's objects in the subdirectory `dir` whose names begin with a number below `bound`. That number is an end offset or a revision. It is zero-padded, so a listing begins with the lowest.
     #[env::boxed]
-    async fn delete_first(&self, part: &str, bound: u64) -> Result<(), BucketError> {
-        let mut before = Vec::new();
+    async fn delete_numbered_below(&self, dir: &str, bound: u64) -> Result<(), BucketError> {
+        let mut previous_names = Vec::new();
         loop {
             let mut names =
-                self.bucket.list(&format!("{}/{part}", self.name), LISTED_AT_ONCE).await?;
-            names.retain(|name| number(name).is_some_and(|it| it < bound));
-            if names == before {
+                self.bucket.list(&format!("{}/{dir}", self.prefix), LIST_PAGE_KEYS).await?;
+            names.retain(|name| leading_number(name).is_some_and(|number| number < bound));
+            // Nothing is left to delete, or the last deletion had no effect.
+            if names == previous_names {
                 return Ok(());
             }
 
             self.bucket.delete(&names).await?;
-            if names.len() < LISTED_AT_ONCE / 2 {
+            // A short list means that the listing has reached the bound.
+            if names.len() < LIST_PAGE_KEYS / 2 {
                 return Ok(());
             }
-            before = names;
+            previous_names = names;
         }
     }
 }
 
 /// The number with which the name of an object or a manifest begins.
-fn number(name: &str) -> Option<u64> {
-    last_part(name).split('-').next()?.parse().ok()
+fn leading_number(name: &str) -> Option<u64> {
+    base_name(name).split('-').next()?.parse().ok()
 }
 
-fn last_part(name: &str) -> &str {
+fn base_name(name: &str) -> &str {
     name.rsplit('/').next().unwrap_or(name)
 }
 
-fn encode(list: &Manifest) -> Result<(Bytes, String), BucketError> {
+fn encode(manifest: &Manifest) -> Result<(Bytes, String), BucketError> {
     let content =
-        postcard::to_stdvec(list).map_err(|error| BucketError::Failed(error.to_string()))?;
-    Ok(seal::seal(content, LIST))
+        postcard::to_stdvec(manifest).map_err(|error| BucketError::Failed(error.to_string()))?;
+    Ok(seal::seal(content, MANIFEST_KIND))
 }

@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 
 /// An object with batches, or a page with the entries of such objects.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:4903838:Entry:ManifestEntry"]
 pub struct Entry {
-    /// Its name in the folder.
+    /// Its name under the partition's prefix.
     pub name: String,
     /// The first offset that is read from it.
     pub first: i64,
@@ -32,21 +33,24 @@ pub struct Manifest {
 }
 
 impl Entry {
-    pub(crate) const OF_BATCHES: &str = "batches";
-    pub(crate) const OF_PAGE: &str = "page";
+    pub(crate) const BATCHES_EXTENSION: &str = "batches";
+    pub(crate) const PAGE_EXTENSION: &str = "page";
 
     /// Returns the entry with its object name set. The name begins with the end offset, so that a listing of the bucket begins with the
     /// objects that retention has passed.
-    pub(crate) fn named(self, epoch: LeaderEpoch, crc: &str, ending: &str) -> Entry {
+    pub(crate) fn with_name(self, epoch: LeaderEpoch, crc: &str, extension: &str) -> Entry {
         let Entry { first, end, bytes, max_timestamp, .. } = self;
         let time = max_timestamp.cast_unsigned();
         let epoch = epoch.0.max(0);
-        Entry { name: format!("{end:020}-{first}-{bytes}-{time:x}-{epoch}-{crc}.{ending}"), ..self }
+        Entry {
+            name: format!("{end:020}-{first}-{bytes}-{time:x}-{epoch}-{crc}.{extension}"),
+            ..self
+        }
     }
 
-    /// The entry of an object with batches and the epoch of its uploader, from its name.
-    pub(crate) fn parse(name: &str, now_ms: i64) -> Option<(Entry, i32)> {
-        let mut parts = name.strip_suffix(Entry::OF_BATCHES)?.split('-');
+    /// Parses the name of a tiered-storage object with batches, `END-FIRST-BYTES-TIMESTAMP-EPOCH-CRC.batches`. Returns its manifest entry, and the leader epoch of its uploader. The name lacks the upload time, so that becomes `now_ms`.
+    pub(crate) fn from_name(name: &str, now_ms: i64) -> Option<(Entry, i32)> {
+        let mut parts = name.strip_suffix(Entry::BATCHES_EXTENSION)?.split('-');
         let entry = Entry {
             name: name.to_owned(),
             end: parts.next()?.parse().ok()?,
@@ -60,6 +64,7 @@ impl Entry {
 
     /// The time from which retention counts its age: the latest timestamp of a record, or else the time of the upload.
     #[must_use]
+    #[deprecated = "RN:pub:4148179:newest_ms:retention_timestamp_ms"]
     pub fn newest_ms(&self) -> i64 {
         if self.max_timestamp > 0 { self.max_timestamp } else { self.uploaded_ms }
     }
@@ -74,12 +79,12 @@ impl Manifest {
     /// The latest timestamp of a record, or -1.
     #[must_use]
     pub fn max_timestamp(&self) -> i64 {
-        self.entries().map(|it| it.max_timestamp).max().unwrap_or(-1)
+        self.entries().map(|entry| entry.max_timestamp).max().unwrap_or(-1)
     }
 
     /// Leaves out the entries that end at or before an offset.
     pub fn drop_below(&mut self, start: i64) {
-        self.pages.retain(|it| it.end > start);
-        self.objects.retain(|it| it.end > start);
+        self.pages.retain(|page| page.end > start);
+        self.objects.retain(|entry| entry.end > start);
     }
 }

@@ -13,20 +13,21 @@ use records::{
 };
 
 use crate::manifest::Entry;
-use crate::seal::{self, BATCHES, SEAL_BYTES};
+use crate::seal::{self, BATCHES_KIND, TRAILER_BYTES};
 
 /// An object takes no further batch at this size. Each is one request, and a reader downloads all of it.
 pub const OBJECT_BYTES: usize = 4 << 20;
 /// The distance between two batches in the index of a downloaded object.
 const INDEX_STEP_BYTES: usize = 16 << 10;
-const ABORTED_BYTES: usize = 24;
+const ABORTED_TRANSACTION_BYTES: usize = 24;
 /// The size of the trailer that follows the batches, with a usual number of aborted transactions.
-const END_BYTES: usize = 4 << 10;
+const TYPICAL_TRAILER_BYTES: usize = 4 << 10;
 /// The limit of the log for one unpacked batch.
-const UNPACKED_BYTES_MAX: usize = 64 << 20;
+const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
 
 /// An object that is being filled.
 #[derive(Debug)]
+#[deprecated = "RN:pub:5312886:Draft:ObjectBuilder"]
 pub struct Draft {
     bytes: Vec<u8>,
     offsets: Range<Offset>,
@@ -38,8 +39,9 @@ pub struct Draft {
 }
 
 impl Draft {
-    /// Creates an empty draft for the records from `first` on.
+    /// Starts an empty tiered-storage object for the records from the offset `first` on.
     #[must_use]
+    #[deprecated = "RN:pub:527346:at:starting_at"]
     pub fn at(first: Offset) -> Draft {
         Draft {
             bytes: Vec::new(),
@@ -58,16 +60,17 @@ impl Draft {
 
     /// How many more bytes it takes. The first batch may be larger.
     #[must_use]
+    #[deprecated = "RN:pub:2547619:room:free_bytes"]
     pub fn room(&self) -> usize {
         OBJECT_BYTES.saturating_sub(self.bytes.len())
     }
 
-    /// Makes room for so many bytes of batches and for the object's end, so that it is not copied as it grows.
+    /// Reserves memory for so many bytes of batches and for the object's trailer, so that it is not copied as it grows.
     pub fn reserve(&mut self, bytes: usize) {
-        self.bytes.reserve(bytes + END_BYTES);
+        self.bytes.reserve(bytes + TYPICAL_TRAILER_BYTES);
     }
 
-    /// Adds a batch if it is intact. One that ends before the draft's end is left out.
+    /// Appends a record batch to the tiered-storage object, after verifying its checksum. A batch whose offsets the object already covers is skipped. Also tracks the leader epochs and the transactions that are still open.
     pub fn add(&mut self, batch: &Batch<'_>) -> Result<(), BatchError> {
         batch.check_crc()?;
         let header = &batch.header;
@@ -88,7 +91,7 @@ impl Draft {
         Ok(())
     }
 
-    /// The object, and its entry for a manifest. `epoch` is that of the leader that uploads it.
+    /// Finishes a tiered-storage object: appends the aborted transactions that overlap it, their count, and a checksum. Returns its entry for the partition's manifest, and its bytes. `epoch` is that of the leader that uploads it.
     #[must_use]
     pub fn finish(
         mut self,
@@ -96,12 +99,17 @@ impl Draft {
         epoch: LeaderEpoch,
         now_ms: i64,
     ) -> (Entry, Bytes) {
-        self.bytes.reserve_exact(aborted.len() * ABORTED_BYTES + 8 + SEAL_BYTES);
-        let numbers = aborted.iter().flat_map(|it| [it.producer_id.0, it.first.0, it.last.0]);
-        self.bytes
-            .extend(numbers.flat_map(i64::to_be_bytes).chain((aborted.len() as u64).to_be_bytes()));
+        self.bytes.reserve_exact(
+            aborted.len() * ABORTED_TRANSACTION_BYTES + size_of::<u64>() + TRAILER_BYTES,
+        );
+        let aborted_fields = aborted.iter().flat_map(|transaction| {
+            [transaction.producer_id.0, transaction.first.0, transaction.last.0]
+        });
+        self.bytes.extend(
+            aborted_fields.flat_map(i64::to_be_bytes).chain((aborted.len() as u64).to_be_bytes()),
+        );
 
-        let (content, crc) = seal::seal(self.bytes, BATCHES);
+        let (content, crc) = seal::seal(self.bytes, BATCHES_KIND);
         let entry = Entry {
             name: String::new(),
             first: self.offsets.start.0,
@@ -110,12 +118,13 @@ impl Draft {
             max_timestamp: self.max_timestamp.0,
             uploaded_ms: now_ms,
         };
-        (entry.named(epoch, &crc, Entry::OF_BATCHES), content)
+        (entry.with_name(epoch, &crc, Entry::BATCHES_EXTENSION), content)
     }
 }
 
 /// A downloaded object, which has passed its checksum.
 #[derive(Debug)]
+#[deprecated = "RN:pub:588702:Object:RemoteObject"]
 pub struct Object {
     /// The offsets that are read from it. Its first and its last batch may reach beyond them.
     pub offsets: Range<Offset>,
@@ -126,29 +135,33 @@ pub struct Object {
 }
 
 impl Object {
-    /// Checks what the bucket has returned for an entry. `name` is the whole name.
-    pub fn open(name: &str, entry: &Entry, stored: &Bytes) -> Result<Object, BucketError> {
-        let content = seal::open(name, stored, BATCHES)?;
-        Object::parse(entry, &content).ok_or_else(|| BucketError::Damaged(name.to_owned()))
+    /// Verifies and parses what the bucket has returned for a manifest entry. `key` is the object's full key.
+    pub fn open(key: &str, entry: &Entry, stored: &Bytes) -> Result<Object, BucketError> {
+        let content = seal::open(key, stored, BATCHES_KIND)?;
+        Object::parse(entry, &content).ok_or_else(|| BucketError::Damaged(key.to_owned()))
     }
 
-    /// Splits the content into batches and aborted transactions, and indexes the batches. `None` if it is malformed or ends too early.
+    /// Parses a tiered-storage object: record batches, then aborted transactions, then their count. Builds a sparse offset index of the batches. Returns `None` if it is malformed, or ends before its manifest `entry` does.
     fn parse(entry: &Entry, content: &Bytes) -> Option<Object> {
         let (rest, count) = content.split_last_chunk()?;
-        let list_bytes =
-            usize::try_from(u64::from_be_bytes(*count)).ok()?.checked_mul(ABORTED_BYTES)?;
-        let (all, list) = rest.split_at_checked(rest.len().checked_sub(list_bytes)?)?;
-        let aborted = list.chunks_exact(ABORTED_BYTES).map(|mut it| AbortedTransaction {
-            producer_id: ProducerId(it.get_i64()),
-            first: Offset(it.get_i64()),
-            last: Offset(it.get_i64()),
+        let aborted_len = usize::try_from(u64::from_be_bytes(*count))
+            .ok()?
+            .checked_mul(ABORTED_TRANSACTION_BYTES)?;
+        let (batch_bytes, aborted_bytes) =
+            rest.split_at_checked(rest.len().checked_sub(aborted_len)?)?;
+        let aborted = aborted_bytes.chunks_exact(ABORTED_TRANSACTION_BYTES).map(|mut fields| {
+            AbortedTransaction {
+                producer_id: ProducerId(fields.get_i64()),
+                first: Offset(fields.get_i64()),
+                last: Offset(fields.get_i64()),
+            }
         });
 
         let mut index = Vec::new();
         let mut position = 0;
         let mut end = Offset::ZERO;
-        for batch in batches(all) {
-            let batch = batch.ok().filter(|it| it.header.base_offset >= end)?;
+        for batch in batches(batch_bytes) {
+            let batch = batch.ok().filter(|batch| batch.header.base_offset >= end)?;
             if index.last().is_none_or(|(_, last)| position >= last + INDEX_STEP_BYTES) {
                 index.push((batch.header.base_offset, position));
             }
@@ -159,76 +172,89 @@ impl Object {
         let offsets = Offset(entry.first)..Offset(entry.end);
         (end >= offsets.end).then(|| Object {
             offsets,
-            batches: content.slice_ref(all),
+            batches: content.slice_ref(batch_bytes),
             aborted: aborted.collect(),
             index,
         })
     }
 
-    /// Iterates over the batches, beginning with the one that contains `from`.
+    /// Iterates over the batches of this tiered-storage object, beginning with the one that contains the offset `from`.
     pub fn batches(&self, from: Offset) -> impl Iterator<Item = Batch<'_>> {
-        let before = self.index.partition_point(|(base, _)| *base <= from).saturating_sub(1);
-        let rest = self.index.get(before).and_then(|(_, position)| self.batches.get(*position..));
-        let all = batches(rest.unwrap_or_default()).map_while(Result::ok);
-        all.skip_while(move |it| it.header.next_offset() <= from)
-            .take_while(|it| it.header.base_offset < self.offsets.end)
+        let index_slot = self.index.partition_point(|(base, _)| *base <= from).saturating_sub(1);
+        let rest =
+            self.index.get(index_slot).and_then(|(_, position)| self.batches.get(*position..));
+        let remaining = batches(rest.unwrap_or_default()).map_while(Result::ok);
+        remaining
+            .skip_while(move |batch| batch.header.next_offset() <= from)
+            .take_while(|batch| batch.header.base_offset < self.offsets.end)
     }
 
-    /// Like [`log::Log::read`].
+    /// Reads the complete batches within `offsets` from this tiered-storage object, up to `bytes_max`. With `at_least_one`, the first batch is returned even if it is larger, as in a Kafka fetch.
     #[must_use]
     pub fn read(&self, offsets: Range<Offset>, bytes_max: usize, at_least_one: bool) -> Slice {
         let mut slice = Slice::empty(offsets.start);
-        let mut taken = 0..0;
-        for batch in
-            self.batches(offsets.start).take_while(|it| it.header.next_offset() <= offsets.end)
+        let mut byte_range = 0..0;
+        for batch in self
+            .batches(offsets.start)
+            .take_while(|batch| batch.header.next_offset() <= offsets.end)
         {
-            if taken.len() + batch.bytes.len() > bytes_max && !(at_least_one && taken.is_empty()) {
+            if byte_range.len() + batch.bytes.len() > bytes_max
+                && !(at_least_one && byte_range.is_empty())
+            {
                 break;
             }
-            if taken.is_empty() {
+            if byte_range.is_empty() {
                 let position = batch.bytes.as_ptr().addr() - self.batches.as_ptr().addr();
                 slice.start = batch.header.base_offset;
-                taken = position..position;
+                byte_range = position..position;
             }
             slice.next = batch.header.next_offset();
-            taken.end += batch.bytes.len();
+            byte_range.end += batch.bytes.len();
         }
 
-        if !taken.is_empty() {
+        if !byte_range.is_empty() {
             // A copy, because a slow reader would keep the whole object in memory.
-            let copy = Bytes::copy_from_slice(&self.batches.slice(taken));
+            let copy = Bytes::copy_from_slice(&self.batches.slice(byte_range));
             slice.regions.push(Region::of(copy));
         }
         slice
     }
 
-    /// Like [`log::Log::aborted`].
+    /// The aborted transactions that overlap the offsets `from..to`.
     #[must_use]
     pub fn aborted(&self, from: Offset, to: Offset) -> Vec<AbortedTransaction> {
-        self.aborted.iter().filter(|it| it.last >= from && it.first < to).copied().collect()
+        self.aborted
+            .iter()
+            .filter(|transaction| transaction.last >= from && transaction.first < to)
+            .copied()
+            .collect()
     }
 
-    /// The first record at or after `from` with at least this timestamp.
+    /// Finds the first record in this tiered-storage object at or after the offset `from` whose timestamp is at least `timestamp`.
     #[must_use]
-    pub fn first_since(&self, from: Offset, time: Timestamp) -> Option<TimedOffset> {
-        self.batches(from).filter(|it| it.header.max_timestamp >= time).find_map(|batch| {
-            let header = &batch.header;
-            let leader_epoch = Some(batch.header.leader_epoch).filter(|it| it.0 >= 0);
-            let Ok(section) = batch.uncompressed_records(UNPACKED_BYTES_MAX) else {
-                // The batch cannot be decompressed. Answer with its start, because a reader that begins too early skips nothing.
-                return Some(TimedOffset {
-                    timestamp: header.max_timestamp,
-                    offset: header.base_offset.max(from),
-                    leader_epoch,
-                });
-            };
+    #[deprecated = "RN:pub:9837629:first_since:offset_for_timestamp"]
+    pub fn first_since(&self, from: Offset, timestamp: Timestamp) -> Option<TimedOffset> {
+        self.batches(from).filter(|batch| batch.header.max_timestamp >= timestamp).find_map(
+            |batch| {
+                let header = &batch.header;
+                let leader_epoch = Some(batch.header.leader_epoch).filter(|epoch| epoch.0 >= 0);
+                let Ok(section) = batch.uncompressed_records(DECOMPRESSED_BYTES_MAX) else {
+                    // The batch cannot be decompressed. Return its start, because a consumer that begins too early skips nothing.
+                    return Some(TimedOffset {
+                        timestamp: header.max_timestamp,
+                        offset: header.base_offset.max(from),
+                        leader_epoch,
+                    });
+                };
 
-            let mut all = batch.records(&section).map_while(Result::ok).map(|it| TimedOffset {
-                timestamp: it.timestamp(header),
-                offset: header.base_offset.plus(it.offset_delta.into()),
-                leader_epoch,
-            });
-            all.find(|it| it.offset >= from && it.timestamp >= time)
-        })
+                let mut records =
+                    batch.records(&section).map_while(Result::ok).map(|record| TimedOffset {
+                        timestamp: record.timestamp(header),
+                        offset: header.base_offset.plus(record.offset_delta.into()),
+                        leader_epoch,
+                    });
+                records.find(|record| record.offset >= from && record.timestamp >= timestamp)
+            },
+        )
     }
 }

@@ -6,14 +6,16 @@ use bytes::Bytes;
 use records::crc::crc32c;
 
 /// What an object holds, and the version of its format.
+#[deprecated = "RN:pub:5362944:Kind:ObjectKind"]
 pub type Kind = [u8; 4];
 
-pub(crate) const BATCHES: Kind = *b"WLB1";
-pub(crate) const LIST: Kind = *b"WLM1";
-pub(crate) const SEAL_BYTES: usize = 8;
+pub(crate) const BATCHES_KIND: Kind = *b"WLB1";
+pub(crate) const MANIFEST_KIND: Kind = *b"WLM1";
+pub(crate) const TRAILER_BYTES: usize = 8;
 
 /// Appends the trailer. Returns the object, and its checksum in the form that goes into its name.
 #[must_use]
+#[deprecated = "RN:pub:2561548:seal:append_trailer"]
 pub fn seal(mut content: Vec<u8>, kind: Kind) -> (Bytes, String) {
     content.extend(kind);
     let crc = crc32c(&content);
@@ -21,13 +23,16 @@ pub fn seal(mut content: Vec<u8>, kind: Kind) -> (Bytes, String) {
     (content.into(), format!("{crc:08x}"))
 }
 
-/// Checks the kind and the checksum of an object, also against the checksum in `name`. Returns the content without the trailer.
+/// Verifies the trailer of an object from the bucket: its kind, and a CRC-32C that has to match both the bytes and the object's `name`. Returns the content without the trailer.
+#[deprecated = "RN:pub:6706963:open:verify_and_strip"]
 pub fn open(name: &str, stored: &Bytes, kind: Kind) -> Result<Bytes, BucketError> {
-    let checked = stored.split_last_chunk().and_then(|(sealed, crc)| {
+    let verified = stored.split_last_chunk().and_then(|(checksummed, crc)| {
         let crc = u32::from_be_bytes(*crc);
         let name_has_crc = name.rsplit_once('.')?.0.ends_with(&format!("-{crc:08x}"));
-        let content = sealed.strip_suffix(&kind)?;
-        (name_has_crc && crc32c(sealed) == crc).then_some(content)
+        let content = checksummed.strip_suffix(&kind)?;
+        (name_has_crc && crc32c(checksummed) == crc).then_some(content)
     });
-    checked.map(|it| stored.slice_ref(it)).ok_or_else(|| BucketError::Damaged(name.to_owned()))
+    verified
+        .map(|content| stored.slice_ref(content))
+        .ok_or_else(|| BucketError::Damaged(name.to_owned()))
 }

@@ -81,7 +81,7 @@ fn the_form_of_an_object_stays() {
         (&*entry.name, &content[content.len() - 16..][..12]),
         ("00000000000000000006-4-10095-3ed-2-35fdee93.batches", &b"\0\0\0\0\0\0\0\0WLB1"[..])
     );
-    assert_eq!(Entry::parse(&entry.name, 5), Some((entry, 2)));
+    assert_eq!(Entry::from_name(&entry.name, 5), Some((entry, 2)));
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn damage_is_refused_and_never_panics() {
         assert!(Object::open(&entry.name, &entry, &damaged.clone().into()).is_err(), "byte {at}");
 
         damaged.truncate([damaged.len() - 8, below(damaged.len())][below(2)]);
-        let (sealed, crc) = seal::seal(damaged, seal::BATCHES);
+        let (sealed, crc) = seal::seal(damaged, seal::BATCHES_KIND);
         if let Ok(object) = Object::open(&format!("a-{crc}.batches"), &entry, &sealed) {
             let _ = (
                 object.read(Offset(1)..Offset::MAX, 1, true),
