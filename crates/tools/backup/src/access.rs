@@ -15,9 +15,9 @@ use crate::index::Backup;
 use crate::secrets::is_secret;
 
 impl Backup {
-    /// The newest backup of the same cluster. `None` if that is this one.
+    /// Returns the newest backup of the same cluster, or `None` if no backup is newer than this one.
     ///
-    /// Fails if a newer backup cannot be read, because it may be the one with a withdrawal.
+    /// Fails if a newer backup cannot be read, because that backup may record a revoked credential or ACL.
     pub async fn newest_of_cluster(&self, bucket: &Bucket) -> Result<Option<Backup>, BackupError> {
         let ids = Backup::ids(bucket).await?;
         for id in ids.iter().rev().take_while(|id| **id > self.id) {
@@ -29,29 +29,35 @@ impl Backup {
         Ok(None)
     }
 
-    /// Takes the users, ACLs, keys and end users of `newer`. `image` is the metadata of this
-    /// backup. Returns the metadata to restore.
+    /// Returns `image`, the metadata of this backup, with the users, ACLs and keys of the `newer` backup, so that a restore does not bring back revoked access. Also replaces this backup's copy of the notification topic with the newer one.
+    #[deprecated = "RN:pub:5622077:take_access_from:adopt_access_control_from"]
     pub fn take_access_from(
         &mut self,
         image: &Image,
         newer: &Backup,
         password: Option<&str>,
     ) -> Result<Image, BackupError> {
-        let records = with_access_of(image, &newer.image(password)?);
+        let records = merge_access_control(image, &newer.image(password)?);
 
-        // The consents and the erasures of end users are in this topic.
-        for saved in self.partitions.iter_mut().filter(|saved| saved.topic == NOTIFY_TOPIC) {
-            if let Some(later) = newer.partitions.iter().find(|later| later.key() == saved.key()) {
-                saved.clone_from(later);
+        // This topic records which end users of notifications gave their consent, and which were erased.
+        for partition in
+            self.partitions.iter_mut().filter(|partition| partition.topic == NOTIFY_TOPIC)
+        {
+            if let Some(newer_partition) = newer
+                .partitions
+                .iter()
+                .find(|newer_partition| newer_partition.key() == partition.key())
+            {
+                partition.clone_from(newer_partition);
             }
         }
         build_image(&records)
     }
 }
 
-/// The records of `old`, with the credentials and permissions of `newer` in place of its own.
-fn with_access_of(old: &Image, newer: &Image) -> Vec<MetadataRecord> {
-    // A denial may have been removed only because its topic was deleted, and that topic returns.
+/// Returns the metadata records of `old`, with its credentials and permissions replaced by those of `newer`. The deny ACLs of `old` are retained.
+fn merge_access_control(old: &Image, newer: &Image) -> Vec<MetadataRecord> {
+    // A deny ACL may have been removed only because its topic was deleted, and the restore brings that topic back.
     let protects_old_records = |record: &MetadataRecord| match record {
         MetadataRecord::Policy(change) => match &**change {
             access::Change::AddAcl(acl) => !acl.allows,
@@ -62,10 +68,10 @@ fn with_access_of(old: &Image, newer: &Image) -> Vec<MetadataRecord> {
     };
 
     let mut records = old.to_records();
-    records.retain(|record| !is_access(record) || protects_old_records(record));
-    records.extend(newer.to_records().into_iter().filter(is_access));
+    records.retain(|record| !is_access_control_record(record) || protects_old_records(record));
+    records.extend(newer.to_records().into_iter().filter(is_access_control_record));
 
-    // The routes of a user who was deleted since then stay under its denials.
+    // A route (such as an AMQP binding) is authorized as the user who created it. If that user was deleted since, the route stays subject to the deleted user's deny ACLs.
     for (route, author) in old.topology().authors() {
         let user = author.principal.strip_prefix("User:").unwrap_or_default();
         if old.policy().user_id(user) != newer.policy().user_id(user) {
@@ -79,7 +85,7 @@ fn with_access_of(old: &Image, newer: &Image) -> Vec<MetadataRecord> {
 }
 
 /// Whether a record grants or restricts the access of a user.
-fn is_access(record: &MetadataRecord) -> bool {
+fn is_access_control_record(record: &MetadataRecord) -> bool {
     let MetadataRecord::Topology(change) = record else { return is_secret(record) };
     match &**change {
         topology::Change::SetParameter(Parameter::TopicPermission(..)) => true,
@@ -88,7 +94,7 @@ fn is_access(record: &MetadataRecord) -> bool {
     }
 }
 
-/// The metadata without delegation tokens, and with the tokens of all end users ended.
+/// Returns the metadata with all tokens revoked, since any of them may have been revoked after the backup. Drops the delegation tokens, and changes the token epoch of each notification app, which invalidates the tokens of its end users.
 pub fn without_tokens(image: &Image, random: &dyn Random) -> Result<Image, BackupError> {
     let mut records = image.to_records();
     records.retain(|record| match record {
@@ -97,7 +103,7 @@ pub fn without_tokens(image: &Image, random: &dyn Random) -> Result<Image, Backu
     });
 
     for app in image.catalog().apps() {
-        // Not the next number, which the first cluster or an earlier restore may have used.
+        // The epoch is random, because the original cluster or an earlier restore may have used the next one.
         let token_epoch = (random.next_u64() >> 32) as u32;
         let app = templates::App { token_epoch, ..templates::App::clone(app) };
         records.push(MetadataRecord::Catalog(Box::new(templates::Change::App(app))));
@@ -126,7 +132,7 @@ mod tests {
         };
 
         let restored =
-            build_image(&with_access_of(&restricting("old"), &restricting("new"))).unwrap();
+            build_image(&merge_access_control(&restricting("old"), &restricting("new"))).unwrap();
         let permissions = restored.topology().parameters().topic_permissions();
         assert_eq!(Vec::from_iter(permissions.map(|(subject, _)| &*subject.user)), ["new"]);
     }

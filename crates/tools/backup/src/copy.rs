@@ -19,14 +19,14 @@ use tokio::task::JoinHandle;
 
 use crate::error::{BackupError, malformed};
 use crate::index::SavedPartition;
-use crate::source::Source;
+use crate::source::{ClusterClient, CopyOrigin};
 
 /// The most uploads that one partition has in flight.
-const UPLOADS_AT_ONCE: usize = 3;
+const MAX_CONCURRENT_UPLOADS: usize = 3;
 /// Each object is verified once in this many backups: with nightly backups, once a week.
-const VERIFY_EVERY: u32 = 7;
+const BACKUPS_PER_VERIFICATION: u32 = 7;
 /// The most objects that one partition downloads at a time to verify them.
-const VERIFIED_AT_ONCE: usize = 3;
+const MAX_CONCURRENT_VERIFICATIONS: usize = 3;
 /// A manifest is stored after this many objects, which bounds what the run after an interruption has to read again.
 const OBJECTS_PER_MANIFEST: usize = 32;
 /// The most restarts of one copy. A copy that needs more would never end.
@@ -34,14 +34,14 @@ const RESTARTS_MAX: usize = 100;
 
 /// How far a copy goes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Goal {
+pub(crate) enum CopyGoal {
     /// Up to the log's current end. The copy comes from an earlier run, so it is checked first, and drops what the log has deleted
     /// since.
-    Renew,
+    RevalidateAndCatchUp,
     /// Up to the log's current end.
     CatchUp,
     /// Exactly up to `offsets.end`, with every record that the log had when it ended there.
-    Moment {
+    UpToSnapshot {
         offsets: Range<i64>,
         /// The log of a mirror gets the gaps of its source.
         may_have_gaps: bool,
@@ -50,21 +50,22 @@ pub(crate) enum Goal {
 
 /// Copies the batches of one partition from its leader to objects in the bucket.
 pub(crate) struct PartitionCopy<'a> {
-    source: &'a Source<'a>,
-    folder: Folder,
-    saved: SavedPartition,
+    source: &'a ClusterClient<'a>,
+    object_prefix: Folder,
+    saved_partition: SavedPartition,
     /// The manifest with its pending changes. `None` while the stored manifest is still current.
-    manifest: Option<Manifest>,
+    pending_manifest: Option<Manifest>,
     /// The names of objects that the bucket has already.
-    stored: HashSet<String>,
-    /// Those of `stored` that this run has to verify before it reuses them.
-    unverified: HashSet<String>,
+    existing_objects: HashSet<String>,
+    /// Those of `existing_objects` that this run has to verify before it reuses them.
+    objects_to_verify: HashSet<String>,
     /// The end offset of each earlier object, by its first offset. A new object with the same bounds needs no upload, or replaces a
     /// lost one.
-    bounds: BTreeMap<i64, i64>,
-    draft: Draft,
+    earlier_object_bounds: BTreeMap<i64, i64>,
+    /// The batches that are buffered for the next object.
+    open_object: Draft,
     uploads: VecDeque<JoinHandle<Result<(), BucketError>>>,
-    objects: usize,
+    flushed_object_count: usize,
 }
 
 impl Drop for PartitionCopy<'_> {
@@ -75,197 +76,233 @@ impl Drop for PartitionCopy<'_> {
 
 impl<'a> PartitionCopy<'a> {
     pub(crate) fn new(
-        source: &'a Source<'a>,
-        folder: Folder,
-        saved: SavedPartition,
+        source: &'a ClusterClient<'a>,
+        object_prefix: Folder,
+        saved_partition: SavedPartition,
     ) -> PartitionCopy<'a> {
-        let draft = Draft::at(Offset(saved.end));
+        let open_object = Draft::at(Offset(saved_partition.end));
         PartitionCopy {
             source,
-            folder,
-            saved,
-            manifest: None,
-            stored: HashSet::new(),
-            unverified: HashSet::new(),
-            bounds: BTreeMap::new(),
-            draft,
+            object_prefix,
+            saved_partition,
+            pending_manifest: None,
+            existing_objects: HashSet::new(),
+            objects_to_verify: HashSet::new(),
+            earlier_object_bounds: BTreeMap::new(),
+            open_object,
             uploads: VecDeque::new(),
-            objects: 0,
+            flushed_object_count: 0,
         }
     }
 
-    /// Copies batches until `goal` is reached, and returns the partition's entry for the backup. `None` if the topic was deleted.
+    /// Copies batches from the partition's leader to the bucket until `goal` is reached. Restarts the copy if the log has diverged from it or has deleted the next records.
+    ///
+    /// Returns the partition's entry for the backup's index, or `None` if the topic was deleted.
     #[env::boxed]
-    pub(crate) async fn run(&mut self, goal: Goal) -> Result<Option<SavedPartition>, BackupError> {
-        let start_before = self.saved.start;
-        if goal == Goal::Renew {
-            self.review().await?;
+    pub(crate) async fn run(
+        &mut self,
+        goal: CopyGoal,
+    ) -> Result<Option<SavedPartition>, BackupError> {
+        let initial_start_offset = self.saved_partition.start;
+        if goal == CopyGoal::RevalidateAndCatchUp {
+            self.find_resume_point().await?;
         }
 
-        let mut target = None;
+        let mut target_end_offset = None;
         let mut restarts = 0;
         loop {
-            let from = self.end();
-            let is_old = goal == Goal::Renew && target.is_none();
-            let Some(answer) = self.source.read(&self.saved, from, is_old).await? else {
+            let fetch_offset = self.end_offset();
+            let is_first_revalidation =
+                goal == CopyGoal::RevalidateAndCatchUp && target_end_offset.is_none();
+            let origin =
+                if is_first_revalidation { CopyOrigin::EarlierRun } else { CopyOrigin::ThisRun };
+            let Some(response) =
+                self.source.fetch_batches(&self.saved_partition, fetch_offset, origin).await?
+            else {
                 return Ok(None);
             };
 
             // The log start offset moves back only in a recovery. An empty copy has no last batch to compare, so this is its only sign
             // of one.
-            let has_gone_back = self.saved.last.is_none() && answer.start < self.saved.start;
-            if answer.has_diverged || from < answer.start || has_gone_back {
+            let log_start_moved_back =
+                self.saved_partition.last.is_none() && response.start < self.saved_partition.start;
+            if response.has_diverged || fetch_offset < response.start || log_start_moved_back {
                 restarts += 1;
                 if restarts > RESTARTS_MAX
-                    || matches!(&goal, Goal::Moment { offsets, .. } if answer.start > offsets.start)
+                    || matches!(&goal, CopyGoal::UpToSnapshot { offsets, .. } if response.start > offsets.start)
                 {
                     return Err(malformed("its records are deleted faster than they are copied"));
                 }
-                self.begin_at(answer.start);
-                target = None;
+                self.restart_at(response.start);
+                target_end_offset = None;
                 continue;
             }
-            if is_old {
-                self.saved.start = self.saved.start.max(answer.start);
+            if is_first_revalidation {
+                self.saved_partition.start = self.saved_partition.start.max(response.start);
             }
 
-            let end = match &goal {
-                Goal::Moment { offsets, .. } => offsets.end,
-                Goal::Renew | Goal::CatchUp => *target.get_or_insert(answer.end),
+            let end_offset = match &goal {
+                CopyGoal::UpToSnapshot { offsets, .. } => offsets.end,
+                CopyGoal::RevalidateAndCatchUp | CopyGoal::CatchUp => {
+                    *target_end_offset.get_or_insert(response.end)
+                }
             };
-            let damaged = answer.damaged.clone().filter(|damaged| damaged.start < end);
-            let reached = damaged.as_ref().map_or(from, |damaged| damaged.end);
-            let start = self.saved.start;
-            self.saved.damaged.retain(|known| known.start != from && known.end > start);
-            self.saved.damaged.extend(damaged);
-            if reached >= end {
-                return self.finish(start_before).await.map(Some);
+            let damaged = response.damaged.clone().filter(|damaged| damaged.start < end_offset);
+            let readable_offset = damaged.as_ref().map_or(fetch_offset, |damaged| damaged.end);
+            let start_offset = self.saved_partition.start;
+            self.saved_partition
+                .damaged
+                .retain(|range| range.start != fetch_offset && range.end > start_offset);
+            self.saved_partition.damaged.extend(damaged);
+            if readable_offset >= end_offset {
+                return self.finish(initial_start_offset).await.map(Some);
             }
 
-            let has_gap = self.take(&answer, end).await?;
+            let has_gap = self.append_batches(&response, end_offset).await?;
+            // Compaction has passed the snapshot's end offset, so it may have dropped records in favour of later ones that the backup will not have.
             if has_gap
-                && answer.compacted_end > end
-                && matches!(goal, Goal::Moment { may_have_gaps: false, .. })
+                && response.compacted_end > end_offset
+                && matches!(goal, CopyGoal::UpToSnapshot { may_have_gaps: false, .. })
             {
                 return Err(malformed("its records are compacted faster than they are copied"));
             }
-            if self.end() >= end {
-                return self.finish(start_before).await.map(Some);
+            if self.end_offset() >= end_offset {
+                return self.finish(initial_start_offset).await.map(Some);
             }
-            if answer.batches.is_empty() {
-                return Err(malformed(format_args!("the leader has no batch at offset {from}")));
+            if response.batches.is_empty() {
+                return Err(malformed(format_args!(
+                    "the leader has no batch at offset {fetch_offset}"
+                )));
             }
         }
     }
 
-    fn end(&self) -> i64 {
-        self.draft.offsets().end.0
+    fn end_offset(&self) -> i64 {
+        self.open_object.offsets().end.0
     }
 
-    /// Appends the fetched batches until the copy reaches `end`. Returns whether offsets are missing among them.
-    async fn take(&mut self, answer: &StoredBatches, end: i64) -> Result<bool, BackupError> {
+    /// Buffers the fetched batches until the copy reaches `end_offset`, and uploads each object that is full. Returns whether the batches skip offsets, as after compaction.
+    async fn append_batches(
+        &mut self,
+        response: &StoredBatches,
+        end_offset: i64,
+    ) -> Result<bool, BackupError> {
         let mut has_gap = false;
-        for batch in batches(&answer.batches) {
-            if self.end() >= end {
+        for batch in batches(&response.batches) {
+            if self.end_offset() >= end_offset {
                 break;
             }
             let batch = batch.map_err(malformed)?;
-            has_gap |= batch.header.base_offset.0 > self.end()
+            has_gap |= batch.header.base_offset.0 > self.end_offset()
                 || batch.header.record_count <= batch.header.last_offset_delta;
 
-            if batch.bytes.len() > self.draft.room() || self.is_at_earlier_bound() {
+            if batch.bytes.len() > self.open_object.room() || self.is_at_earlier_bound() {
                 self.flush().await?;
             }
-            self.draft.add(&batch).map_err(malformed)?;
-            self.saved.last = Some(LastBatch::of(&batch.header));
+            self.open_object.add(&batch).map_err(malformed)?;
+            self.saved_partition.last = Some(LastBatch::of(&batch.header));
         }
         Ok(has_gap)
     }
 
-    /// Whether the draft should end here, so that its bounds line up with those of an object from an earlier run.
+    /// Whether the open object should end here, so that its offsets line up with those of an object from an earlier run.
     fn is_at_earlier_bound(&self) -> bool {
-        match self.bounds.get(&self.draft.offsets().start.0) {
-            Some(end) => *end == self.end(),
-            None => self.bounds.contains_key(&self.end()),
+        match self.earlier_object_bounds.get(&self.open_object.offsets().start.0) {
+            Some(end) => *end == self.end_offset(),
+            None => self.earlier_object_bounds.contains_key(&self.end_offset()),
         }
     }
 
-    /// Lists the partition's objects in the bucket, and decides where the copy resumes.
+    /// Prepares an incremental copy: lists the partition's objects in the bucket, picks those to verify in this run, and decides where the copy resumes.
     ///
-    /// A compacted log is read again from its start, because the copy may lack tombstones, and still has records that the log has
-    /// dropped. So is a log whose copy has lost an object, or lacks damaged records that are repaired by now.
-    async fn review(&mut self) -> Result<(), BackupError> {
-        if self.saved.manifest.is_none() {
-            let is_from_earlier_run = false;
+    /// A compacted log is copied again from its start, because the old copy may lack tombstones, and still has records that the log has dropped. So is a log whose copy has lost an object, or lacks damaged records that are repaired by now.
+    async fn find_resume_point(&mut self) -> Result<(), BackupError> {
+        if self.saved_partition.manifest.is_none() {
             // An empty partition costs no request to the bucket.
-            let bounds = self.source.read(&self.saved, i64::MAX, is_from_earlier_run).await?;
-            let Some(bounds) = bounds.filter(|it| it.start < it.end) else { return Ok(()) };
-            self.saved.start = bounds.start;
+            let log_range = self
+                .source
+                .fetch_batches(&self.saved_partition, i64::MAX, CopyOrigin::ThisRun)
+                .await?;
+            let Some(log_range) = log_range.filter(|response| response.start < response.end) else {
+                return Ok(());
+            };
+            self.saved_partition.start = log_range.start;
         }
 
-        self.saved.reviews = self.saved.reviews.wrapping_add(1);
-        let mut newest_end = 0;
-        for (entry, _) in self.folder.objects(0).await? {
-            newest_end = newest_end.max(entry.end);
-            if !self.saved.is_compacted {
-                self.bounds.insert(entry.first, entry.end);
+        // This counter of backups rotates which share of the objects is verified.
+        self.saved_partition.reviews = self.saved_partition.reviews.wrapping_add(1);
+        let mut max_object_end = 0;
+        for (entry, _) in self.object_prefix.objects(0).await? {
+            max_object_end = max_object_end.max(entry.end);
+            if !self.saved_partition.is_compacted {
+                self.earlier_object_bounds.insert(entry.first, entry.end);
             }
-            let turn = records::crc::crc32c(entry.name.as_bytes()) % VERIFY_EVERY;
-            if turn == self.saved.reviews % VERIFY_EVERY {
-                self.unverified.insert(entry.name.clone());
+            let verification_slot =
+                records::crc::crc32c(entry.name.as_bytes()) % BACKUPS_PER_VERIFICATION;
+            if verification_slot == self.saved_partition.reviews % BACKUPS_PER_VERIFICATION {
+                self.objects_to_verify.insert(entry.name.clone());
             }
-            self.stored.insert(entry.name);
+            self.existing_objects.insert(entry.name);
         }
-        if self.saved.is_compacted || self.is_repaired().await? {
-            self.begin_at(0);
+        if self.saved_partition.is_compacted || self.are_damaged_ranges_repaired().await? {
+            self.restart_at(0);
             return Ok(());
         }
 
-        let later = if newest_end > self.saved.end {
-            self.folder.manifest_after(self.saved.end.unsigned_abs()).await?
+        // Objects beyond the last backup's end come from an interrupted run.
+        let interrupted_manifest = if max_object_end > self.saved_partition.end {
+            self.object_prefix.manifest_after(self.saved_partition.end.unsigned_abs()).await?
         } else {
             None
         };
-        for name in later.into_iter().chain(self.saved.manifest.clone()) {
-            match self.continue_after(name).await {
+        for manifest_name in
+            interrupted_manifest.into_iter().chain(self.saved_partition.manifest.clone())
+        {
+            match self.resume_from_manifest(manifest_name).await {
                 Ok(()) => return Ok(()),
                 Err(BucketError::Missing(_) | BucketError::Damaged(_)) => {}
                 Err(error) => return Err(error.into()),
             }
         }
-        self.begin_at(0);
+        self.restart_at(0);
         Ok(())
     }
 
-    /// Whether the copy lacks damaged records, and the log has all of them again.
-    async fn is_repaired(&self) -> Result<bool, BackupError> {
-        let without_history = SavedPartition { last: None, ..self.saved.clone() };
-        for gap in &self.saved.damaged {
-            let is_from_earlier_run = false;
-            let answer = self.source.read(&without_history, gap.start, is_from_earlier_run).await?;
-            if answer.is_none_or(|answer| answer.damaged.is_some() || answer.start > gap.start) {
+    /// Whether the copy skipped offset ranges that were corrupt on all replicas, and the leader can serve all of them again.
+    async fn are_damaged_ranges_repaired(&self) -> Result<bool, BackupError> {
+        // Without a last batch, the leader does not check the copy for divergence.
+        let without_last_batch = SavedPartition { last: None, ..self.saved_partition.clone() };
+        for gap in &self.saved_partition.damaged {
+            let response = self
+                .source
+                .fetch_batches(&without_last_batch, gap.start, CopyOrigin::ThisRun)
+                .await?;
+            if response
+                .is_none_or(|response| response.damaged.is_some() || response.start > gap.start)
+            {
                 return Ok(false);
             }
         }
-        Ok(!self.saved.damaged.is_empty())
+        Ok(!self.saved_partition.damaged.is_empty())
     }
 
-    /// Downloads those of `entries` whose turn it is, and forgets that the bucket has the damaged ones.
-    async fn verify(&mut self, entries: &[Entry]) -> Result<(), BucketError> {
-        let folder = &self.folder;
+    /// Downloads those objects of `entries` that this run has to verify. A missing or corrupt one no longer counts as existing, so that it is uploaded again.
+    async fn verify_objects(&mut self, entries: &[Entry]) -> Result<(), BucketError> {
+        let object_prefix = &self.object_prefix;
         let mut downloads = Vec::new();
         for entry in entries {
-            if self.unverified.remove(&entry.name) {
-                downloads.push(async move { (entry, folder.object(entry).await.map(drop)) });
+            if self.objects_to_verify.remove(&entry.name) {
+                downloads.push(async move { (entry, object_prefix.object(entry).await.map(drop)) });
             }
         }
 
-        let mut outcomes = futures_util::stream::iter(downloads).buffer_unordered(VERIFIED_AT_ONCE);
+        let mut outcomes =
+            futures_util::stream::iter(downloads).buffer_unordered(MAX_CONCURRENT_VERIFICATIONS);
         while let Some((entry, outcome)) = outcomes.next().await {
             match outcome {
                 Ok(()) => {}
                 Err(BucketError::Missing(_) | BucketError::Damaged(_)) => {
-                    self.stored.remove(&entry.name);
+                    self.existing_objects.remove(&entry.name);
                 }
                 Err(error) => return Err(error),
             }
@@ -273,79 +310,84 @@ impl<'a> PartitionCopy<'a> {
         Ok(())
     }
 
-    /// Resumes the copy after the last object of the manifest `name`. Fails with `Missing` unless the bucket has all its objects. With
-    /// the next read, the leader checks that its log still has the copy's last batch.
-    async fn continue_after(&mut self, name: String) -> Result<(), BucketError> {
-        let manifest = self.folder.manifest(&name).await?;
-        let entries = self.folder.entries(&manifest, self.saved.start).await?;
-        self.bounds.extend(entries.iter().map(|it| (it.first, it.end)));
-        self.verify(&entries).await?;
-        if !entries.iter().all(|it| self.stored.contains(&it.name)) {
-            return Err(BucketError::Missing(name));
+    /// Resumes the copy after the last object of a stored manifest. Fails with `Missing` unless the bucket has all of the manifest's objects. With the next fetch, the leader checks that its log still has the copy's last batch.
+    async fn resume_from_manifest(&mut self, manifest_name: String) -> Result<(), BucketError> {
+        let manifest = self.object_prefix.manifest(&manifest_name).await?;
+        let entries = self.object_prefix.entries(&manifest, self.saved_partition.start).await?;
+        self.earlier_object_bounds.extend(entries.iter().map(|entry| (entry.first, entry.end)));
+        self.verify_objects(&entries).await?;
+        if !entries.iter().all(|entry| self.existing_objects.contains(&entry.name)) {
+            return Err(BucketError::Missing(manifest_name));
         }
         let Some((first, last)) = entries.first().zip(entries.last()) else {
-            return Err(BucketError::Missing(name));
+            return Err(BucketError::Missing(manifest_name));
         };
 
-        if self.saved.manifest.as_ref() != Some(&name) {
+        // The manifest comes from an interrupted run, so the copy's state has to be rebuilt from its last object.
+        if self.saved_partition.manifest.as_ref() != Some(&manifest_name) {
             let object = self
-                .folder
+                .object_prefix
                 .object(last)
                 .await
-                .inspect_err(|_| _ = self.stored.remove(&last.name))?;
-            self.saved.last =
-                object.batches(Offset(last.end - 1)).last().map(|it| LastBatch::of(&it.header));
-            self.saved.start = self.saved.start.max(first.first);
-            // A manifest with gaps is never the later one.
-            self.saved.damaged.clear();
-            self.manifest = Some((*manifest).clone());
-            self.draft = Draft::at(Offset(last.end));
+                .inspect_err(|_| _ = self.existing_objects.remove(&last.name))?;
+            self.saved_partition.last = object
+                .batches(Offset(last.end - 1))
+                .last()
+                .map(|batch| LastBatch::of(&batch.header));
+            self.saved_partition.start = self.saved_partition.start.max(first.first);
+            // An interrupted run's manifest is only found if it has no damaged ranges.
+            self.saved_partition.damaged.clear();
+            self.pending_manifest = Some((*manifest).clone());
+            self.open_object = Draft::at(Offset(last.end));
         }
         Ok(())
     }
 
     /// Discards what was copied so far, and restarts the copy at the offset `start`.
-    fn begin_at(&mut self, start: i64) {
-        self.saved.start = start;
-        self.saved.last = None;
-        self.saved.damaged.clear();
-        self.manifest = Some(Manifest::default());
-        self.draft = Draft::at(Offset(start));
+    fn restart_at(&mut self, start: i64) {
+        self.saved_partition.start = start;
+        self.saved_partition.last = None;
+        self.saved_partition.damaged.clear();
+        self.pending_manifest = Some(Manifest::default());
+        self.open_object = Draft::at(Offset(start));
     }
 
     /// Returns the manifest for editing, without the objects below the copy's start offset. Loads the stored manifest on first use.
-    async fn edited(&mut self) -> Result<&mut Manifest, BucketError> {
-        let manifest = match (self.manifest.take(), &self.saved.manifest) {
+    async fn manifest_mut(&mut self) -> Result<&mut Manifest, BucketError> {
+        let manifest = match (self.pending_manifest.take(), &self.saved_partition.manifest) {
             (Some(manifest), _) => manifest,
-            (None, Some(name)) => (*self.folder.manifest(name).await?).clone(),
+            (None, Some(name)) => (*self.object_prefix.manifest(name).await?).clone(),
             (None, None) => Manifest::default(),
         };
-        let manifest = self.manifest.insert(manifest);
-        manifest.drop_below(self.saved.start);
+        let manifest = self.pending_manifest.insert(manifest);
+        manifest.drop_below(self.saved_partition.start);
         Ok(manifest)
     }
 
-    /// Turns the draft into an object and starts its upload, unless the draft is empty or the bucket has that object.
+    /// Closes the open object, adds it to the manifest and starts its upload, unless the bucket has it already. Stores the manifest at intervals, so that an interrupted backup can resume.
     async fn flush(&mut self) -> Result<(), BackupError> {
-        let offsets = self.draft.offsets();
+        let offsets = self.open_object.offsets();
         if offsets.is_empty() {
             return Ok(());
         }
 
-        // A restored log finds its aborted transactions by their markers.
-        let draft = std::mem::replace(&mut self.draft, Draft::at(offsets.end));
-        let (entry, content) = draft.finish(&[], LeaderEpoch::ZERO, self.source.now_ms());
-        self.edited().await?.objects.push(entry.clone());
-        self.verify(std::slice::from_ref(&entry)).await?;
-        if !self.stored.contains(&entry.name) {
-            self.wait_for_uploads(UPLOADS_AT_ONCE - 1).await?;
-            self.source.progress.add(entry.bytes);
-            let folder = self.folder.clone();
-            self.uploads.push_back(env::spawn(async move { folder.put(&entry, content).await }));
+        // The object lists no aborted transactions, because a restored log finds them by their markers.
+        let object = std::mem::replace(&mut self.open_object, Draft::at(offsets.end));
+        let (entry, content) = object.finish(&[], LeaderEpoch::ZERO, self.source.now_ms());
+        self.manifest_mut().await?.objects.push(entry.clone());
+        self.verify_objects(std::slice::from_ref(&entry)).await?;
+        if !self.existing_objects.contains(&entry.name) {
+            self.wait_for_uploads(MAX_CONCURRENT_UPLOADS - 1).await?;
+            self.source.progress.add_bytes(entry.bytes);
+            let object_prefix = self.object_prefix.clone();
+            self.uploads
+                .push_back(env::spawn(async move { object_prefix.put(&entry, content).await }));
         }
 
-        self.objects += 1;
-        if self.objects.is_multiple_of(OBJECTS_PER_MANIFEST) && !self.saved.is_compacted {
+        self.flushed_object_count += 1;
+        if self.flushed_object_count.is_multiple_of(OBJECTS_PER_MANIFEST)
+            && !self.saved_partition.is_compacted
+        {
             self.store_manifest().await?;
         }
         Ok(())
@@ -364,34 +406,40 @@ impl<'a> PartitionCopy<'a> {
     async fn store_manifest(&mut self) -> Result<(), BackupError> {
         self.wait_for_uploads(0).await?;
         // The run after an interruption resumes from the highest revision, and would not know of the gaps.
-        let revision = if self.saved.damaged.is_empty() { self.end().unsigned_abs() } else { 0 };
-        let folder = self.folder.clone();
-        self.saved.manifest = Some(folder.put_manifest(self.edited().await?, revision).await?);
+        let revision = if self.saved_partition.damaged.is_empty() {
+            self.end_offset().unsigned_abs()
+        } else {
+            0
+        };
+        let object_prefix = self.object_prefix.clone();
+        self.saved_partition.manifest =
+            Some(object_prefix.put_manifest(self.manifest_mut().await?, revision).await?);
         Ok(())
     }
 
-    /// Uploads the last object, stores the manifest if it has changed, and returns the partition's entry for the backup. `start_before`
-    /// is the copy's start offset before this run.
-    async fn finish(&mut self, start_before: i64) -> Result<SavedPartition, BackupError> {
+    /// Uploads the last object, stores the manifest if it has changed, and returns the partition's entry for the backup's index. `initial_start_offset` is the copy's start offset before this run.
+    async fn finish(&mut self, initial_start_offset: i64) -> Result<SavedPartition, BackupError> {
         self.flush().await?;
-        self.saved.end = self.end();
-        let start = self.saved.start;
-        if start >= self.saved.end {
+        self.saved_partition.end = self.end_offset();
+        let start_offset = self.saved_partition.start;
+        if start_offset >= self.saved_partition.end {
             return Ok(SavedPartition {
-                damaged: self.saved.damaged.clone(),
-                ..self.saved.emptied()
+                damaged: self.saved_partition.damaged.clone(),
+                ..self.saved_partition.emptied()
             });
         }
-        match self.manifest {
+        match self.pending_manifest {
             Some(_) => self.store_manifest().await?,
-            None if start == start_before => return Ok(self.saved.clone()),
+            None if start_offset == initial_start_offset => {
+                return Ok(self.saved_partition.clone());
+            }
             None => {}
         }
 
-        let folder = self.folder.clone();
-        let manifest = self.edited().await?;
-        let bytes = folder.size_from(manifest, start).await?;
-        let newest_ms = Some(manifest.max_timestamp()).filter(|it| *it >= 0);
-        Ok(SavedPartition { bytes, newest_ms, ..self.saved.clone() })
+        let object_prefix = self.object_prefix.clone();
+        let manifest = self.manifest_mut().await?;
+        let bytes = object_prefix.size_from(manifest, start_offset).await?;
+        let newest_ms = Some(manifest.max_timestamp()).filter(|timestamp| *timestamp >= 0);
+        Ok(SavedPartition { bytes, newest_ms, ..self.saved_partition.clone() })
     }
 }

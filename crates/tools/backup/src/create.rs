@@ -2,7 +2,7 @@
 //!
 //! 1. It copies each partition up to its end. This takes longest.
 //! 2. From here on, the nodes neither trim nor compact. It copies what has come since.
-//! 3. It takes a [`Moment`], and copies exactly up to that.
+//! 3. It takes a [`OffsetSnapshot`], and copies exactly up to that.
 //!
 //! Steps 2 and 3 run again if records were deleted before they were copied, because their effects may lie after the moment. A partition
 //! that keeps failing does not block the others. The backup then has that partition's last good copy, and is incomplete.
@@ -19,30 +19,30 @@ use gateway::admin::AdminRequest;
 use metadata::{ConfigResource, Image, TopicImage};
 use uuid::Uuid;
 
-use crate::copy::{Goal, PartitionCopy};
+use crate::copy::{CopyGoal, PartitionCopy};
 use crate::error::{BackupError, malformed};
-use crate::index::{Backup, Key, RESTORING, SavedPartition};
-use crate::lock::{Lock, Purpose};
-use crate::moment::{Moment, is_durable};
+use crate::index::{Backup, PartitionKey, RESTORE_UNFINISHED, SavedPartition};
+use crate::lock::{BucketLock, LockPurpose};
 use crate::progress::Progress;
 use crate::secrets;
 use crate::selection::Selection;
-use crate::source::{HOLD_EVERY, Source};
+use crate::snapshot::{OffsetSnapshot, is_durable};
+use crate::source::{ClusterClient, CopyOrigin, TRIM_SUSPENSION_INTERVAL, Trimming};
 
 /// Partitions that are copied at the same time in step 1, and in the later steps, where each has little.
-const LARGE_AT_ONCE: usize = 4;
-const SMALL_AT_ONCE: usize = 16;
+const BULK_COPY_CONCURRENCY: usize = 4;
+const CATCH_UP_CONCURRENCY: usize = 16;
 /// How often steps 2 and 3 may run.
-const ROUNDS_MAX: usize = 12;
+const SNAPSHOT_ATTEMPTS_MAX: usize = 12;
 /// How often a run may lose its lock, and begin again with what it has stored.
-const ATTEMPTS_MAX: usize = 10;
+const LOCK_ATTEMPTS_MAX: usize = 10;
 /// The time limit of the first pause of acknowledgements in step 3. It doubles with each attempt, to allow for a high latency to the
 /// cluster.
 const FIRST_PAUSE_MAX: Duration = Duration::from_millis(250);
 /// How long to wait for a partition that has no leader.
-const LEADER_PATIENCE: Duration = Duration::from_secs(60);
+const LEADER_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Kafka's default of `delete.retention.ms`.
-const TOMBSTONES_MS: i64 = 86_400_000;
+const DEFAULT_DELETE_RETENTION_MS: i64 = 86_400_000;
 
 /// How to make a backup.
 #[derive(Clone, Default)]
@@ -61,33 +61,33 @@ impl std::fmt::Debug for Options {
     }
 }
 
-type Copies = BTreeMap<Key, SavedPartition>;
+type PartitionCopies = BTreeMap<PartitionKey, SavedPartition>;
 
 /// One attempt to make a backup, under one lock.
-struct Run<'a> {
-    source: &'a Source<'a>,
+struct BackupRun<'a> {
+    client: &'a ClusterClient<'a>,
     bucket: &'a Bucket,
     options: &'a Options,
     began_ms: i64,
-    identity: Uuid,
+    cluster_identity: Uuid,
     /// The copies that earlier backups have made.
-    earlier: Copies,
+    earlier_copies: PartitionCopies,
     /// The copies that this run has checked or made.
-    copies: Copies,
+    copies: PartitionCopies,
     /// Why partitions have failed since the last pass began.
-    failures: BTreeMap<Key, String>,
+    failures: BTreeMap<PartitionKey, String>,
 }
 
 /// The work of copying one partition in one pass.
-struct Task {
+struct CopyTask {
     saved: SavedPartition,
-    goal: Goal,
+    goal: CopyGoal,
     is_compacted: bool,
     /// Whether the deletion of its topic is a failure.
     must_exist: bool,
 }
 
-/// Makes a backup, which shares its objects with earlier runs for this cluster. The result may have [`Backup::lacks`].
+/// Backs up the cluster to the bucket, reusing the objects of earlier backups. Starts over if the bucket lock, which keeps `prune` out, expires meanwhile. The result may be incomplete: see [`Backup::lacks`].
 #[env::boxed]
 pub async fn create(
     cluster: &Cluster,
@@ -95,33 +95,38 @@ pub async fn create(
     options: &Options,
     progress: &Progress,
 ) -> Result<Backup, BackupError> {
-    let source =
-        Source::new(cluster, progress, bucket.patience(), bucket.patience().min(LEADER_PATIENCE));
-    let began_ms = source.now_ms();
-    let image = source.image().await?;
-    secrets::check(&image.to_records(), options.password.as_deref())?;
-    options.selection.check(image.topics().map(|it| &*it.name))?;
-    let identity = image.identity().map(|it| it.id);
+    let client = ClusterClient::new(
+        cluster,
+        progress,
+        bucket.patience(),
+        bucket.patience().min(LEADER_RETRY_TIMEOUT),
+    );
+    let began_ms = client.now_ms();
+    let image = client.fetch_image().await?;
+    secrets::require_password_for_secrets(&image.to_records(), options.password.as_deref())?;
+    options.selection.check(image.topics().map(|topic| &*topic.name))?;
+    let identity = image.identity().map(|identity| identity.id);
     let identity = identity.ok_or_else(|| malformed("the cluster has no identity"))?;
 
-    for _ in 0..ATTEMPTS_MAX {
-        let mut run = Run {
-            source: &source,
+    for _ in 0..LOCK_ATTEMPTS_MAX {
+        let mut run = BackupRun {
+            client: &client,
             bucket,
             options,
             began_ms,
-            identity,
-            earlier: Copies::new(),
-            copies: Copies::new(),
+            cluster_identity: identity,
+            earlier_copies: PartitionCopies::new(),
+            copies: PartitionCopies::new(),
             failures: BTreeMap::new(),
         };
 
-        let lock = Lock::take(cluster.env(), bucket, Purpose::Create, progress).await?;
-        let outcome = lock.hold(run.make()).await;
+        let lock =
+            BucketLock::acquire(cluster.env(), bucket, LockPurpose::Create, progress).await?;
+        let outcome = lock.run_while_held(run.run()).await;
         match &outcome {
             Some(Ok(backup)) if backup.lacks().is_empty() => {
                 lock.release().await;
-                note_complete(&source, backup).await;
+                report_completion(&client, backup).await;
             }
             _ => lock.release_unfinished().await,
         }
@@ -135,29 +140,33 @@ pub async fn create(
 
 /// Reports a complete backup to the controller, for the metric of the last backup's age. A backup of only some topics is not reported,
 /// because it would hide that the backups of the whole cluster fail.
-async fn note_complete(source: &Source<'_>, backup: &Backup) {
+async fn report_completion(client: &ClusterClient<'_>, backup: &Backup) {
     if backup.is_of_cluster() {
         // After a failure, the metric errs on the safe side.
-        _ = source.at_controller::<()>(BackupRequest::Complete(backup.time_ms()).encode()).await;
+        _ = client.call_controller::<()>(BackupRequest::Complete(backup.time_ms()).encode()).await;
     }
 }
 
-/// The newest copy of each partition of a cluster, back to the last backup that had all chosen topics.
-async fn last_copies(
+/// Collects the newest copy of each partition from the earlier backups of a cluster, as the base of an incremental backup. Looks back to the last backup that covered all selected topics, and skips corrupt backups.
+async fn load_earlier_copies(
     bucket: &Bucket,
-    identity: Uuid,
+    cluster_identity: Uuid,
     selection: &Selection,
-) -> Result<Copies, BackupError> {
-    let mut copies = Copies::new();
+) -> Result<PartitionCopies, BackupError> {
+    let mut copies = PartitionCopies::new();
     for id in Backup::ids(bucket).await?.iter().rev() {
         let backup = match Backup::read(bucket, id).await {
-            Ok(backup) if backup.identity == identity => backup,
+            Ok(backup) if backup.identity == cluster_identity => backup,
             Err(error @ BackupError::Bucket(BucketError::Failed(_))) => return Err(error),
             _ => continue,
         };
 
-        for saved in backup.partitions.into_iter().filter(|it| it.manifest.is_some()) {
-            copies.entry(saved.key()).or_insert(SavedPartition { failure: None, ..saved });
+        for saved_partition in
+            backup.partitions.into_iter().filter(|partition| partition.manifest.is_some())
+        {
+            copies
+                .entry(saved_partition.key())
+                .or_insert(SavedPartition { failure: None, ..saved_partition });
         }
         if backup.selection == *selection || backup.selection == Selection::default() {
             break;
@@ -166,62 +175,64 @@ async fn last_copies(
     Ok(copies)
 }
 
-impl Run<'_> {
-    /// Runs the three steps of the module's header, and stores the backup.
+impl BackupRun<'_> {
+    /// Makes one backup. Copies the bulk of each partition first. Then suspends log trimming and compaction on all nodes, copies the rest up to a consistent snapshot of the end offsets, and stores the backup's index.
     #[env::boxed]
-    async fn make(&mut self) -> Result<Backup, BackupError> {
-        let source = self.source;
+    async fn run(&mut self) -> Result<Backup, BackupError> {
+        let client = self.client;
         if !self.options.is_full {
-            self.earlier = last_copies(self.bucket, self.identity, &self.options.selection).await?;
+            self.earlier_copies =
+                load_earlier_copies(self.bucket, self.cluster_identity, &self.options.selection)
+                    .await?;
         }
-        self.catch_up(&*source.image().await?, LARGE_AT_ONCE).await?;
+        self.catch_up(&*client.fetch_image().await?, BULK_COPY_CONCURRENCY).await?;
 
-        source.hold_trims(true).await;
-        let holding = async {
+        client.set_trimming(Trimming::Suspended).await;
+        let renew_suspension = async {
             loop {
-                env::clock::sleep(HOLD_EVERY).await;
-                source.hold_trims(true).await;
+                env::clock::sleep(TRIM_SUSPENSION_INTERVAL).await;
+                client.set_trimming(Trimming::Suspended).await;
             }
         };
         let outcome = tokio::select! {
-            outcome = self.reach_moment() => outcome,
-            never = holding => never,
+            outcome = self.copy_to_snapshot() => outcome,
+            never = renew_suspension => never,
         };
-        source.hold_trims(false).await;
-        self.store(outcome?).await
+        client.set_trimming(Trimming::Allowed).await;
+        self.store_index(outcome?).await
     }
 
-    /// Repeats steps 2 and 3 until all partitions are copied up to one moment, and returns that moment. Stops trying for partitions
-    /// that have failed in two consecutive passes, and after [`ROUNDS_MAX`] passes.
-    async fn reach_moment(&mut self) -> Result<Moment, BackupError> {
+    /// Catches up, takes a consistent snapshot of all end offsets, and copies each partition exactly up to it. Repeats that until no partition fails, and returns the last snapshot. Gives up on partitions that have failed twice in a row, and after [`SNAPSHOT_ATTEMPTS_MAX`] attempts.
+    async fn copy_to_snapshot(&mut self) -> Result<OffsetSnapshot, BackupError> {
         let mut failed_before = BTreeSet::from_iter(self.failures.keys().copied());
-        let mut rounds = 0;
+        let mut attempts = 0;
         loop {
-            let image = self.source.image().await?;
-            self.catch_up(&image, SMALL_AT_ONCE).await?;
+            let image = self.client.fetch_image().await?;
+            self.catch_up(&image, CATCH_UP_CONCURRENCY).await?;
             let failed = BTreeSet::from_iter(self.failures.keys().copied());
 
-            let moment = self.take_moment().await?;
-            let tasks = self.tasks_up_to(&moment);
-            self.copy(tasks, SMALL_AT_ONCE).await?;
-            self.note_recoveries(&image).await?;
+            let snapshot = self.take_offset_snapshot().await?;
+            let tasks = self.plan_copy_tasks(&snapshot);
+            self.run_copy_tasks(tasks, CATCH_UP_CONCURRENCY).await?;
+            self.fail_recovered_partitions(&image).await?;
 
-            rounds += 1;
-            let is_hopeless = |key| failed.contains(key) && failed_before.contains(key);
-            if rounds == ROUNDS_MAX
-                || (moment.vanished.is_empty() && self.failures.keys().all(is_hopeless))
+            attempts += 1;
+            let has_failed_twice = |key| failed.contains(key) && failed_before.contains(key);
+            if attempts == SNAPSHOT_ATTEMPTS_MAX
+                || (snapshot.deleted_topics.is_empty()
+                    && self.failures.keys().all(has_failed_twice))
             {
-                return Ok(moment);
+                return Ok(snapshot);
             }
             failed_before = failed;
         }
     }
 
-    /// The topic and the number of each selected partition.
-    fn partitions<'i>(&self, image: &'i Image) -> Vec<(&'i TopicImage, i32)> {
-        let chosen = image.topics().filter(|it| self.options.selection.has(&it.name));
-        chosen
-            .flat_map(|topic| (0..).zip(&topic.partitions).map(|(number, _)| (&**topic, number)))
+    /// Returns the topic and the index of each selected partition.
+    fn selected_partitions<'i>(&self, image: &'i Image) -> Vec<(&'i TopicImage, i32)> {
+        let topics = image.topics().filter(|topic| self.options.selection.has(&topic.name));
+        topics
+            .flat_map(|topic| (0..).zip(&topic.partitions).map(|(index, _)| (&**topic, index)))
             .collect()
     }
 
@@ -230,88 +241,103 @@ impl Run<'_> {
         let key = (topic.id.0, partition);
         self.copies
             .get(&key)
-            .or_else(|| self.earlier.get(&key))
+            .or_else(|| self.earlier_copies.get(&key))
             .cloned()
-            .unwrap_or_else(|| empty(topic, partition))
+            .unwrap_or_else(|| empty_saved_partition(topic, partition))
     }
 
-    /// Copies each selected partition up to its current end, `at_once` of them at a time. Resets `failures` first.
-    async fn catch_up(&mut self, image: &Image, at_once: usize) -> Result<(), BackupError> {
+    /// Copies each selected partition up to its current log end offset, `concurrency` of them at a time. Resets `failures` first.
+    async fn catch_up(&mut self, image: &Image, concurrency: usize) -> Result<(), BackupError> {
         let mut tasks = Vec::new();
-        for (topic, number) in self.partitions(image) {
+        for (topic, partition_index) in self.selected_partitions(image) {
             let is_compacted = is_compacted(image, topic);
-            let tombstone_retention_ms =
-                setting(image, topic, "delete.retention.ms", "log.cleaner.delete.retention.ms")
-                    .and_then(|it| it.parse().ok());
-            // Tombstones and markers that came after the first pass may be gone by now.
+            let tombstone_retention_ms = effective_setting(
+                image,
+                topic,
+                "delete.retention.ms",
+                "log.cleaner.delete.retention.ms",
+            )
+            .and_then(|value| value.parse().ok());
+            // The log may have compacted away tombstones and transaction markers that were written after this run first copied it.
             let is_stale = is_compacted
-                && self.source.now_ms() - self.began_ms
-                    >= tombstone_retention_ms.unwrap_or(TOMBSTONES_MS);
+                && self.client.now_ms() - self.began_ms
+                    >= tombstone_retention_ms.unwrap_or(DEFAULT_DELETE_RETENTION_MS);
 
-            let mut saved = self.last_copy(topic, number);
-            saved.is_compacted |= is_compacted;
-            let renews = if self.copies.contains_key(&saved.key()) {
+            let mut saved_partition = self.last_copy(topic, partition_index);
+            saved_partition.is_compacted |= is_compacted;
+            let needs_revalidation = if self.copies.contains_key(&saved_partition.key()) {
                 is_stale
             } else {
                 !self.options.is_full
             };
-            let goal = if renews { Goal::Renew } else { Goal::CatchUp };
-            tasks.push(Task { saved, goal, is_compacted, must_exist: false });
+            let goal =
+                if needs_revalidation { CopyGoal::RevalidateAndCatchUp } else { CopyGoal::CatchUp };
+            tasks.push(CopyTask { saved: saved_partition, goal, is_compacted, must_exist: false });
         }
 
         self.failures.clear();
-        self.copy(tasks, at_once).await
+        self.run_copy_tasks(tasks, concurrency).await
     }
 
-    /// Takes a moment, and retries with a longer pause while it lacks the end offset of a selected partition, or a topic has vanished.
-    /// At the longest pause, it returns the moment as it is.
-    async fn take_moment(&self) -> Result<Moment, BackupError> {
-        let mut time_max = FIRST_PAUSE_MAX;
+    /// Takes a consistent snapshot of all end offsets, for which the nodes briefly pause their acknowledgements. Retries with a longer pause while a selected partition is missing from it, or a topic was deleted meanwhile. At the longest pause, returns the snapshot as it is.
+    async fn take_offset_snapshot(&self) -> Result<OffsetSnapshot, BackupError> {
+        let mut max_pause = FIRST_PAUSE_MAX;
         loop {
-            let mut moment = Moment::take(self.source, time_max).await?;
-            moment.vanished.retain(|it| self.options.selection.has(it));
-            let has_all = self.partitions(&moment.image).into_iter().all(|(topic, number)| {
-                let key = (topic.id.0, number);
-                moment.offsets.contains_key(&key)
-                    || self.failures.contains_key(&key)
-                    || !is_durable(&moment.image, topic.id)
-            });
-            if (has_all && moment.vanished.is_empty()) || time_max >= broker::pauses::PAUSE_MAX {
-                return Ok(moment);
+            let mut snapshot = OffsetSnapshot::take(self.client, max_pause).await?;
+            snapshot.deleted_topics.retain(|topic| self.options.selection.has(topic));
+            let has_all_partitions = self.selected_partitions(&snapshot.image).into_iter().all(
+                |(topic, partition_index)| {
+                    let key = (topic.id.0, partition_index);
+                    snapshot.offsets.contains_key(&key)
+                        || self.failures.contains_key(&key)
+                        || !is_durable(&snapshot.image, topic.id)
+                },
+            );
+            if (has_all_partitions && snapshot.deleted_topics.is_empty())
+                || max_pause >= broker::pauses::PAUSE_MAX
+            {
+                return Ok(snapshot);
             }
 
-            env::clock::sleep(time_max).await;
-            time_max *= 2;
+            env::clock::sleep(max_pause).await;
+            max_pause *= 2;
         }
     }
 
-    /// Returns a task for each partition whose copy ends before `moment`, and records a failure for those without a usable end offset.
+    /// Returns a copy task for each partition whose copy ends before its end offset in `snapshot`. Records a failure for each durable partition without a usable end offset.
+    ///
     /// New partitions come first, because they are the likeliest to be deleted soon.
-    fn tasks_up_to(&mut self, moment: &Moment) -> Vec<Task> {
+    fn plan_copy_tasks(&mut self, snapshot: &OffsetSnapshot) -> Vec<CopyTask> {
         let mut tasks = Vec::new();
-        for (topic, number) in self.partitions(&moment.image) {
-            let key = (topic.id.0, number);
-            let must_exist = is_durable(&moment.image, topic.id);
-            let saved = self.copies.get(&key).cloned().unwrap_or_else(|| empty(topic, number));
-            match moment.offsets.get(&key).cloned() {
+        for (topic, partition_index) in self.selected_partitions(&snapshot.image) {
+            let key = (topic.id.0, partition_index);
+            let must_exist = is_durable(&snapshot.image, topic.id);
+            let saved_partition = self
+                .copies
+                .get(&key)
+                .cloned()
+                .unwrap_or_else(|| empty_saved_partition(topic, partition_index));
+            match snapshot.offsets.get(&key).cloned() {
                 _ if self.failures.contains_key(&key) => {}
+                // There is nothing to copy: the copy is up to date, or the log is empty.
                 Some(offsets)
-                    if offsets.end == saved.end
-                        || (offsets.is_empty() && offsets.end > saved.end) =>
+                    if offsets.end == saved_partition.end
+                        || (offsets.is_empty() && offsets.end > saved_partition.end) =>
                 {
-                    let saved = if offsets.is_empty() {
-                        SavedPartition { end: offsets.end, ..saved }.emptied()
+                    let saved_partition = if offsets.is_empty() {
+                        SavedPartition { end: offsets.end, ..saved_partition }.emptied()
                     } else {
-                        saved
+                        saved_partition
                     };
-                    self.copies.insert(key, saved);
+                    self.copies.insert(key, saved_partition);
                 }
-                Some(offsets) if offsets.end > saved.end => {
-                    let goal = Goal::Moment { offsets, may_have_gaps: topic.is_read_only() };
-                    tasks.push(Task {
-                        saved,
+                Some(offsets) if offsets.end > saved_partition.end => {
+                    let goal =
+                        CopyGoal::UpToSnapshot { offsets, may_have_gaps: topic.is_read_only() };
+                    tasks.push(CopyTask {
+                        saved: saved_partition,
                         goal,
-                        is_compacted: is_compacted(&moment.image, topic),
+                        is_compacted: is_compacted(&snapshot.image, topic),
                         must_exist,
                     });
                 }
@@ -323,154 +349,170 @@ impl Run<'_> {
             }
         }
 
-        tasks.sort_by_key(|it| it.saved.end);
+        tasks.sort_by_key(|task| task.saved.end);
         tasks
     }
 
-    /// Marks the partitions as failed whose logs a recovery may have truncated since the metadata `before`. In such a log, the moment's
-    /// end offset may belong to other records. Fails if the whole cluster was recovered.
-    async fn note_recoveries(&mut self, before: &Image) -> Result<(), BackupError> {
-        let image = self.source.image().await?;
-        if image.identity().map(|it| it.id) != Some(self.identity) {
+    /// Marks those partitions as failed whose logs an unclean recovery may have truncated since `earlier_image`. In such a log, the backup's end offset may belong to other records. Fails if the whole cluster was recovered, which changes its identity.
+    async fn fail_recovered_partitions(
+        &mut self,
+        earlier_image: &Image,
+    ) -> Result<(), BackupError> {
+        let image = self.client.fetch_image().await?;
+        if image.identity().map(|identity| identity.id) != Some(self.cluster_identity) {
             return Err(malformed("the cluster was recovered meanwhile; make the backup again"));
         }
 
-        for (topic, number) in self.partitions(before) {
-            let now = image.topic_by_id(topic.id).and_then(|it| it.partition(number));
-            if topic
-                .partition(number)
-                .zip(now)
-                .is_some_and(|(then, now)| now.safety.may_be_cut_after(then.leader_epoch))
-            {
-                self.failures.insert((topic.id.0, number), "it was recovered meanwhile".to_owned());
+        for (topic, partition_index) in self.selected_partitions(earlier_image) {
+            let current =
+                image.topic_by_id(topic.id).and_then(|topic| topic.partition(partition_index));
+            if topic.partition(partition_index).zip(current).is_some_and(|(earlier, current)| {
+                current.safety.may_be_cut_after(earlier.leader_epoch)
+            }) {
+                self.failures
+                    .insert((topic.id.0, partition_index), "it was recovered meanwhile".to_owned());
             }
         }
         Ok(())
     }
 
-    /// Runs the tasks, `at_once` at a time, and records each outcome in `copies` or `failures`. Returns an error only if the whole
+    /// Runs the tasks, `concurrency` at a time, and records each outcome in `copies` or `failures`. Returns an error only if the whole
     /// bucket or the whole cluster fails.
-    async fn copy(&mut self, tasks: Vec<Task>, at_once: usize) -> Result<(), BackupError> {
-        let Run { source, bucket, identity, .. } = *self;
-        let copying = tasks.into_iter().map(|task: Task| async move {
+    async fn run_copy_tasks(
+        &mut self,
+        tasks: Vec<CopyTask>,
+        concurrency: usize,
+    ) -> Result<(), BackupError> {
+        let BackupRun { client: source, bucket, cluster_identity: identity, .. } = *self;
+        let copies = tasks.into_iter().map(|task: CopyTask| async move {
             let key = task.saved.key();
-            let folder = Folder::new(
+            let object_prefix = Folder::new(
                 bucket,
                 &format!("{identity}/{}/{}", task.saved.topic_id, task.saved.partition),
             );
-            let outcome = match PartitionCopy::new(source, folder, task.saved).run(task.goal).await
-            {
-                Ok(None) if task.must_exist => {
-                    Err("it was deleted before it was copied".to_owned())
-                }
-                Ok(saved) => {
-                    Ok(saved.map(|it| SavedPartition { is_compacted: task.is_compacted, ..it }))
-                }
-                Err(error) => {
-                    check_both_sides(source, bucket, identity).await?;
-                    Err(error.to_string())
-                }
-            };
+            let outcome =
+                match PartitionCopy::new(source, object_prefix, task.saved).run(task.goal).await {
+                    Ok(None) if task.must_exist => {
+                        Err("it was deleted before it was copied".to_owned())
+                    }
+                    Ok(saved) => Ok(saved.map(|partition| SavedPartition {
+                        is_compacted: task.is_compacted,
+                        ..partition
+                    })),
+                    Err(error) => {
+                        // An outage ends the backup. Any other error fails only this partition.
+                        probe_cluster_and_bucket(source, bucket, identity).await?;
+                        Err(error.to_string())
+                    }
+                };
             Ok::<_, BackupError>((key, outcome))
         });
 
-        let mut copied =
-            futures_util::stream::iter(Vec::from_iter(copying)).buffer_unordered(at_once);
-        while let Some(next) = copied.next().await {
+        let mut outcomes =
+            futures_util::stream::iter(Vec::from_iter(copies)).buffer_unordered(concurrency);
+        while let Some(next) = outcomes.next().await {
             match next? {
-                (key, Ok(saved)) => self.copies.extend(saved.map(|it| (key, it))),
+                (key, Ok(saved)) => self.copies.extend(saved.map(|partition| (key, partition))),
                 (key, Err(cause)) => drop(self.failures.insert(key, cause)),
             }
         }
         Ok(())
     }
 
-    /// Makes the entry of a partition that is not selected: no records, but its end offset. A restore needs that, because the committed
-    /// offsets of groups must not lie beyond the end of the log.
-    async fn without_records(&self, saved: SavedPartition, moment: &Moment) -> SavedPartition {
-        let is_from_earlier_run = false;
-        let end = match moment.offsets.get(&saved.key()) {
+    /// Builds the index entry of a partition that is not selected: no records, but its end offset. A restore needs that, because the committed offsets of groups must not lie beyond the end of the log.
+    async fn offset_only_entry(
+        &self,
+        saved_partition: SavedPartition,
+        snapshot: &OffsetSnapshot,
+    ) -> SavedPartition {
+        let end = match snapshot.offsets.get(&saved_partition.key()) {
             Some(offsets) => offsets.end,
-            None => match self.source.read(&saved, i64::MAX, is_from_earlier_run).await {
-                Ok(bounds) => bounds.map_or(0, |it| it.end),
-                Err(error) => return SavedPartition { failure: Some(error.to_string()), ..saved },
+            None => match self
+                .client
+                .fetch_batches(&saved_partition, i64::MAX, CopyOrigin::ThisRun)
+                .await
+            {
+                Ok(log_range) => log_range.map_or(0, |response| response.end),
+                Err(error) => {
+                    return SavedPartition { failure: Some(error.to_string()), ..saved_partition };
+                }
             },
         };
-        SavedPartition { end, ..saved }.emptied()
+        SavedPartition { end, ..saved_partition }.emptied()
     }
 
-    /// Writes the backup's index object, with an entry for each partition and the metadata of `moment`.
-    async fn store(&mut self, moment: Moment) -> Result<Backup, BackupError> {
+    /// Completes the backup by writing its index object, with an entry for each partition and the cluster metadata of `snapshot`.
+    async fn store_index(&mut self, snapshot: OffsetSnapshot) -> Result<Backup, BackupError> {
         let mut partitions = Vec::new();
-        for topic in moment.image.topics() {
-            for (number, _) in (0..).zip(&topic.partitions) {
-                let key = (topic.id.0, number);
-                if moment.image.is_restoring(topic.id) {
-                    self.failures.insert(key, RESTORING.to_owned());
+        for topic in snapshot.image.topics() {
+            for (partition_index, _) in (0..).zip(&topic.partitions) {
+                let key = (topic.id.0, partition_index);
+                if snapshot.image.is_restoring(topic.id) {
+                    self.failures.insert(key, RESTORE_UNFINISHED.to_owned());
                 }
                 partitions.push(if self.options.selection.has(&topic.name) {
                     SavedPartition {
                         failure: self.failures.remove(&key),
-                        ..self.last_copy(topic, number)
+                        ..self.last_copy(topic, partition_index)
                     }
                 } else {
-                    self.without_records(empty(topic, number), &moment).await
+                    self.offset_only_entry(empty_saved_partition(topic, partition_index), &snapshot)
+                        .await
                 });
             }
         }
 
         let mut backup = Backup {
-            cluster_id: moment.image.cluster_id().to_owned(),
-            identity: self.identity,
+            cluster_id: snapshot.image.cluster_id().to_owned(),
+            identity: self.cluster_identity,
             began_ms: self.began_ms,
-            moment_ms: Some(moment.time_ms),
+            moment_ms: Some(snapshot.time_ms),
             selection: self.options.selection.clone(),
-            vanished: moment.vanished.into_iter().collect(),
-            new_bytes: self.source.progress.bytes(),
+            vanished: snapshot.deleted_topics.into_iter().collect(),
+            new_bytes: self.client.progress.bytes(),
             partitions,
             ..Backup::default()
         };
         backup.set_metadata(
-            self.source.cluster.env(),
-            &moment.image.to_records(),
+            self.client.cluster.env(),
+            &snapshot.image.to_records(),
             self.options.password.as_deref(),
         )?;
-        backup.store(self.bucket, self.source.now_ms()).await?;
+        backup.store(self.bucket, self.client.now_ms()).await?;
         Ok(backup)
     }
 }
 
-/// Checks that the cluster answers and that the bucket accepts writes. This distinguishes the failure of one partition from an outage,
-/// in which each partition would wait for its own timeout.
-async fn check_both_sides(
-    source: &Source<'_>,
+/// Checks that the cluster responds and that the bucket accepts writes. This distinguishes the failure of one partition from an outage, in which each partition would wait for its own timeout.
+async fn probe_cluster_and_bucket(
+    client: &ClusterClient<'_>,
     bucket: &Bucket,
-    identity: Uuid,
+    cluster_identity: Uuid,
 ) -> Result<(), BackupError> {
-    source.image().await?;
+    client.fetch_image().await?;
     let bucket = bucket.with_patience(bucket.patience().min(SHORT_PATIENCE * 10));
-    Ok(bucket.put_verified(&format!("{identity}/probe"), "probe".into()).await?)
+    Ok(bucket.put_verified(&format!("{cluster_identity}/probe"), "probe".into()).await?)
 }
 
 fn is_compacted(image: &Image, topic: &TopicImage) -> bool {
-    setting(image, topic, "cleanup.policy", "log.cleanup.policy")
-        .is_some_and(|it| it.contains("compact"))
+    effective_setting(image, topic, "cleanup.policy", "log.cleanup.policy")
+        .is_some_and(|policy| policy.contains("compact"))
 }
 
 /// The topic's value of `topic_key`, or else the cluster-wide value of `cluster_key`.
-fn setting<'a>(
+fn effective_setting<'a>(
     image: &'a Image,
     topic: &TopicImage,
     topic_key: &str,
     cluster_key: &str,
 ) -> Option<&'a str> {
-    let of_topic = image
+    let topic_value = image
         .config(&ConfigResource::Topic(topic.name.to_string()))
-        .and_then(|it| it.get(topic_key));
-    of_topic.map(String::as_str).or_else(|| image.shared_setting(cluster_key))
+        .and_then(|config| config.get(topic_key));
+    topic_value.map(String::as_str).or_else(|| image.shared_setting(cluster_key))
 }
 
-fn empty(topic: &TopicImage, partition: i32) -> SavedPartition {
+fn empty_saved_partition(topic: &TopicImage, partition: i32) -> SavedPartition {
     SavedPartition {
         topic: topic.name.to_string(),
         topic_id: topic.id.0,

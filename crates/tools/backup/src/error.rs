@@ -12,8 +12,9 @@ pub enum BackupError {
     /// The cluster cannot be reached.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// A node refuses.
+    /// A node rejected the request.
     #[error("{}", .0.message)]
+    #[deprecated = "RN:pub:6399290:Refused:Rejected"]
     Refused(gateway::Error),
     /// The metadata has secrets, and there is no password.
     #[error(
@@ -42,6 +43,7 @@ pub enum BackupError {
     Log(String),
     /// Another of these errors, with the partition that it concerns.
     #[error("{topic}-{partition}: {error}")]
+    #[deprecated = "RN:pub:5042922:Of:InPartition"]
     Of {
         /// The topic's name.
         topic: String,
@@ -53,11 +55,12 @@ pub enum BackupError {
 }
 
 impl BackupError {
-    /// Whether the bucket has answered that an object is missing or damaged.
+    /// Whether the bucket has reported that an object is missing or corrupt.
     #[must_use]
+    #[deprecated = "RN:pub:9502175:is_loss:is_lost_object"]
     pub fn is_loss(&self) -> bool {
         match self {
-            BackupError::Of { error, .. } => error.is_loss(),
+            BackupError::Of { error, .. } => BackupError::is_loss(error),
             other => matches!(
                 other,
                 BackupError::Bucket(BucketError::Missing(_) | BucketError::Damaged(_))
@@ -65,7 +68,7 @@ impl BackupError {
         }
     }
 
-    pub(crate) fn of(self, topic: &str, partition: i32) -> BackupError {
+    pub(crate) fn in_partition(self, topic: &str, partition: i32) -> BackupError {
         BackupError::Of { topic: topic.to_owned(), partition, error: Box::new(self) }
     }
 }

@@ -13,10 +13,10 @@ use crate::error::{BackupError, malformed};
 use crate::secrets::{self, Encryption};
 use crate::selection::Selection;
 
-const FOLDER: &str = "backups";
-const ENDING: &str = ".backup";
-const KIND: seal::Kind = *b"WLI1";
-const BYTES_MAX: u64 = 256 << 20;
+const INDEX_PREFIX: &str = "backups";
+const INDEX_SUFFIX: &str = ".backup";
+const INDEX_MAGIC: seal::Kind = *b"WLI1";
+const INDEX_BYTES_MAX: u64 = 256 << 20;
 
 /// One backup of a cluster.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -79,27 +79,30 @@ pub struct SavedPartition {
 }
 
 /// The failure of a partition whose topic was being restored. Such a partial copy must not be mistaken for the whole topic.
-pub(crate) const RESTORING: &str = "its restore is not finished";
+pub(crate) const RESTORE_UNFINISHED: &str = "its restore is not finished";
 
-/// A topic id, and the number of a partition.
-pub(crate) type Key = (Uuid, i32);
+/// A topic id and a partition index.
+pub(crate) type PartitionKey = (Uuid, i32);
 
 impl SavedPartition {
-    /// A message about the missing records, if the backup could not copy the whole partition.
+    /// Describes the records that the backup could not copy from this partition. `None` if the copy is complete.
     #[must_use]
+    #[deprecated = "RN:pub:3939153:lack:describe_missing_records"]
     pub fn lack(&self) -> Option<String> {
         let SavedPartition { topic, partition, end, .. } = self;
-        let rest =
+        let missing_tail =
             self.failure.as_ref().map(|cause| format!("the records from offset {end} on: {cause}"));
-        let ranges =
-            Vec::from_iter(self.damaged.iter().map(|it| format!("{} to {}", it.start, it.end - 1)));
+        let ranges = Vec::from_iter(
+            self.damaged.iter().map(|range| format!("{} to {}", range.start, range.end - 1)),
+        );
         let damaged =
             (!ranges.is_empty()).then(|| format!("the damaged offsets {}", ranges.join(", ")));
-        let lacks = Vec::from_iter(damaged.into_iter().chain(rest));
-        (!lacks.is_empty()).then(|| format!("{topic}-{partition} lacks {}", lacks.join(", and ")))
+        let missing_parts = Vec::from_iter(damaged.into_iter().chain(missing_tail));
+        (!missing_parts.is_empty())
+            .then(|| format!("{topic}-{partition} lacks {}", missing_parts.join(", and ")))
     }
 
-    /// Whether the copy ends before the moment of its backup.
+    /// Whether the copy ends before the end offset that the partition had at the time of the backup.
     pub(crate) fn ends_early(&self) -> bool {
         self.failure.is_some() || self.damaged.last().is_some_and(|damaged| damaged.end > self.end)
     }
@@ -119,26 +122,27 @@ impl SavedPartition {
         }
     }
 
-    pub(crate) fn key(&self) -> Key {
+    pub(crate) fn key(&self) -> PartitionKey {
         (self.topic_id, self.partition)
     }
 
-    pub(crate) fn folder(&self, bucket: &Bucket) -> Folder {
+    pub(crate) fn object_prefix(&self, bucket: &Bucket) -> Folder {
         Folder::new(bucket, self.manifest.as_deref().map(Folder::name_of).unwrap_or_default())
     }
 }
 
-/// The name of a backup's own object.
-pub(crate) fn name_of(id: &str) -> String {
-    format!("{FOLDER}/{id}{ENDING}")
+/// The name of a backup's index object.
+pub(crate) fn index_object_name(id: &str) -> String {
+    format!("{INDEX_PREFIX}/{id}{INDEX_SUFFIX}")
 }
 
 impl Backup {
     /// A message for each incomplete partition and each vanished topic. Empty if the backup is complete.
     #[must_use]
+    #[deprecated = "RN:pub:5650213:lacks:describe_missing_data"]
     pub fn lacks(&self) -> Vec<String> {
         let vanished =
-            self.vanished.iter().map(|it| format!("{it} was deleted before it was copied"));
+            self.vanished.iter().map(|topic| format!("{topic} was deleted before it was copied"));
         self.partitions.iter().filter_map(SavedPartition::lack).chain(vanished).collect()
     }
 
@@ -152,13 +156,14 @@ impl Backup {
     pub fn topics(&self) -> impl Iterator<Item = &str> {
         self.partitions
             .iter()
-            .filter(|it| it.partition == 0 && self.selection.has(&it.topic))
-            .filter(|it| it.failure.as_deref() != Some(RESTORING))
-            .map(|it| &*it.topic)
+            .filter(|partition| partition.partition == 0 && self.selection.has(&partition.topic))
+            .filter(|partition| partition.failure.as_deref() != Some(RESTORE_UNFINISHED))
+            .map(|partition| &*partition.topic)
     }
 
     /// Whether this counts as a backup of the whole cluster: it names no topics, and does not exclude all of them.
     #[must_use]
+    #[deprecated = "RN:pub:129585:is_of_cluster:covers_whole_cluster"]
     pub fn is_of_cluster(&self) -> bool {
         let Selection { topics, excluded } = &self.selection;
         let excludes_all = !excluded.is_empty() && self.topics().all(broker::is_internal);
@@ -167,15 +172,16 @@ impl Backup {
 
     /// The cluster's metadata.
     pub fn image(&self, password: Option<&str>) -> Result<Image, BackupError> {
-        Ok(Image::default().try_apply(&self.metadata(password)?).map_err(malformed)?.0)
+        Ok(Image::default().try_apply(&self.decode_metadata(password)?).map_err(malformed)?.0)
     }
 
     /// The ids of the backups in a bucket, the oldest first.
+    #[deprecated = "RN:pub:575512:ids:list_ids"]
     pub async fn ids(bucket: &Bucket) -> Result<Vec<String>, BucketError> {
-        let names = bucket.list(FOLDER, 1_000_000).await?;
-        let ids = names
-            .iter()
-            .filter_map(|it| it.strip_prefix(FOLDER)?.strip_prefix('/')?.strip_suffix(ENDING));
+        let names = bucket.list(INDEX_PREFIX, 1_000_000).await?;
+        let ids = names.iter().filter_map(|name| {
+            name.strip_prefix(INDEX_PREFIX)?.strip_prefix('/')?.strip_suffix(INDEX_SUFFIX)
+        });
         let mut ids = Vec::from_iter(ids.map(str::to_owned));
         ids.sort_unstable();
         Ok(ids)
@@ -184,8 +190,8 @@ impl Backup {
     /// Reads the backup with this id from the bucket.
     #[env::boxed]
     pub async fn read(bucket: &Bucket, id: &str) -> Result<Backup, BackupError> {
-        let name = name_of(id);
-        let content = seal::open(&name, &bucket.get(&name, BYTES_MAX).await?, KIND)?;
+        let name = index_object_name(id);
+        let content = seal::open(&name, &bucket.get(&name, INDEX_BYTES_MAX).await?, INDEX_MAGIC)?;
         let backup = serde_json::from_slice(&content)
             .map_err(|error| malformed(format_args!("{name}: {error}")))?;
         Ok(Backup { id: id.to_owned(), ..backup })
@@ -193,13 +199,13 @@ impl Backup {
 
     /// Writes the index object to the bucket, and sets `id` from the time and the object's checksum.
     pub(crate) async fn store(&mut self, bucket: &Bucket, now_ms: i64) -> Result<(), BackupError> {
-        let (content, crc) = seal::seal(serde_json::to_vec(self).map_err(malformed)?, KIND);
-        if content.len() as u64 > BYTES_MAX {
+        let (content, crc) = seal::seal(serde_json::to_vec(self).map_err(malformed)?, INDEX_MAGIC);
+        if content.len() as u64 > INDEX_BYTES_MAX {
             return Err(malformed("the metadata and the list of partitions exceed 256 MiB"));
         }
         let time = jiff::Timestamp::from_millisecond(now_ms).map_err(malformed)?;
         self.id = format!("{}-{crc}", time.strftime("%Y%m%dT%H%M%S%.3fZ"));
-        Ok(bucket.put_verified(&name_of(&self.id), content).await?)
+        Ok(bucket.put_verified(&index_object_name(&self.id), content).await?)
     }
 
     /// Whether its metadata needs a password.
@@ -211,16 +217,16 @@ impl Backup {
     /// The size of all its objects, with those that it shares with other backups.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.partitions.iter().map(|it| it.bytes).sum()
+        self.partitions.iter().map(|partition| partition.bytes).sum()
     }
 
-    /// The records that build the cluster's metadata.
-    fn metadata(&self, password: Option<&str>) -> Result<Vec<MetadataRecord>, BackupError> {
+    /// Decodes the backup's metadata records, and decrypts them if they are encrypted.
+    fn decode_metadata(&self, password: Option<&str>) -> Result<Vec<MetadataRecord>, BackupError> {
         let mut bytes = STANDARD.decode(&self.metadata).map_err(malformed)?;
         match (&self.encryption, password) {
             (Some(encryption), Some(password)) => encryption.decrypt(password, &mut bytes)?,
             (Some(_), None) => return Err(BackupError::NoPassword),
-            // Anybody who can write to the bucket could have made it, with users of their own.
+            // The caller expects an encrypted backup. Anybody who can write to the bucket could have forged this one, with their own users.
             (None, Some(_)) => return Err(BackupError::NotEncrypted),
             (None, None) => {}
         }
@@ -236,10 +242,10 @@ impl Backup {
         records: &[MetadataRecord],
         password: Option<&str>,
     ) -> Result<(), BackupError> {
-        secrets::check(records, password)?;
+        secrets::require_password_for_secrets(records, password)?;
         let mut bytes = postcard::to_stdvec(records).map_err(malformed)?;
         self.encryption =
-            password.map(|it| Encryption::encrypt(env, it, &mut bytes)).transpose()?;
+            password.map(|password| Encryption::encrypt(env, password, &mut bytes)).transpose()?;
         self.metadata = STANDARD.encode(bytes);
         Ok(())
     }

@@ -9,13 +9,13 @@ mod create;
 mod error;
 mod index;
 mod lock;
-mod moment;
 mod progress;
 mod prune;
 mod reader;
 mod restore;
 mod secrets;
 mod selection;
+mod snapshot;
 mod source;
 mod topics;
 

@@ -19,15 +19,15 @@ use crate::error::BackupError;
 use crate::index::Backup;
 use crate::progress::Progress;
 
-const FOLDER: &str = "locks";
-const RENEW_EVERY: Duration = Duration::from_secs(20);
+const LOCK_PREFIX: &str = "locks";
+const RENEW_INTERVAL: Duration = Duration::from_secs(20);
 /// The owner relies on its lock up to this age.
-const RELIABLE_MS: i64 = 120_000;
+const OWNER_VALIDITY_MS: i64 = 120_000;
 /// Other processes ignore a lock from this age on.
-const DEAD_MS: i64 = 300_000;
+const LOCK_EXPIRY_MS: i64 = 300_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum LockPurpose {
     Create,
     Prune,
     Restore,
@@ -35,42 +35,47 @@ pub(crate) enum Purpose {
     Resume,
 }
 
-impl Purpose {
-    fn ending(self) -> &'static str {
+impl LockPurpose {
+    fn suffix(self) -> &'static str {
         match self {
-            Purpose::Create => ".create",
-            Purpose::Prune => ".prune",
-            Purpose::Restore => ".restore",
-            Purpose::Resume => ".resume",
+            LockPurpose::Create => ".create",
+            LockPurpose::Prune => ".prune",
+            LockPurpose::Restore => ".restore",
+            LockPurpose::Resume => ".resume",
         }
     }
 }
 
-/// Runs a restore, and keeps `prune` out meanwhile. With credentials that may only read, it runs without a lock.
+/// Runs `restore` under a bucket lock, so that `prune` deletes no backup meanwhile. With read-only credentials, it runs without a lock.
+#[deprecated = "RN:pub:6221883:while_restoring:with_restore_lock"]
 pub async fn while_restoring<T>(
     env: &Env,
     bucket: &Bucket,
     progress: &Progress,
     restore: impl Future<Output = T>,
 ) -> Result<T, BackupError> {
-    // A lock would create a mistyped directory.
+    // Writing a lock would create the directory of a mistyped bucket path.
     if Backup::ids(bucket).await?.is_empty() {
         return Ok(restore.await);
     }
-    let impatient = bucket.with_patience(Duration::ZERO);
-    let lock = match Lock::take(env, &impatient, Purpose::Restore, progress).await {
-        Ok(lock) => lock,
-        Err(BackupError::Conflict(_)) => {
-            Lock::take(env, bucket, Purpose::Restore, progress).await?
-        }
-        Err(_) => return Ok(restore.await),
-    };
+    // The first attempt does not retry, so that read-only credentials cause no delay.
+    let bucket_without_retries = bucket.with_patience(Duration::ZERO);
+    let lock =
+        match BucketLock::acquire(env, &bucket_without_retries, LockPurpose::Restore, progress)
+            .await
+        {
+            Ok(lock) => lock,
+            Err(BackupError::Conflict(_)) => {
+                BucketLock::acquire(env, bucket, LockPurpose::Restore, progress).await?
+            }
+            Err(_) => return Ok(restore.await),
+        };
 
     // A restore notices a missing object, so it goes on after its lock has expired.
     let outcome = tokio::select! {
         biased;
         outcome = restore => outcome,
-        never = lock.renew() => never,
+        never = lock.renew_forever() => never,
     };
     lock.release().await;
     Ok(outcome)
@@ -79,14 +84,14 @@ pub async fn while_restoring<T>(
 /// A lock in the bucket.
 pub(crate) struct LockObject {
     pub(crate) name: String,
-    pub(crate) purpose: Purpose,
+    pub(crate) purpose: LockPurpose,
     pub(crate) time_ms: i64,
 }
 
 impl LockObject {
-    pub(crate) async fn all(bucket: &Bucket) -> Result<Vec<LockObject>, BucketError> {
+    pub(crate) async fn list(bucket: &Bucket) -> Result<Vec<LockObject>, BucketError> {
         Ok(bucket
-            .list(FOLDER, usize::MAX)
+            .list(LOCK_PREFIX, usize::MAX)
             .await?
             .into_iter()
             .filter_map(LockObject::parse)
@@ -94,64 +99,70 @@ impl LockObject {
     }
 
     fn parse(name: String) -> Option<LockObject> {
-        let purpose = [Purpose::Create, Purpose::Prune, Purpose::Restore, Purpose::Resume]
-            .into_iter()
-            .find(|it| name.ends_with(it.ending()))?;
+        let purpose =
+            [LockPurpose::Create, LockPurpose::Prune, LockPurpose::Restore, LockPurpose::Resume]
+                .into_iter()
+                .find(|purpose| name.ends_with(purpose.suffix()))?;
         let time_ms = name.rsplit('/').next()?.split('-').next()?.parse().ok()?;
         Some(LockObject { name, purpose, time_ms })
     }
 
-    pub(crate) fn is_alive(&self, now_ms: i64) -> bool {
-        self.purpose != Purpose::Resume && now_ms.saturating_sub(self.time_ms) < DEAD_MS
+    pub(crate) fn is_active(&self, now_ms: i64) -> bool {
+        self.purpose != LockPurpose::Resume && now_ms.saturating_sub(self.time_ms) < LOCK_EXPIRY_MS
     }
 }
 
 /// The lock of this process.
-pub(crate) struct Lock<'a> {
+pub(crate) struct BucketLock<'a> {
     env: &'a Env,
     /// Renewals and releases are not worth a long wait.
     bucket: Bucket,
-    purpose: Purpose,
-    names: Mutex<Vec<String>>,
+    purpose: LockPurpose,
+    object_names: Mutex<Vec<String>>,
     renewed_ms: AtomicI64,
 }
 
-impl<'a> Lock<'a> {
-    /// Acquires the lock, and waits for conflicting ones as long as the bucket retries its requests. Backups do not wait for each
-    /// other, and have priority over a waiting `prune`.
-    pub(crate) async fn take(
+impl<'a> BucketLock<'a> {
+    /// Acquires the lock without conditional writes: stores a lock object, and then looks for a conflicting one. Only `prune` conflicts with other commands. Waits for as long as the bucket retries its requests.
+    pub(crate) async fn acquire(
         env: &'a Env,
         bucket: &Bucket,
-        purpose: Purpose,
+        purpose: LockPurpose,
         progress: &Progress,
-    ) -> Result<Lock<'a>, BackupError> {
-        let lock = Lock {
+    ) -> Result<BucketLock<'a>, BackupError> {
+        let lock = BucketLock {
             env,
             bucket: bucket.with_patience(SHORT_PATIENCE),
             purpose,
-            names: Mutex::default(),
+            object_names: Mutex::default(),
             renewed_ms: AtomicI64::new(0),
         };
         let mut backoff =
-            Backoff::new(env, Duration::from_millis(500), RENEW_EVERY, bucket.patience());
+            Backoff::new(env, Duration::from_millis(500), RENEW_INTERVAL, bucket.patience());
         loop {
-            let time_ms = lock.store(bucket).await?;
+            let time_ms = lock.put_lock_object(bucket).await?;
             lock.renewed_ms.store(time_ms, Ordering::Relaxed);
-            let is_rival = |it: &LockObject| {
-                let excludes = purpose == Purpose::Prune || it.purpose == Purpose::Prune;
-                excludes && it.is_alive(time_ms) && !lock.names.lock().contains(&it.name)
+            let is_conflicting = |other: &LockObject| {
+                let is_exclusive =
+                    purpose == LockPurpose::Prune || other.purpose == LockPurpose::Prune;
+                is_exclusive
+                    && other.is_active(time_ms)
+                    && !lock.object_names.lock().contains(&other.name)
             };
-            let Some(rival) = LockObject::all(bucket).await?.into_iter().find(is_rival) else {
+            let Some(conflicting_lock) =
+                LockObject::list(bucket).await?.into_iter().find(is_conflicting)
+            else {
                 return Ok(lock);
             };
 
             let cause = format!(
                 "another command holds {}; if it was killed, that lock ends after {} minutes",
-                rival.name,
-                DEAD_MS / 60_000
+                conflicting_lock.name,
+                LOCK_EXPIRY_MS / 60_000
             );
-            progress.note_wait(cause.clone());
-            if purpose == Purpose::Prune {
+            progress.set_wait_reason(cause.clone());
+            // A waiting `prune` steps back, so that backups and restores have priority.
+            if purpose == LockPurpose::Prune {
                 lock.release().await;
             }
             if !backoff.wait().await {
@@ -162,12 +173,14 @@ impl<'a> Lock<'a> {
     }
 
     /// Runs `work`, and renews the lock meanwhile. Cancels the work and returns `None` if renewals have failed for too long.
-    pub(crate) async fn hold<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn run_while_held<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut work = pin!(work);
-        let mut renewing = pin!(self.renew());
+        let mut renewing = pin!(self.renew_forever());
         poll_fn(|context| {
             // The age is checked before each poll, because the process may have been suspended.
-            if self.env.clock.wall_ms() - self.renewed_ms.load(Ordering::Relaxed) > RELIABLE_MS {
+            if self.env.clock.wall_ms() - self.renewed_ms.load(Ordering::Relaxed)
+                > OWNER_VALIDITY_MS
+            {
                 return Poll::Ready(None);
             }
             _ = renewing.as_mut().poll(context);
@@ -177,42 +190,43 @@ impl<'a> Lock<'a> {
     }
 
     /// Stores a new lock object at intervals, and deletes this process's expired ones.
-    async fn renew(&self) -> ! {
+    async fn renew_forever(&self) -> ! {
         loop {
-            env::clock::sleep(RENEW_EVERY).await;
-            if let Ok(time_ms) = self.store(&self.bucket).await {
+            env::clock::sleep(RENEW_INTERVAL).await;
+            if let Ok(time_ms) = self.put_lock_object(&self.bucket).await {
                 self.renewed_ms.store(time_ms, Ordering::Relaxed);
                 // A concurrent listing could miss both the new object and a deleted one, so only expired objects are deleted.
-                let is_dead = |name: &mut String| {
-                    LockObject::parse(name.clone()).is_none_or(|it| !it.is_alive(time_ms))
+                let is_expired = |name: &mut String| {
+                    LockObject::parse(name.clone()).is_none_or(|object| !object.is_active(time_ms))
                 };
-                let dead = Vec::from_iter(self.names.lock().extract_if(.., is_dead));
-                _ = self.bucket.delete(&dead).await;
+                let expired_names =
+                    Vec::from_iter(self.object_names.lock().extract_if(.., is_expired));
+                _ = self.bucket.delete(&expired_names).await;
             }
         }
     }
 
     /// Stores a new lock object, and returns the time in its name.
-    async fn store(&self, bucket: &Bucket) -> Result<i64, BucketError> {
+    async fn put_lock_object(&self, bucket: &Bucket) -> Result<i64, BucketError> {
         let time_ms = self.env.clock.wall_ms();
-        let name = self.name(self.purpose, time_ms);
-        self.names.lock().push(name.clone());
+        let name = self.new_object_name(self.purpose, time_ms);
+        self.object_names.lock().push(name.clone());
         bucket.put(&name, Bytes::new()).await.map(|()| time_ms)
     }
 
-    fn name(&self, purpose: Purpose, time_ms: i64) -> String {
-        format!("{FOLDER}/{time_ms}-{:016x}{}", self.env.random.next_u64(), purpose.ending())
+    fn new_object_name(&self, purpose: LockPurpose, time_ms: i64) -> String {
+        format!("{LOCK_PREFIX}/{time_ms}-{:016x}{}", self.env.random.next_u64(), purpose.suffix())
     }
 
     /// Deletes this process's lock objects. If that fails, as with credentials that may not delete, the lock expires by itself.
     pub(crate) async fn release(&self) {
-        let names = self.names.lock().clone();
+        let names = self.object_names.lock().clone();
         _ = self.bucket.delete(&names).await;
     }
 
     /// Releases the lock, and leaves a `Resume` marker so that `prune` does not delete the objects that no backup lists yet.
     pub(crate) async fn release_unfinished(&self) {
-        let name = self.name(Purpose::Resume, self.env.clock.wall_ms());
+        let name = self.new_object_name(LockPurpose::Resume, self.env.clock.wall_ms());
         if self.bucket.put(&name, Bytes::new()).await.is_ok() {
             self.release().await;
         }
@@ -234,21 +248,21 @@ mod tests {
         let bucket = Bucket::open(&env, &BucketConfig::at("file:///backups"))
             .unwrap()
             .with_patience(Duration::ZERO);
-        let take = |purpose| Lock::take(&env, &bucket, purpose, &progress);
+        let take = |purpose| BucketLock::acquire(&env, &bucket, purpose, &progress);
 
-        let backup = take(Purpose::Create).await.unwrap();
-        take(Purpose::Create).await.unwrap().release().await;
-        assert_eq!(backup.hold(async {}).await, Some(()));
-
-        sim.clock.advance(Duration::from_secs(200));
-        assert_eq!(backup.hold(async {}).await, None);
-        assert!(take(Purpose::Prune).await.is_err());
+        let backup = take(LockPurpose::Create).await.unwrap();
+        take(LockPurpose::Create).await.unwrap().release().await;
+        assert_eq!(backup.run_while_held(async {}).await, Some(()));
 
         sim.clock.advance(Duration::from_secs(200));
-        let prune = take(Purpose::Prune).await.unwrap();
-        assert!(take(Purpose::Create).await.is_err());
+        assert_eq!(backup.run_while_held(async {}).await, None);
+        assert!(take(LockPurpose::Prune).await.is_err());
+
+        sim.clock.advance(Duration::from_secs(200));
+        let prune = take(LockPurpose::Prune).await.unwrap();
+        assert!(take(LockPurpose::Create).await.is_err());
         prune.release().await;
-        assert!(take(Purpose::Create).await.is_ok());
+        assert!(take(LockPurpose::Create).await.is_ok());
     }
 
     #[tokio::test]
@@ -258,12 +272,12 @@ mod tests {
         let bucket = Bucket::open(&env, &BucketConfig::at("file:///backups"))
             .unwrap()
             .with_patience(Duration::ZERO);
-        let take = |purpose| Lock::take(&env, &bucket, purpose, &progress);
+        let take = |purpose| BucketLock::acquire(&env, &bucket, purpose, &progress);
 
-        let restore = take(Purpose::Restore).await.unwrap();
-        assert!(take(Purpose::Prune).await.is_err());
-        take(Purpose::Create).await.unwrap().release().await;
+        let restore = take(LockPurpose::Restore).await.unwrap();
+        assert!(take(LockPurpose::Prune).await.is_err());
+        take(LockPurpose::Create).await.unwrap().release().await;
         restore.release().await;
-        assert!(take(Purpose::Prune).await.is_ok());
+        assert!(take(LockPurpose::Prune).await.is_ok());
     }
 }

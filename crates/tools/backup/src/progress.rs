@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 #[derive(Debug, Default)]
 pub struct Progress {
     bytes: AtomicU64,
-    waiting_for: Mutex<Option<String>>,
+    wait_reason: Mutex<Option<String>>,
 }
 
 impl Progress {
@@ -18,15 +18,16 @@ impl Progress {
     }
 
     /// Why the work has waited since the last call.
+    #[deprecated = "RN:pub:5130384:take_wait:take_wait_reason"]
     pub fn take_wait(&self) -> Option<String> {
-        self.waiting_for.lock().take()
+        self.wait_reason.lock().take()
     }
 
-    pub(crate) fn add(&self, bytes: u64) {
+    pub(crate) fn add_bytes(&self, bytes: u64) {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    pub(crate) fn note_wait(&self, cause: String) {
-        *self.waiting_for.lock() = Some(cause);
+    pub(crate) fn set_wait_reason(&self, cause: String) {
+        *self.wait_reason.lock() = Some(cause);
     }
 }

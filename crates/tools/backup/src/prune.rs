@@ -13,12 +13,12 @@ use futures_util::StreamExt;
 
 pub use self::keep::BackupRetention;
 use crate::error::BackupError;
-use crate::index::{Backup, SavedPartition, name_of};
-use crate::lock::{Lock, LockObject, Purpose};
+use crate::index::{Backup, SavedPartition, index_object_name};
+use crate::lock::{BucketLock, LockObject, LockPurpose};
 use crate::progress::Progress;
 
 /// Manifests that are read at the same time.
-const READS_AT_ONCE: usize = 16;
+const MAX_CONCURRENT_READS: usize = 16;
 
 /// What `prune` has done, or would do.
 #[derive(Debug, Default)]
@@ -31,44 +31,50 @@ pub struct PruneReport {
     pub problems: Vec<String>,
 }
 
+/// Whether a prune deletes objects, or only reports them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PruneMode {
+    DryRun,
+    Delete,
+}
+
 /// The objects that a set of backups refers to.
 #[derive(Default)]
 struct ReferencedObjects {
     names: HashSet<String>,
-    /// The folders in which any object may be needed, each with the reason.
-    unknown: BTreeMap<String, String>,
+    /// The prefixes whose manifest cannot be read, so that any object there may be needed. Each has the reason.
+    unreadable_prefixes: BTreeMap<String, String>,
 }
 
-/// Deletes the backups that `keep` does not retain, and the objects that no remaining backup needs. Waits for running backups first.
-/// With `is_dry`, it only reports what it would delete.
+/// Deletes the backups that `retention` does not retain, and the objects that no remaining backup needs. Waits for running backups first. With `is_dry_run`, it only reports what it would delete.
 #[env::boxed]
 pub async fn prune(
     env: &Env,
     bucket: &Bucket,
-    keep: BackupRetention,
-    is_dry: bool,
+    retention: BackupRetention,
+    is_dry_run: bool,
     progress: &Progress,
 ) -> Result<PruneReport, BackupError> {
-    if is_dry || Backup::ids(bucket).await?.is_empty() {
+    if is_dry_run || Backup::ids(bucket).await?.is_empty() {
         // Nothing will be deleted, so no lock is needed.
-        let is_dry = true;
-        return run(env, bucket, keep, is_dry).await;
+        return prune_backups(env, bucket, retention, PruneMode::DryRun).await;
     }
 
-    let lock = Lock::take(env, bucket, Purpose::Prune, progress).await?;
-    let outcome = lock.hold(run(env, bucket, keep, is_dry)).await;
+    let lock = BucketLock::acquire(env, bucket, LockPurpose::Prune, progress).await?;
+    let outcome =
+        lock.run_while_held(prune_backups(env, bucket, retention, PruneMode::Delete)).await;
     lock.release().await;
     outcome.ok_or_else(|| {
         BucketError::Failed("the lock cannot be renewed; run the command again".to_owned())
     })?
 }
 
-/// Does the work of [`prune`]. Unless `is_dry`, the caller holds the lock.
-async fn run(
+/// Deletes the backups that `retention` does not retain, then the objects that no retained backup refers to, then expired locks. Except in a dry run, the caller holds the bucket lock.
+async fn prune_backups(
     env: &Env,
     bucket: &Bucket,
-    keep: BackupRetention,
-    is_dry: bool,
+    retention: BackupRetention,
+    mode: PruneMode,
 ) -> Result<PruneReport, BackupError> {
     let mut backups = Vec::new();
     for id in Backup::ids(bucket).await? {
@@ -83,91 +89,107 @@ async fn run(
         })?;
         backups.push(Backup { metadata: String::new(), ..backup });
     }
-    let kept_ids = keep.choose(&backups);
-    let (kept, removed): (Vec<_>, Vec<_>) =
-        backups.iter().partition(|it| kept_ids.contains(&it.id));
+    let retained_ids = retention.retained_ids(&backups);
+    let (retained_backups, expired_backups): (Vec<_>, Vec<_>) =
+        backups.iter().partition(|backup| retained_ids.contains(&backup.id));
 
     // The objects of an interrupted run are retained until a later backup is complete. A backup of only some topics counts for that
     // only if there is no complete one of the whole cluster.
-    let complete = kept.iter().filter(|it| it.lacks().is_empty());
-    let complete_ms =
-        complete.max_by_key(|it| (it.is_of_cluster(), it.time_ms())).map(|it| it.time_ms());
-    let is_unfinished = |it: &LockObject| {
-        matches!(it.purpose, Purpose::Create | Purpose::Resume) && Some(it.time_ms) > complete_ms
+    let complete_backups = retained_backups.iter().filter(|backup| backup.lacks().is_empty());
+    let last_complete_ms = complete_backups
+        .max_by_key(|backup| (backup.is_of_cluster(), backup.time_ms()))
+        .map(|backup| backup.time_ms());
+    let is_unfinished = |lock: &LockObject| {
+        matches!(lock.purpose, LockPurpose::Create | LockPurpose::Resume)
+            && Some(lock.time_ms) > last_complete_ms
     };
-    let (unfinished, mut locks): (Vec<_>, Vec<_>) =
-        LockObject::all(bucket).await?.into_iter().partition(is_unfinished);
-    locks.retain(|it| !it.is_alive(env.clock.wall_ms()));
+    let (unfinished_runs, mut expired_locks): (Vec<_>, Vec<_>) =
+        LockObject::list(bucket).await?.into_iter().partition(is_unfinished);
+    expired_locks.retain(|lock| !lock.is_active(env.clock.wall_ms()));
 
-    let needed = ReferencedObjects::by(bucket, &kept).await?;
-    let mut unused = Vec::new();
-    for identity in BTreeSet::from_iter(backups.iter().map(|it| it.identity)) {
-        unused.extend(bucket.list(&identity.to_string(), usize::MAX).await?);
+    let needed_objects = ReferencedObjects::collect(bucket, &retained_backups).await?;
+    let mut unused_objects = Vec::new();
+    for identity in BTreeSet::from_iter(backups.iter().map(|backup| backup.identity)) {
+        unused_objects.extend(bucket.list(&identity.to_string(), usize::MAX).await?);
     }
-    unused.retain(|name| {
-        !needed.names.contains(name) && !needed.unknown.contains_key(archive::Folder::name_of(name))
+    unused_objects.retain(|name| {
+        !needed_objects.names.contains(name)
+            && !needed_objects.unreadable_prefixes.contains_key(archive::Folder::name_of(name))
     });
     // The command of release 0.4.0 takes no lock.
-    let may_be_unlocked = backups.last().is_some_and(|it| it.moment_ms.is_none());
-    if may_be_unlocked || !unfinished.is_empty() {
-        let freed = ReferencedObjects::by(bucket, &removed).await?;
-        unused.retain(|name| freed.names.contains(name));
+    let may_be_unlocked = backups.last().is_some_and(|backup| backup.moment_ms.is_none());
+    // Objects that no backup lists may belong to an unfinished run, so only those of the expired backups are deleted.
+    if may_be_unlocked || !unfinished_runs.is_empty() {
+        let expired_objects = ReferencedObjects::collect(bucket, &expired_backups).await?;
+        unused_objects.retain(|name| expired_objects.names.contains(name));
     }
 
-    if !is_dry {
-        bucket.delete(&Vec::from_iter(removed.iter().map(|it| name_of(&it.id)))).await?;
-        bucket.delete(&unused).await?;
-        bucket.delete(&Vec::from_iter(locks.into_iter().map(|it| it.name))).await?;
+    if mode == PruneMode::Delete {
+        bucket
+            .delete(&Vec::from_iter(
+                expired_backups.iter().map(|backup| index_object_name(&backup.id)),
+            ))
+            .await?;
+        bucket.delete(&unused_objects).await?;
+        bucket.delete(&Vec::from_iter(expired_locks.into_iter().map(|lock| lock.name))).await?;
     }
     Ok(PruneReport {
-        backups: backups.iter().map(|it| (it.id.clone(), kept_ids.contains(&it.id))).collect(),
-        objects: unused.len(),
-        problems: needed.unknown.into_values().collect(),
+        backups: backups
+            .iter()
+            .map(|backup| (backup.id.clone(), retained_ids.contains(&backup.id)))
+            .collect(),
+        objects: unused_objects.len(),
+        problems: needed_objects.unreadable_prefixes.into_values().collect(),
     })
 }
 
 impl ReferencedObjects {
-    /// Reads the manifests of `backups`, and collects the names of all objects that they list.
-    async fn by(bucket: &Bucket, backups: &[&Backup]) -> Result<ReferencedObjects, BucketError> {
+    /// Reads the manifests of `backups`, and collects the names of all objects that they list. A lost manifest is no error: its prefix goes into `unreadable_prefixes`.
+    async fn collect(
+        bucket: &Bucket,
+        backups: &[&Backup],
+    ) -> Result<ReferencedObjects, BucketError> {
         let mut seen = HashSet::new();
-        let mut reading = Vec::new();
-        for saved in backups.iter().flat_map(|it| &it.partitions) {
+        let mut reads = Vec::new();
+        for partition in backups.iter().flat_map(|backup| &backup.partitions) {
             if let Some(name) =
-                saved.manifest.as_deref().filter(|name| seen.insert((*name, saved.start)))
+                partition.manifest.as_deref().filter(|name| seen.insert((*name, partition.start)))
             {
-                reading.push(async move { (name, objects_of(bucket, saved, name).await) });
+                reads.push(
+                    async move { (name, list_manifest_objects(bucket, partition, name).await) },
+                );
             }
         }
 
-        let mut needed = ReferencedObjects::default();
-        let mut read = futures_util::stream::iter(reading).buffer_unordered(READS_AT_ONCE);
-        while let Some((manifest, outcome)) = read.next().await {
+        let mut referenced = ReferencedObjects::default();
+        let mut outcomes = futures_util::stream::iter(reads).buffer_unordered(MAX_CONCURRENT_READS);
+        while let Some((manifest, outcome)) = outcomes.next().await {
             match outcome {
-                Ok(names) => needed.names.extend(names),
+                Ok(names) => referenced.names.extend(names),
                 Err(failed @ BucketError::Failed(_)) => return Err(failed),
-                Err(lost) => drop(needed.unknown.insert(
+                Err(error) => drop(referenced.unreadable_prefixes.insert(
                     archive::Folder::name_of(manifest).to_owned(),
-                    format!("{lost}, so its partition keeps all objects"),
+                    format!("{error}, so its partition keeps all objects"),
                 )),
             }
         }
-        Ok(needed)
+        Ok(referenced)
     }
 }
 
-/// The full object names of the manifest `name`, of its pages, and of the record objects that it lists.
-async fn objects_of(
+/// Returns the full names of the objects that one partition of a backup needs: its manifest, the manifest's pages, and the record objects.
+async fn list_manifest_objects(
     bucket: &Bucket,
-    saved: &SavedPartition,
-    name: &str,
+    partition: &SavedPartition,
+    manifest_name: &str,
 ) -> Result<Vec<String>, BucketError> {
-    let folder = saved.folder(bucket);
-    let manifest = folder.manifest(name).await?;
-    let entries = folder.entries(&manifest, saved.start).await?;
+    let object_prefix = partition.object_prefix(bucket);
+    let manifest = object_prefix.manifest(manifest_name).await?;
+    let entries = object_prefix.entries(&manifest, partition.start).await?;
     Ok(entries
         .iter()
         .chain(&manifest.pages)
-        .map(|it| folder.path(it))
-        .chain([name.to_owned()])
+        .map(|entry| object_prefix.path(entry))
+        .chain([manifest_name.to_owned()])
         .collect())
 }

@@ -17,12 +17,13 @@ use crate::index::SavedPartition;
 use crate::progress::Progress;
 
 /// Objects of one partition that are downloaded at the same time.
-const DOWNLOADS_AT_ONCE: usize = 4;
-/// The limit of the log for one unpacked batch.
-pub(crate) const UNPACKED_BYTES_MAX: usize = 64 << 20;
+const MAX_CONCURRENT_DOWNLOADS: usize = 4;
+/// The log's limit for one decompressed batch.
+pub(crate) const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
 
 /// What a restore does about a missing or damaged object.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[deprecated = "RN:pub:369216:OnLoss:OnLostObject"]
 pub enum OnLoss {
     /// Its partition fails.
     #[default]
@@ -31,207 +32,228 @@ pub enum OnLoss {
     Skip,
 }
 
-pub(crate) struct Reader<'a> {
-    saved: &'a SavedPartition,
-    folder: Folder,
+/// Reads the record batches of one partition from a backup, in offset order.
+pub(crate) struct PartitionReader<'a> {
+    saved_partition: &'a SavedPartition,
+    object_prefix: Folder,
     progress: &'a Progress,
     offsets: Range<i64>,
     on_loss: OnLoss,
-    waiting: VecDeque<Entry>,
+    pending_objects: VecDeque<Entry>,
     downloads: VecDeque<(Entry, JoinHandle<Result<Object, BucketError>>)>,
     /// The producers with an open transaction, and the last batch. They are known only with [`OnLoss::Skip`].
-    open: BTreeMap<ProducerId, ProducerEpoch>,
-    last: Option<BatchHeader>,
+    open_transactions: BTreeMap<ProducerId, ProducerEpoch>,
+    last_header: Option<BatchHeader>,
     /// A message for each range of offsets that was skipped.
-    pub(crate) losses: Vec<String>,
+    pub(crate) loss_messages: Vec<String>,
 }
 
-/// Lists the objects of a partition, and checks that they reach its end offset. If the manifest is lost, the list is rebuilt from the
-/// object names under the partition's prefix.
+/// Lists the record objects of a backed-up partition, and checks that they reach its end offset without a gap. If the manifest is lost, the list is rebuilt from the object names under the partition's prefix.
 #[env::boxed]
-pub(crate) async fn entries(
+pub(crate) async fn list_objects(
     bucket: &Bucket,
-    saved: &SavedPartition,
+    partition: &SavedPartition,
 ) -> Result<Vec<Entry>, BackupError> {
-    let folder = saved.folder(bucket);
+    let object_prefix = partition.object_prefix(bucket);
     let listing = async {
-        let Some(name) = &saved.manifest else { return Ok(Vec::new()) };
-        folder.entries(&*folder.manifest(name).await?, saved.start).await
+        let Some(name) = &partition.manifest else { return Ok(Vec::new()) };
+        object_prefix.entries(&*object_prefix.manifest(name).await?, partition.start).await
     };
     let entries = match listing.await {
-        Err(lost @ (BucketError::Missing(_) | BucketError::Damaged(_))) => {
-            folder.retrace(saved.start..saved.end, saved.bytes, 0).await?.ok_or(lost)?.objects
+        Err(error @ (BucketError::Missing(_) | BucketError::Damaged(_))) => {
+            object_prefix
+                .retrace(partition.start..partition.end, partition.bytes, 0)
+                .await?
+                .ok_or(error)?
+                .objects
         }
-        listed => listed?,
+        result => result?,
     };
 
-    let end =
-        entries.iter().fold(saved.start, |end, it| if it.first <= end { it.end } else { end });
-    if end != saved.end {
+    let contiguous_end = entries.iter().fold(partition.start, |contiguous_end, entry| {
+        if entry.first <= contiguous_end { entry.end } else { contiguous_end }
+    });
+    if contiguous_end != partition.end {
         return Err(malformed(format_args!(
-            "the objects end at offset {end}, and not at {}",
-            saved.end
+            "the objects end at offset {contiguous_end}, and not at {}",
+            partition.end
         )));
     }
     Ok(entries)
 }
 
-impl<'a> Reader<'a> {
-    /// Prepares to read `offsets` of a saved partition. Objects outside that range count as progress at once.
+impl<'a> PartitionReader<'a> {
+    /// Prepares to read the range `offsets` of a backed-up partition. Objects outside that range count as progress at once.
     pub(crate) async fn open(
         bucket: &Bucket,
-        saved: &'a SavedPartition,
+        saved_partition: &'a SavedPartition,
         offsets: Range<i64>,
         on_loss: OnLoss,
         progress: &'a Progress,
-    ) -> Result<Reader<'a>, BackupError> {
-        let offsets = offsets.start.max(saved.start)..offsets.end;
-        let mut reader = Reader {
-            saved,
-            folder: saved.folder(bucket),
+    ) -> Result<PartitionReader<'a>, BackupError> {
+        let offsets = offsets.start.max(saved_partition.start)..offsets.end;
+        let mut reader = PartitionReader {
+            saved_partition,
+            object_prefix: saved_partition.object_prefix(bucket),
             progress,
             offsets: offsets.clone(),
             on_loss,
-            waiting: VecDeque::new(),
+            pending_objects: VecDeque::new(),
             downloads: VecDeque::new(),
-            open: BTreeMap::new(),
-            last: None,
-            losses: Vec::new(),
+            open_transactions: BTreeMap::new(),
+            last_header: None,
+            loss_messages: Vec::new(),
         };
         if offsets.is_empty() {
-            progress.add(saved.bytes);
+            progress.add_bytes(saved_partition.bytes);
             return Ok(reader);
         }
 
-        let entries = match entries(bucket, saved).await {
+        let entries = match list_objects(bucket, saved_partition).await {
             Ok(entries) => entries,
-            Err(error) => return reader.skip(offsets, error).map(|_| reader),
+            Err(error) => return reader.skip_lost_range(offsets, error).map(|_| reader),
         };
         for entry in entries {
-            // Only the earlier objects tell which transactions are open at a loss.
+            // To skip a lost object, the reader has to know which transactions are open there, and only the earlier objects tell that.
             let is_needed =
                 (entry.end > offsets.start || on_loss == OnLoss::Skip) && entry.first < offsets.end;
             if is_needed {
-                reader.waiting.push_back(entry);
+                reader.pending_objects.push_back(entry);
             } else {
-                progress.add(entry.bytes);
+                progress.add_bytes(entry.bytes);
             }
         }
         Ok(reader)
     }
 
-    /// The batches of the next object. `None` at the end.
+    /// Returns the record batches of the next object, and downloads some objects ahead. `None` at the end of the range.
     #[env::boxed]
-    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, BackupError> {
+    pub(crate) async fn next_batches(&mut self) -> Result<Option<Bytes>, BackupError> {
         loop {
-            while self.downloads.len() < DOWNLOADS_AT_ONCE
-                && let Some(entry) = self.waiting.pop_front()
+            while self.downloads.len() < MAX_CONCURRENT_DOWNLOADS
+                && let Some(entry) = self.pending_objects.pop_front()
             {
-                let folder = self.folder.clone();
+                let object_prefix = self.object_prefix.clone();
                 self.downloads.push_back((
                     entry.clone(),
-                    env::spawn(async move { folder.object(&entry).await }),
+                    env::spawn(async move { object_prefix.object(&entry).await }),
                 ));
             }
             let Some((entry, download)) = self.downloads.pop_front() else { return Ok(None) };
 
-            let offsets = entry.first.max(self.saved.start)..entry.end.min(self.offsets.end);
-            let all = match download.await.map_err(malformed)? {
+            let offsets =
+                entry.first.max(self.saved_partition.start)..entry.end.min(self.offsets.end);
+            let object_batches = match download.await.map_err(malformed)? {
                 Ok(object) => object
                     .read(Offset(offsets.start)..Offset(offsets.end), usize::MAX, true)
                     .load()
                     .map_err(malformed)?,
-                Err(error) => self.skip(offsets, error.into())?,
+                Err(error) => self.skip_lost_range(offsets, error.into())?,
             };
-            self.note_transactions(&all);
-            self.progress.add(entry.bytes);
+            self.track_transactions(&object_batches);
+            self.progress.add_bytes(entry.bytes);
 
-            let new = after(&all, Offset(self.offsets.start));
-            if !new.is_empty() {
-                return Ok(Some(new));
+            let requested_batches =
+                batches_from_offset(&object_batches, Offset(self.offsets.start));
+            if !requested_batches.is_empty() {
+                return Ok(Some(requested_batches));
             }
         }
     }
 
-    /// Updates the set of open transactions and the last batch header from the batches in `all`.
-    fn note_transactions(&mut self, all: &[u8]) {
-        for header in batches(all).flatten().map(|it| it.header) {
+    /// Updates the set of open transactions and the last batch header from the batches in `bytes`.
+    fn track_transactions(&mut self, bytes: &[u8]) {
+        for header in batches(bytes).flatten().map(|batch| batch.header) {
             match header.producer_id.filter(|_| header.attributes.is_transactional()) {
-                Some(id) if header.attributes.is_control() => self.open.remove(&id),
-                Some(id) => self.open.insert(id, header.producer_epoch),
+                Some(id) if header.attributes.is_control() => self.open_transactions.remove(&id),
+                Some(id) => self.open_transactions.insert(id, header.producer_epoch),
                 None => None,
             };
-            self.last = Some(header);
+            self.last_header = Some(header);
         }
     }
 
-    /// Skips `offsets`, whose object is lost, and returns abort markers for the open transactions to put there. Ends the reading if the
-    /// markers do not fit into the gap. Returns `error` if skipping is not allowed, or if it is not about a lost object.
-    fn skip(&mut self, offsets: Range<i64>, error: BackupError) -> Result<Bytes, BackupError> {
+    /// Skips `offsets`, whose object is lost. Returns abort markers to put into the gap, since the outcome of the open transactions may be lost too. Stops reading the partition if the markers do not fit.
+    ///
+    /// Returns `error` if skipping is not allowed, or if the error is not about a lost object.
+    fn skip_lost_range(
+        &mut self,
+        offsets: Range<i64>,
+        error: BackupError,
+    ) -> Result<Bytes, BackupError> {
         if self.on_loss == OnLoss::Fail || !error.is_loss() {
             return Err(error);
         }
-        let SavedPartition { topic, partition, .. } = self.saved;
-        self.losses.push(format!(
+        let SavedPartition { topic, partition, .. } = self.saved_partition;
+        self.loss_messages.push(format!(
             "{topic}-{partition} lacks the offsets {} to {}: {error}",
             offsets.start,
             offsets.end - 1
         ));
 
-        let Some(last) = self.last else { return Ok(Bytes::new()) };
-        let mut markers = Markers {
+        let Some(last) = self.last_header else { return Ok(Bytes::new()) };
+        let mut markers = TxnMarkerBuilder {
             bytes: Vec::new(),
-            next: Offset(offsets.start),
-            epoch: last.leader_epoch,
-            time: last.max_timestamp,
+            next_offset: Offset(offsets.start),
+            leader_epoch: last.leader_epoch,
+            timestamp: last.max_timestamp,
         };
-        let committed = false;
-        self.open.iter().try_for_each(|(id, epoch)| markers.push(*id, *epoch, committed))?;
-        if markers.next.0 <= offsets.end {
+        self.open_transactions
+            .iter()
+            .try_for_each(|(id, epoch)| markers.push(*id, *epoch, TransactionResult::Abort))?;
+        if markers.next_offset.0 <= offsets.end {
             return Ok(markers.bytes.into());
         }
 
-        // A later commit would take in records that were aborted.
-        self.losses.push(format!("{topic}-{partition} ends there, because the outcomes of its open transactions are unknown"));
-        self.waiting.clear();
+        // Without the abort markers, a later commit marker would commit records that were aborted.
+        self.loss_messages.push(format!("{topic}-{partition} ends there, because the outcomes of its open transactions are unknown"));
+        self.pending_objects.clear();
         self.downloads.clear();
         Ok(Bytes::new())
     }
 }
 
 /// Drops the leading batches that lie wholly below `offset`, and returns the others.
-pub(crate) fn after(all: &Bytes, offset: Offset) -> Bytes {
-    let known = batches(all).flatten().take_while(|it| it.header.next_offset() <= offset);
-    all.slice(known.map(|it| it.bytes.len()).sum::<usize>()..)
+pub(crate) fn batches_from_offset(bytes: &Bytes, offset: Offset) -> Bytes {
+    let skipped = batches(bytes).flatten().take_while(|batch| batch.header.next_offset() <= offset);
+    bytes.slice(skipped.map(|batch| batch.bytes.len()).sum::<usize>()..)
+}
+
+/// How a transaction ends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TransactionResult {
+    Abort,
+    Commit,
 }
 
 /// Builds transaction markers at consecutive offsets.
-pub(crate) struct Markers {
+pub(crate) struct TxnMarkerBuilder {
     pub(crate) bytes: Vec<u8>,
-    pub(crate) next: Offset,
-    pub(crate) epoch: LeaderEpoch,
-    pub(crate) time: Timestamp,
+    pub(crate) next_offset: Offset,
+    pub(crate) leader_epoch: LeaderEpoch,
+    pub(crate) timestamp: Timestamp,
 }
 
-impl Markers {
+impl TxnMarkerBuilder {
     /// Appends a commit or abort marker for a producer.
     pub(crate) fn push(
         &mut self,
-        id: ProducerId,
-        epoch: ProducerEpoch,
-        committed: bool,
+        producer_id: ProducerId,
+        producer_epoch: ProducerEpoch,
+        result: TransactionResult,
     ) -> Result<(), BackupError> {
+        let committed = result == TransactionResult::Commit;
         let marker = EndTxnMarker { committed, coordinator_epoch: 0 };
         let mut batch = BatchBuilder::new(records::Codec::None)
-            .base_offset(self.next)
-            .leader_epoch(self.epoch)
-            .producer(id, epoch, -1)
+            .base_offset(self.next_offset)
+            .leader_epoch(self.leader_epoch)
+            .producer(producer_id, producer_epoch, -1)
             .transactional()
             .control();
-        batch.push(self.time, Some(&marker.kind().key()), Some(&marker.value()), &[]);
+        batch.push(self.timestamp, Some(&marker.kind().key()), Some(&marker.value()), &[]);
 
         self.bytes.extend(batch.build().map_err(malformed)?);
-        self.next = self.next.next();
+        self.next_offset = self.next_offset.next();
         Ok(())
     }
 }

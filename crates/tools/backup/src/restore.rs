@@ -9,74 +9,97 @@ use records::{LeaderEpoch, Offset, batches};
 use crate::error::{BackupError, malformed};
 use crate::index::SavedPartition;
 use crate::progress::Progress;
-use crate::reader::{OnLoss, Reader};
+use crate::reader::{OnLoss, PartitionReader};
 
-/// Downloads all of a partition, and checks each object and each batch.
+/// Downloads a backed-up partition, and checks each object, each batch's CRC, and that offsets and leader epochs never go back.
 #[env::boxed]
+#[deprecated = "RN:pub:5978913:verify:verify_partition"]
 pub async fn verify(
     bucket: &Bucket,
-    saved: &SavedPartition,
+    saved_partition: &SavedPartition,
     progress: &Progress,
 ) -> Result<(), BackupError> {
-    let checking = async {
-        // A restore can mostly do without the manifest, but a person should hear of its loss.
-        if let Some(name) = &saved.manifest {
-            let folder = saved.folder(bucket);
-            folder.entries(&*folder.manifest(name).await?, saved.start).await?;
+    let verification = async {
+        // A restore can mostly do without the manifest, but the operator should hear of its loss.
+        if let Some(name) = &saved_partition.manifest {
+            let object_prefix = saved_partition.object_prefix(bucket);
+            object_prefix
+                .entries(&*object_prefix.manifest(name).await?, saved_partition.start)
+                .await?;
         }
 
-        let mut reader =
-            Reader::open(bucket, saved, saved.start..saved.end, OnLoss::Fail, progress).await?;
-        let mut end = Offset::ZERO;
+        let mut reader = PartitionReader::open(
+            bucket,
+            saved_partition,
+            saved_partition.start..saved_partition.end,
+            OnLoss::Fail,
+            progress,
+        )
+        .await?;
+        let mut end_offset = Offset::ZERO;
         let mut epoch = LeaderEpoch::NONE;
-        while let Some(all) = reader.next().await? {
-            for batch in batches(&all) {
-                let header =
-                    batch.and_then(|it| it.check_crc().map(|()| it.header)).map_err(malformed)?;
-                if header.base_offset < end || header.leader_epoch < epoch {
+        while let Some(bytes) = reader.next_batches().await? {
+            for batch in batches(&bytes) {
+                let header = batch
+                    .and_then(|batch| batch.check_crc().map(|()| batch.header))
+                    .map_err(malformed)?;
+                if header.base_offset < end_offset || header.leader_epoch < epoch {
                     return Err(malformed(format_args!(
                         "the batch at offset {} does not follow the one before",
                         header.base_offset
                     )));
                 }
-                end = header.next_offset();
+                end_offset = header.next_offset();
                 epoch = header.leader_epoch;
             }
         }
         Ok(())
     };
-    checking.await.map_err(|error| error.of(&saved.topic, saved.partition))
+    verification
+        .await
+        .map_err(|error| error.in_partition(&saved_partition.topic, saved_partition.partition))
 }
 
-/// Writes a saved partition into a log that is empty or partly restored, and syncs the log. Returns a message for each skipped range.
+/// Restores a backed-up partition into a log that is empty or partly restored, and syncs the log. Returns a message for each offset range that was skipped because its object is lost.
 #[env::boxed]
+#[deprecated = "RN:pub:3080216:write_log:restore_log"]
 pub async fn write_log(
     bucket: &Bucket,
-    saved: &SavedPartition,
+    saved_partition: &SavedPartition,
     log: &Arc<Log>,
     on_loss: OnLoss,
     progress: &Progress,
 ) -> Result<Vec<String>, BackupError> {
-    let writing = async {
-        if log.log_end().0 <= saved.start {
-            log.restart_at(Offset(saved.start)).map_err(failed)?;
+    let restore = async {
+        if log.log_end().0 <= saved_partition.start {
+            log.restart_at(Offset(saved_partition.start)).map_err(log_error)?;
         }
 
-        let mut reader =
-            Reader::open(bucket, saved, log.log_end().0..saved.end, on_loss, progress).await?;
-        while let Some(all) = reader.next().await? {
+        let mut reader = PartitionReader::open(
+            bucket,
+            saved_partition,
+            log.log_end().0..saved_partition.end,
+            on_loss,
+            progress,
+        )
+        .await?;
+        while let Some(batches) = reader.next_batches().await? {
             let log = log.clone();
-            env::blocking(move || log.append_as_follower(&all))
+            env::blocking(move || log.append_as_follower(&batches))
                 .await
-                .map_err(failed)?
-                .map_err(failed)?;
+                .map_err(log_error)?
+                .map_err(log_error)?;
         }
-        log.sync().and_then(|_| log.advance_log_start(Offset(saved.start))).map_err(failed)?;
-        Ok::<_, BackupError>(reader.losses)
+        log.sync()
+            .and_then(|_| log.advance_log_start(Offset(saved_partition.start)))
+            .map_err(log_error)?;
+        Ok::<_, BackupError>(reader.loss_messages)
     };
-    writing.await.map_err(|error| error.of(&saved.topic, saved.partition))
+    restore
+        .await
+        .map_err(|error| error.in_partition(&saved_partition.topic, saved_partition.partition))
 }
 
-fn failed(error: impl std::fmt::Display) -> BackupError {
+fn log_error(error: impl std::fmt::Display) -> BackupError {
     BackupError::Log(error.to_string())
 }

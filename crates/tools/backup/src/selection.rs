@@ -7,6 +7,7 @@ use crate::error::BackupError;
 
 /// Patterns of names, in which `*` stands for any text.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[deprecated = "RN:pub:1567406:Selection:TopicSelection"]
 pub struct Selection {
     /// The topics to include. Empty means all topics.
     pub topics: Vec<String>,
@@ -17,16 +18,18 @@ pub struct Selection {
 impl Selection {
     /// Whether a topic is selected. Internal topics always are, because they have the committed offsets of all consumers.
     #[must_use]
+    #[deprecated = "RN:pub:1380286:has:includes"]
     pub fn has(&self, topic: &str) -> bool {
-        let is_named = self.topics.is_empty() || matches(&self.topics, topic);
-        broker::is_internal(topic) || (is_named && !matches(&self.excluded, topic))
+        let is_named = self.topics.is_empty() || matches_any_glob(&self.topics, topic);
+        broker::is_internal(topic) || (is_named && !matches_any_glob(&self.excluded, topic))
     }
 
-    /// Fails if one of its `topics` matches none of these names, as after a typo.
+    /// Fails if one of the include patterns matches none of the topic `names`, as after a typo.
+    #[deprecated = "RN:pub:4398672:check:check_patterns_match"]
     pub fn check<'a>(&self, names: impl Iterator<Item = &'a str>) -> Result<(), BackupError> {
-        let names = Vec::from_iter(names.filter(|it| !broker::is_internal(it)));
-        let is_used = |pattern: &String| names.iter().any(|it| matches_glob(pattern, it));
-        match self.topics.iter().find(|it| !is_used(it)) {
+        let names = Vec::from_iter(names.filter(|name| !broker::is_internal(name)));
+        let is_used = |pattern: &String| names.iter().any(|name| matches_glob(pattern, name));
+        match self.topics.iter().find(|pattern| !is_used(pattern)) {
             Some(pattern) => Err(BackupError::NoTopic(pattern.clone())),
             None => Ok(()),
         }
@@ -35,7 +38,7 @@ impl Selection {
 
 /// Whether one of the glob patterns matches `name`. They are never regular expressions, unlike in a mirror: `log.*` must not match
 /// `logins`, which a backup would then exclude silently.
-pub(crate) fn matches(patterns: &[String], name: &str) -> bool {
+pub(crate) fn matches_any_glob(patterns: &[String], name: &str) -> bool {
     patterns.iter().any(|pattern| matches_glob(pattern, name))
 }
 

@@ -18,35 +18,49 @@ use crate::error::{BackupError, malformed};
 use crate::index::SavedPartition;
 use crate::progress::Progress;
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often the suspension of trims is renewed: several times within the time for which a node honours one request.
-pub(crate) const HOLD_EVERY: Duration = Duration::from_secs(2);
+pub(crate) const TRIM_SUSPENSION_INTERVAL: Duration = Duration::from_secs(2);
 /// A shorter wait is not reported. Once a request has used up its retry time, later requests of its kind retry only this long.
-const SHORT_WAIT: Duration = Duration::from_secs(1);
+const SHORT_RETRY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The cluster, and the metadata that was read last.
-#[derive(Debug)]
-pub(crate) struct Source<'a> {
-    pub(crate) cluster: &'a Cluster,
-    pub(crate) progress: &'a Progress,
-    newest: Mutex<Arc<Image>>,
-    controller_patience: Mutex<Duration>,
-    leader_patience: Mutex<Duration>,
+/// Whether the nodes may delete or compact records.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Trimming {
+    Allowed,
+    Suspended,
 }
 
-impl<'a> Source<'a> {
+/// Which run of the backup has made a partition's copy so far.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CopyOrigin {
+    ThisRun,
+    EarlierRun,
+}
+
+/// Sends backup and restore requests to the cluster, and caches the metadata that was read last.
+#[derive(Debug)]
+pub(crate) struct ClusterClient<'a> {
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) progress: &'a Progress,
+    cached_image: Mutex<Arc<Image>>,
+    controller_retry_timeout: Mutex<Duration>,
+    leader_retry_timeout: Mutex<Duration>,
+}
+
+impl<'a> ClusterClient<'a> {
     pub(crate) fn new(
         cluster: &'a Cluster,
         progress: &'a Progress,
-        controller_patience: Duration,
-        leader_patience: Duration,
-    ) -> Source<'a> {
-        Source {
+        controller_retry_timeout: Duration,
+        leader_retry_timeout: Duration,
+    ) -> ClusterClient<'a> {
+        ClusterClient {
             cluster,
             progress,
-            newest: Mutex::default(),
-            controller_patience: controller_patience.into(),
-            leader_patience: leader_patience.into(),
+            cached_image: Mutex::default(),
+            controller_retry_timeout: controller_retry_timeout.into(),
+            leader_retry_timeout: leader_retry_timeout.into(),
         }
     }
 
@@ -54,79 +68,79 @@ impl<'a> Source<'a> {
         self.cluster.env().clock.wall_ms()
     }
 
-    pub(crate) fn backoff(&self, patience: Duration) -> Backoff<'a> {
+    pub(crate) fn backoff(&self, retry_timeout: Duration) -> Backoff<'a> {
         Backoff::new(
             self.cluster.env(),
             Duration::from_millis(20),
             Duration::from_secs(2),
-            patience,
+            retry_timeout,
         )
     }
 
-    /// Backs off before the next attempt. Returns `error` if it is permanent, or if the retry time is used up. In the second case it
-    /// also cuts `patience`, the retry time of later requests, to [`SHORT_WAIT`].
+    /// Backs off before the next attempt. Returns `error` if it is permanent, or if the retry time is used up. In the second case it also shortens `retry_timeout`, so that later requests fail fast.
     async fn wait_before_retry(
         &self,
         error: BackupError,
         backoff: &mut Backoff<'_>,
-        patience: &Mutex<Duration>,
+        retry_timeout: &Mutex<Duration>,
     ) -> Result<(), BackupError> {
         if !is_transient(&error) {
             return Err(error);
         }
-        if patience.lock().saturating_sub(backoff.left()) > SHORT_WAIT {
-            self.progress.note_wait(error.to_string());
+        if retry_timeout.lock().saturating_sub(backoff.left()) > SHORT_RETRY_TIMEOUT {
+            self.progress.set_wait_reason(error.to_string());
         }
         if backoff.wait().await {
             return Ok(());
         }
 
-        *patience.lock() = SHORT_WAIT;
+        *retry_timeout.lock() = SHORT_RETRY_TIMEOUT;
         Err(error)
     }
 
     /// Fetches the current metadata from the controller, and caches it for finding leaders.
     #[env::boxed]
-    pub(crate) async fn image(&self) -> Result<Arc<Image>, BackupError> {
+    pub(crate) async fn fetch_image(&self) -> Result<Arc<Image>, BackupError> {
         let records: Vec<MetadataRecord> =
-            self.at_controller(BackupRequest::Metadata.encode()).await?;
+            self.call_controller(BackupRequest::Metadata.encode()).await?;
         let image = Arc::new(Image::default().try_apply(&records).map_err(malformed)?.0);
-        *self.newest.lock() = image.clone();
+        *self.cached_image.lock() = image.clone();
         Ok(image)
     }
 
     /// Sends a request to the controller, and retries transient failures.
-    pub(crate) async fn at_controller<T: DeserializeOwned>(
+    pub(crate) async fn call_controller<T: DeserializeOwned>(
         &self,
         request: Vec<u8>,
     ) -> Result<T, BackupError> {
-        let mut backoff = self.backoff(*self.controller_patience.lock());
+        let mut backoff = self.backoff(*self.controller_retry_timeout.lock());
         loop {
-            let asking = async {
+            let attempt = async {
                 self.cluster.refresh().await?;
-                ask(&self.cluster.controller().await?, request.clone()).await
+                send_request(&self.cluster.controller().await?, request.clone()).await
             };
-            match asking.await {
+            match attempt.await {
                 Err(error) => {
-                    self.wait_before_retry(error, &mut backoff, &self.controller_patience).await?;
+                    self.wait_before_retry(error, &mut backoff, &self.controller_retry_timeout)
+                        .await?;
                 }
-                answer => return answer,
+                response => return response,
             }
         }
     }
 
     /// Sends a request to a partition's leader, and retries transient failures with fresh metadata. `None` if the topic was deleted.
-    pub(crate) async fn at_leader<T: DeserializeOwned>(
+    pub(crate) async fn call_leader<T: DeserializeOwned>(
         &self,
         topic: TopicId,
         partition: i32,
         request: Vec<u8>,
     ) -> Result<Option<T>, BackupError> {
-        let mut image = self.newest.lock().clone();
-        let mut backoff = self.backoff(*self.leader_patience.lock());
+        let mut image = self.cached_image.lock().clone();
+        let mut backoff = self.backoff(*self.leader_retry_timeout.lock());
         loop {
             let Some(topic_image) = image.topic_by_id(topic) else { return Ok(None) };
-            let leader = topic_image.partition(partition).and_then(|it| it.leader);
+            let leader = topic_image.partition(partition).and_then(|partition| partition.leader);
             let leader = leader.ok_or_else(|| {
                 BackupError::Refused(
                     Kind::Unavailable
@@ -134,53 +148,65 @@ impl<'a> Source<'a> {
                 )
             });
 
-            match async { self.at_node(leader?, request.clone()).await }.await {
+            match async { self.call_node(leader?, request.clone()).await }.await {
                 Err(error) => {
-                    self.wait_before_retry(error, &mut backoff, &self.leader_patience).await?;
+                    self.wait_before_retry(error, &mut backoff, &self.leader_retry_timeout).await?;
                 }
-                answer => return answer.map(Some),
+                response => return response.map(Some),
             }
-            image = self.image().await?;
+            image = self.fetch_image().await?;
         }
     }
 
     /// Sends a request to one node, without retries.
-    pub(crate) async fn at_node<T: DeserializeOwned>(
+    pub(crate) async fn call_node<T: DeserializeOwned>(
         &self,
         node: NodeId,
         request: Vec<u8>,
     ) -> Result<T, BackupError> {
-        ask(&self.cluster.node(node.0).await?, request).await
+        send_request(&self.cluster.node(node.0).await?, request).await
     }
 
-    /// Tells all nodes to refuse trims for some seconds, or to allow them again. Returns the nodes that have answered. If a node that
-    /// has not answered trims, the copy notices the gap.
+    /// Tells all unfenced nodes to suspend log trimming and compaction for some seconds, or to allow them again. Returns the nodes that have responded. If another node trims meanwhile, the backup notices the gap.
     #[env::boxed]
-    pub(crate) async fn hold_trims(&self, is_held: bool) -> Vec<NodeId> {
-        let nodes =
-            Vec::from_iter(self.newest.lock().brokers().filter(|it| !it.fenced).map(|it| it.id));
-        let asking = nodes.into_iter().map(|node| async move {
-            let answer =
-                timeout(HOLD_EVERY, self.at_node(node, BackupRequest::Hold(is_held).encode()))
-                    .await?;
-            answer.ok().map(|()| node)
+    pub(crate) async fn set_trimming(&self, trimming: Trimming) -> Vec<NodeId> {
+        let is_suspended = trimming == Trimming::Suspended;
+        let nodes = Vec::from_iter(
+            self.cached_image
+                .lock()
+                .brokers()
+                .filter(|broker| !broker.fenced)
+                .map(|broker| broker.id),
+        );
+        let calls = nodes.into_iter().map(|node| async move {
+            let response = timeout(
+                TRIM_SUSPENSION_INTERVAL,
+                self.call_node(node, BackupRequest::Hold(is_suspended).encode()),
+            )
+            .await?;
+            response.ok().map(|()| node)
         });
-        join_all(asking).await.into_iter().flatten().collect()
+        join_all(calls).await.into_iter().flatten().collect()
     }
 
-    /// Fetches batches at the offset `from` from the partition's leader, which also checks that its log continues `copy`. `is_old` says
-    /// that an earlier run has made the copy. `None` if the topic was deleted.
+    /// Fetches batches at `fetch_offset` from the partition's leader, which also checks that its log has not diverged from the last batch of `copy`. `None` if the topic was deleted.
     #[env::boxed]
-    pub(crate) async fn read(
+    pub(crate) async fn fetch_batches(
         &self,
         copy: &SavedPartition,
-        from: i64,
-        is_old: bool,
+        fetch_offset: i64,
+        origin: CopyOrigin,
     ) -> Result<Option<StoredBatches>, BackupError> {
         let topic = TopicId(copy.topic_id);
-        let request =
-            BackupRequest::Read { topic, partition: copy.partition, from, last: copy.last, is_old };
-        self.at_leader(topic, copy.partition, request.encode()).await
+        let is_old = origin == CopyOrigin::EarlierRun;
+        let request = BackupRequest::Read {
+            topic,
+            partition: copy.partition,
+            from: fetch_offset,
+            last: copy.last,
+            is_old,
+        };
+        self.call_leader(topic, copy.partition, request.encode()).await
     }
 }
 
@@ -192,16 +218,16 @@ pub(crate) fn is_transient(error: &BackupError) -> bool {
     }
 }
 
-/// Sends an admin request, and decodes the answer: postcard after a zero byte, and JSON otherwise.
-async fn ask<T: DeserializeOwned>(
+/// Sends an admin request, and decodes the response: postcard after a zero byte, and JSON otherwise.
+async fn send_request<T: DeserializeOwned>(
     connection: &Connection,
     request: Vec<u8>,
 ) -> Result<T, BackupError> {
-    let answer = connection.ask_node(request, ANSWER_WITHIN).await?;
-    if let Some(bytes) = answer.strip_prefix(&[0]) {
+    let response = connection.ask_node(request, REQUEST_TIMEOUT).await?;
+    if let Some(bytes) = response.strip_prefix(&[0]) {
         return postcard::from_bytes(bytes).map_err(|_| {
             malformed("the node's answer cannot be read; use the release that the cluster runs")
         });
     }
-    admin::read(&answer).map_err(BackupError::Refused)
+    admin::read(&response).map_err(BackupError::Refused)
 }

@@ -4,7 +4,7 @@
 //! command fills it, and sets the committed offsets of its groups. A forced promotion then opens it for writing. All state is in the
 //! cluster, so the same command resumes after an interruption.
 
-mod fill;
+mod execute;
 mod node;
 mod plan;
 mod positions;

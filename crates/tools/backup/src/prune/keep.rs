@@ -20,7 +20,7 @@ pub struct BackupRetention {
 impl BackupRetention {
     /// Returns the ids to retain, given all backups with the oldest first. The counts apply separately to each cluster and each
     /// selection of topics.
-    pub(super) fn choose(self, backups: &[Backup]) -> BTreeSet<String> {
+    pub(super) fn retained_ids(self, backups: &[Backup]) -> BTreeSet<String> {
         let mut series = BTreeMap::<_, Vec<&Backup>>::new();
         for backup in backups.iter().rev() {
             // An incomplete backup never takes the place of a complete one.
@@ -30,36 +30,41 @@ impl BackupRetention {
                 .push(backup);
         }
 
-        let mut kept = BTreeSet::new();
+        let mut retained_ids = BTreeSet::new();
         for (&(identity, selection, is_complete), newest_first) in &series {
-            let mut chosen = self.of_series(newest_first);
+            let mut series_ids = self.retained_in_series(newest_first);
             if !is_complete && let Some(complete) = series.get(&(identity, selection, true)) {
                 // An incomplete backup may be the only one of its day, so it is deleted only when it is older than all retained
                 // complete ones.
-                let oldest = self.of_series(complete).pop_first();
-                chosen.retain(|id| Some(id) > oldest.as_ref());
+                let oldest_complete_id = self.retained_in_series(complete).pop_first();
+                series_ids.retain(|id| Some(id) > oldest_complete_id.as_ref());
             }
-            kept.append(&mut chosen);
+            retained_ids.append(&mut series_ids);
         }
-        kept
+        retained_ids
     }
 
-    /// The ids to retain of one series: the last few backups, and the newest of each recent day, week and month.
-    fn of_series(self, newest_first: &[&Backup]) -> BTreeSet<String> {
-        let mut kept =
-            BTreeSet::from_iter(newest_first.iter().take(self.last.max(1)).map(|it| it.id.clone()));
+    /// Returns the ids to retain among comparable backups: the last few, and the newest of each recent day, week and month.
+    fn retained_in_series(self, newest_first: &[&Backup]) -> BTreeSet<String> {
+        let mut retained_ids = BTreeSet::from_iter(
+            newest_first.iter().take(self.last.max(1)).map(|backup| backup.id.clone()),
+        );
         for (count, format) in [(self.daily, "%F"), (self.weekly, "%G-%V"), (self.monthly, "%Y-%m")]
         {
             let mut periods = BTreeSet::new();
-            let is_newest_of_period = |it: &&&Backup| {
-                let time = jiff::Timestamp::from_millisecond(it.began_ms).unwrap_or_default();
+            let is_newest_of_period = |backup: &&&Backup| {
+                let time = jiff::Timestamp::from_millisecond(backup.began_ms).unwrap_or_default();
                 periods.insert(time.strftime(format).to_string())
             };
-            kept.extend(
-                newest_first.iter().filter(is_newest_of_period).take(count).map(|it| it.id.clone()),
+            retained_ids.extend(
+                newest_first
+                    .iter()
+                    .filter(is_newest_of_period)
+                    .take(count)
+                    .map(|backup| backup.id.clone()),
             );
         }
-        kept
+        retained_ids
     }
 }
 
@@ -82,7 +87,7 @@ mod tests {
             backup.selection.topics.extend(word.ends_with('*').then(String::new));
             backup
         };
-        let kept = keep.choose(&Vec::from_iter(all.split(' ').map(backup)));
+        let kept = keep.retained_ids(&Vec::from_iter(all.split(' ').map(backup)));
         assert_eq!(Vec::from_iter(kept).join(" "), expected);
     }
 

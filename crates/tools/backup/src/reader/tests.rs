@@ -37,9 +37,15 @@ fn batch(letter: char, offset: Offset) -> Vec<u8> {
         'r' => plain,
         't' => plain.producer(ProducerId(7), ProducerEpoch(0), 0).transactional(),
         _ => {
-            let mut markers =
-                Markers { bytes: Vec::new(), next: offset, epoch: LeaderEpoch::ZERO, time };
-            markers.push(ProducerId(7), ProducerEpoch(0), letter == 'c').unwrap();
+            let mut markers = TxnMarkerBuilder {
+                bytes: Vec::new(),
+                next_offset: offset,
+                leader_epoch: LeaderEpoch::ZERO,
+                timestamp: time,
+            };
+            let result =
+                if letter == 'c' { TransactionResult::Commit } else { TransactionResult::Abort };
+            markers.push(ProducerId(7), ProducerEpoch(0), result).unwrap();
             return markers.bytes;
         }
     };
@@ -54,9 +60,10 @@ async fn read(
     on_loss: OnLoss,
 ) -> Result<String, BackupError> {
     let progress = Progress::default();
-    let mut reader = Reader::open(bucket, saved, from..saved.end, on_loss, &progress).await?;
+    let mut reader =
+        PartitionReader::open(bucket, saved, from..saved.end, on_loss, &progress).await?;
     let mut text = String::new();
-    while let Some(all) = reader.next().await? {
+    while let Some(all) = reader.next_batches().await? {
         for batch in batches(&all).flatten() {
             let record = batch.records(batch.record_section()).next().unwrap().unwrap();
             let letter = match EndTxnMarker::parse(&record) {
@@ -77,7 +84,7 @@ async fn read(
 #[tokio::test]
 async fn a_lost_abort_does_not_become_a_commit() {
     let (bucket, saved) = store(&["rt", "tar", "tc"]).await;
-    let lost = saved.folder(&bucket).path(&entries(&bucket, &saved).await.unwrap()[1]);
+    let lost = saved.object_prefix(&bucket).path(&list_objects(&bucket, &saved).await.unwrap()[1]);
     bucket.delete(&[lost]).await.unwrap();
 
     assert!(read(&bucket, &saved, 0, OnLoss::Fail).await.unwrap_err().is_loss());

@@ -16,24 +16,24 @@ use records::Offset;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::reader::after;
+use crate::reader::batches_from_offset;
 
-const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(15);
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A step of `walser backup restore --topics`.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct RestoreRequest {
     pub(super) mirror: String,
-    pub(super) step: Step,
+    pub(super) step: RestoreStep,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Step {
+pub(super) enum RestoreStep {
     /// Creates the mirror, with the options of its command as a note for people.
     Begin(String),
     Create(NewTopic),
-    /// The answer is the acknowledged end of the log.
-    Append(Append),
+    /// The response is the acknowledged log end offset.
+    Append(AppendRequest),
     /// Deletes a topic that cannot be filled.
     Discard(TopicId),
     Open,
@@ -55,7 +55,7 @@ pub(super) struct NewTopic {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Append {
+pub(super) struct AppendRequest {
     pub(super) topic: TopicId,
     pub(super) partition: i32,
     /// The log has to reach this offset already.
@@ -68,14 +68,16 @@ impl AdminRequest for RestoreRequest {
     const NAME: &'static str = "restore";
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
-        json(&self.answer(&agent).await)
+        json(&self.execute_step(&agent).await)
     }
 }
 
 impl RestoreRequest {
-    /// Carries out one step of a restore. Only `Append` returns a value: the acknowledged log end offset.
+    /// Carries out one step of a topic restore on this node. The restored topics belong to a paused mirror without a source, which keeps them read-only until the `Open` step. The client may repeat a step.
+    ///
+    /// Only `AppendRequest` returns a value: the acknowledged log end offset.
     #[env::boxed]
-    async fn answer(self, agent: &Agent) -> Result<Option<i64>> {
+    async fn execute_step(self, agent: &Agent) -> Result<Option<i64>> {
         agent.require_for_cluster(Action::Alter)?;
         agent.require_super_user(
             "A restore writes records past all checks, so only a super user can make one.",
@@ -83,59 +85,75 @@ impl RestoreRequest {
         let replicas = &agent.gateway().remote().replicas;
         let image = replicas.node.image();
 
-        let name = &self.mirror;
-        let mirror = image.mirror(name);
+        let mirror_name = &self.mirror;
+        let mirror = image.mirror(mirror_name);
         Kind::Conflict.unless(
             mirror.is_none_or(Mirror::is_restore),
-            format_args!("The mirror '{name}' is in the way."),
+            format_args!("The mirror '{mirror_name}' is in the way."),
         )?;
 
-        let changed = match self.step {
-            Step::Begin(_) if mirror.is_some() => Ok(()),
-            Step::Begin(options) => {
+        let result = match self.step {
+            RestoreStep::Begin(_) if mirror.is_some() => Ok(()),
+            RestoreStep::Begin(options) => {
                 let mirror = Mirror {
                     source: String::new(),
+                    // A restore has no source cluster, so this field carries its command line for operators.
                     cluster_id: options,
                     choice: Choice::default(),
                     stage: Stage::Paused,
                     acls: BTreeSet::new(),
                 };
-                change(replicas, name, MirrorChange::Create(Box::new(mirror), Vec::new())).await
+                change_mirror(
+                    replicas,
+                    mirror_name,
+                    MirrorChange::Create(Box::new(mirror), Vec::new()),
+                )
+                .await
             }
-            Step::Create(topic)
-                if image.topics_of_mirror(name).any(|it| *it.name == topic.name) =>
+            RestoreStep::Create(topic)
+                if image
+                    .topics_of_mirror(mirror_name)
+                    .any(|existing| *existing.name == topic.name) =>
             {
                 Ok(())
             }
-            Step::Create(topic) => {
+            RestoreStep::Create(topic) => {
                 let subject = format!("{:.249}", topic.name);
-                agent.audit("RestoreTopic", &subject, create(replicas, name, topic).await)
+                agent.audit(
+                    "RestoreTopic",
+                    &subject,
+                    create_restored_topic(replicas, mirror_name, topic).await,
+                )
             }
-            Step::Append(request) => {
-                return append(replicas, name, request).await.map(|end| Some(end.0));
+            RestoreStep::Append(request) => {
+                return append_restored_batches(replicas, mirror_name, request)
+                    .await
+                    .map(|end| Some(end.0));
             }
-            Step::Discard(topic) if !image.is_restoring(topic) => Ok(()),
-            Step::Discard(topic) => {
+            RestoreStep::Discard(topic) if !image.is_restoring(topic) => Ok(()),
+            RestoreStep::Discard(topic) => {
                 match replicas.delete_topics(vec![topic], &broker::Intent::Apply).await.pop() {
-                    Some(Err(refusal)) => Err(unavailable(refusal)),
+                    Some(Err(error)) => Err(unavailable(error)),
                     _ => Ok(()),
                 }
             }
-            Step::Open => change(replicas, name, MirrorChange::Enter(Stage::Opening)).await,
-            Step::End if mirror.is_none() => Ok(()),
-            Step::End => change(replicas, name, MirrorChange::Delete).await,
+            RestoreStep::Open => {
+                change_mirror(replicas, mirror_name, MirrorChange::Enter(Stage::Opening)).await
+            }
+            RestoreStep::End if mirror.is_none() => Ok(()),
+            RestoreStep::End => change_mirror(replicas, mirror_name, MirrorChange::Delete).await,
         };
-        changed.map(|()| None)
+        result.map(|()| None)
     }
 }
 
-async fn change(replicas: &Replicas, mirror: &str, change: MirrorChange) -> Result<()> {
+async fn change_mirror(replicas: &Replicas, mirror: &str, change: MirrorChange) -> Result<()> {
     let operation = Operation::Mirror(Mirroring::Of(mirror.to_owned(), change));
-    replicas.node.note(operation).await?.map_err(|refusal| Kind::Conflict.because(refusal))
+    replicas.node.note(operation).await?.map_err(|error| Kind::Conflict.because(error))
 }
 
-/// Creates a topic as part of the restore's mirror, after extending the denying ACLs of its source topics to it.
-async fn create(replicas: &Replicas, mirror: &str, topic: NewTopic) -> Result<()> {
+/// Creates a topic as part of the restore's mirror. First extends the deny ACLs of the topics that its records come from to the new topic, so that the restore exposes no records.
+async fn create_restored_topic(replicas: &Replicas, mirror: &str, topic: NewTopic) -> Result<()> {
     let NewTopic { name, configs, replication_factor, partitions, sources, queue_topic } = topic;
     Kind::Invalid
         .unless(!broker::is_internal(&name), "An internal topic cannot be restored by itself.")?;
@@ -150,57 +168,63 @@ async fn create(replicas: &Replicas, mirror: &str, topic: NewTopic) -> Result<()
 
     for source in &sources {
         replicas.node.protect_copies(source, &topic.name).await?;
-        if let Some(queue_topic) = queue_topic.as_ref().filter(|it| *it != source) {
+        if let Some(queue_topic) = queue_topic.as_ref().filter(|queue_topic| *queue_topic != source)
+        {
             replicas.node.protect_copies(source, queue_topic).await?;
         }
     }
     let adoption =
         Adoption { topic, source_id: Uuid::nil(), settings: BTreeMap::new(), partitions };
-    change(replicas, mirror, MirrorChange::Adopt(Box::new(adoption))).await
+    change_mirror(replicas, mirror, MirrorChange::Adopt(Box::new(adoption))).await
 }
 
-/// Appends those of the request's batches that the log lacks, with their offsets. Waits for the in-sync replicas, and returns the log
-/// end offset.
-async fn append(replicas: &Replicas, mirror: &str, request: Append) -> Result<Offset> {
+/// Appends those of the request's batches that the log lacks, with their original offsets. The topic must still belong to `mirror`, the paused mirror of this restore. Waits for the in-sync replicas, and returns the log end offset.
+async fn append_restored_batches(
+    replicas: &Replicas,
+    mirror: &str,
+    request: AppendRequest,
+) -> Result<Offset> {
     let partition = replicas.topic(TopicRef::Id(request.topic))?.partition(request.partition)?;
     let epoch = partition.leader_epoch();
     let image = replicas.node.image();
-    let is_own = image
+    let belongs_to_restore = image
         .topic_by_id(request.topic)
-        .and_then(|it| it.mirror.as_ref())
-        .is_some_and(|it| it.mirror == mirror);
-    let is_filling = image.is_restoring(request.topic);
-    Kind::Conflict.unless(is_own && is_filling, "The topic was opened or deleted meanwhile.")?;
+        .and_then(|topic| topic.mirror.as_ref())
+        .is_some_and(|state| state.mirror == mirror);
+    let is_restoring = image.is_restoring(request.topic);
+    Kind::Conflict
+        .unless(belongs_to_restore && is_restoring, "The topic was opened or deleted meanwhile.")?;
     Kind::Unavailable.unless(
         partition.is_mirror() && !replicas.node.is_cut_off(),
         "The partition has another leader.",
     )?;
 
     let leader = partition.clone();
-    let appending = replicas.cold_reads.run(move || -> Result<Offset> {
-        let end = leader.log().map_err(unavailable)?.log_end();
-        Kind::Conflict.unless(end.0 >= request.from, "The partition has lost restored records.")?;
+    let append = replicas.cold_reads.run(move || -> Result<Offset> {
+        let log_end = leader.log().map_err(unavailable)?.log_end();
+        Kind::Conflict
+            .unless(log_end.0 >= request.from, "The partition has lost restored records.")?;
 
-        let all =
+        let bytes =
             STANDARD.decode(&request.batches).map_err(|error| Kind::Invalid.because(error))?;
-        let new = after(&all.into(), end);
-        if new.is_empty() {
-            return Ok(end);
+        let new_batches = batches_from_offset(&bytes.into(), log_end);
+        if new_batches.is_empty() {
+            return Ok(log_end);
         }
         Kind::Invalid.unless(
-            records::batches(&new).flatten().all(|it| it.header.leader_epoch < epoch),
+            records::batches(&new_batches).flatten().all(|batch| batch.header.leader_epoch < epoch),
             "A batch has too high a leader epoch.",
         )?;
         // The batches of a mirror may use the disk's reserve, which the producers of other topics rely on.
         Kind::Unavailable.unless(!leader.storage().dir.is_full(), "The leader's disk is full.")?;
-        Ok(leader.append_mirrored(&new, epoch)?.info.log_end)
+        Ok(leader.append_mirrored(&new_batches, epoch)?.info.log_end)
     });
-    let end = appending.await.map_err(unavailable)??;
+    let log_end = append.await.map_err(unavailable)??;
 
     let outcome =
-        env::clock::timeout(ACKNOWLEDGED_WITHIN, acknowledged(&partition, end, epoch)).await;
+        env::clock::timeout(REPLICATION_TIMEOUT, acknowledged(&partition, log_end, epoch)).await;
     outcome
         .ok_or_else(|| unavailable("Too few replicas are in sync."))?
-        .map(|()| end)
+        .map(|()| log_end)
         .map_err(unavailable)
 }

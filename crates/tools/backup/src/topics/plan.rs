@@ -11,18 +11,18 @@ use records::{LeaderEpoch, Offset, Timestamp};
 
 use super::node::NewTopic;
 use super::positions::{CoordinatorState, Group};
-use super::until::Cut;
+use super::until::RestorePoint;
 use crate::error::{BackupError, malformed};
 use crate::index::{Backup, SavedPartition};
 use crate::progress::Progress;
-use crate::reader::{Markers, OnLoss, entries};
-use crate::selection::{Selection, matches};
-use crate::source::Source;
+use crate::reader::{OnLoss, TransactionResult, TxnMarkerBuilder, list_objects};
+use crate::selection::{Selection, matches_any_glob};
+use crate::source::ClusterClient;
 
 /// Retention must leave consumers at least this long to read the oldest restored record.
 const RETAINED_MS_MIN: u64 = 86_400_000;
 /// These name the nodes of the topic's old replicas.
-const SETTINGS_OF_MOVES: [&str; 2] =
+const REASSIGNMENT_THROTTLE_KEYS: [&str; 2] =
     ["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"];
 
 /// Which topics to restore, and how.
@@ -44,22 +44,24 @@ pub struct TopicOptions {
 
 /// A restore that has not begun, or was interrupted.
 #[derive(Debug)]
+#[deprecated = "RN:pub:7043300:Plan:RestorePlan"]
 pub struct Plan<'a> {
     /// The topics that it restores.
     pub topics: Vec<PlannedTopic>,
     /// What it cannot restore.
+    #[deprecated = "RN:pub:8098063:lacks:problems"]
     pub lacks: Vec<String>,
     /// What a person should know.
     pub warnings: Vec<String>,
-    pub(super) groups: BTreeMap<Group, Vec<CommittedOffset>>,
-    pub(super) source: Source<'a>,
+    pub(super) group_offsets: BTreeMap<Group, Vec<CommittedOffset>>,
+    pub(super) client: ClusterClient<'a>,
     pub(super) bucket: &'a Bucket,
     pub(super) options: &'a TopicOptions,
     /// The id of the backup.
-    pub(super) backup: String,
+    pub(super) backup_id: String,
     /// The options that decide which records it restores, and the name of the mirror, which follows from them.
     pub(super) command: String,
-    pub(super) mirror: String,
+    pub(super) mirror_name: String,
 }
 
 /// One topic of a [`Plan`].
@@ -68,10 +70,11 @@ pub struct PlannedTopic {
     /// Its partitions, in order.
     pub partitions: Vec<PlannedPartition>,
     /// The settings that the restore changes because they would soon delete records, each with its earlier value.
+    #[deprecated = "RN:pub:6181388:lifted:overridden_settings"]
     pub lifted: BTreeMap<&'static str, u64>,
     /// Its settings in force.
-    log: LogConfig,
-    pub(super) new: NewTopic,
+    log_config: LogConfig,
+    pub(super) new_topic: NewTopic,
 }
 
 /// One partition of a [`Plan`].
@@ -79,52 +82,62 @@ pub struct PlannedTopic {
 pub struct PlannedPartition {
     /// What the backup has.
     pub saved: SavedPartition,
-    pub(super) cut: Cut,
+    pub(super) restore_point: RestorePoint,
     /// The time from which retention counts the age of its first batch.
-    oldest_ms: Option<i64>,
+    oldest_timestamp_ms: Option<i64>,
 }
 
 impl PlannedTopic {
     /// Its name in the running cluster.
     #[must_use]
     pub fn name(&self) -> &str {
-        &self.new.name
+        &self.new_topic.name
     }
 
-    /// Overrides a setting of the new topic with `value`, and remembers its `earlier` value for the report.
-    fn lift(&mut self, setting: &'static str, earlier: u64, value: i64) {
-        self.lifted.insert(setting, earlier);
-        self.new.configs.insert(setting.to_owned(), value.to_string());
+    /// Overrides a setting of the new topic with `value`, and remembers its `original` value for the report.
+    fn override_setting(&mut self, setting: &'static str, original: u64, value: i64) {
+        self.lifted.insert(setting, original);
+        self.new_topic.configs.insert(setting.to_owned(), value.to_string());
     }
 
     /// Disables `retention.bytes` or `retention.ms` if it would delete restored records at once, or within a day.
-    fn spare_old_records(&mut self, now_ms: i64) {
-        if !self.log.cleanup.delete {
+    fn relax_retention(&mut self, now_ms: i64) {
+        if !self.log_config.cleanup.delete {
             return;
         }
 
-        if let Some(retention_bytes) = self.log.retention_bytes
-            && self.partitions.iter().any(|it| it.saved.bytes > retention_bytes)
+        if let Some(retention_bytes) = self.log_config.retention_bytes
+            && self.partitions.iter().any(|partition| partition.saved.bytes > retention_bytes)
         {
-            self.lift("retention.bytes", retention_bytes, -1);
+            self.override_setting("retention.bytes", retention_bytes, -1);
         }
 
-        let oldest_ms = self.partitions.iter().filter_map(|it| it.oldest_ms).min();
-        let age_ms = oldest_ms.map(|it| u64::try_from(now_ms.saturating_sub(it)).unwrap_or(0));
-        if let Some(retention_ms) = self.log.retention_ms
+        let oldest_ms =
+            self.partitions.iter().filter_map(|partition| partition.oldest_timestamp_ms).min();
+        let age_ms = oldest_ms
+            .map(|timestamp_ms| u64::try_from(now_ms.saturating_sub(timestamp_ms)).unwrap_or(0));
+        if let Some(retention_ms) = self.log_config.retention_ms
             && age_ms.is_some_and(|age| age + RETAINED_MS_MIN > retention_ms)
         {
-            self.lift("retention.ms", retention_ms, -1);
+            self.override_setting("retention.ms", retention_ms, -1);
         }
     }
 
     /// Suspends the compaction of a compacted topic. Each batch carries the time after which its tombstones may be removed, and that
     /// time may have passed since the backup.
-    fn spare_tombstones(&mut self) {
-        if self.log.cleanup.compact {
-            self.lift("min.compaction.lag.ms", self.log.min_compaction_lag_ms, i64::MAX);
-            if self.new.configs.contains_key("max.compaction.lag.ms") {
-                self.lift("max.compaction.lag.ms", self.log.max_compaction_lag_ms, i64::MAX);
+    fn suspend_compaction(&mut self) {
+        if self.log_config.cleanup.compact {
+            self.override_setting(
+                "min.compaction.lag.ms",
+                self.log_config.min_compaction_lag_ms,
+                i64::MAX,
+            );
+            if self.new_topic.configs.contains_key("max.compaction.lag.ms") {
+                self.override_setting(
+                    "max.compaction.lag.ms",
+                    self.log_config.max_compaction_lag_ms,
+                    i64::MAX,
+                );
             }
         }
     }
@@ -133,22 +146,23 @@ impl PlannedTopic {
 impl PlannedPartition {
     /// The offset after its last restored record.
     #[must_use]
+    #[deprecated = "RN:pub:5111300:end:end_offset"]
     pub fn end(&self) -> i64 {
-        self.cut.end
+        self.restore_point.end_offset
     }
 }
 
 impl TopicOptions {
     /// The command line options that select these records from the backup `id`.
-    fn command(&self, id: &str) -> String {
+    fn to_command_line(&self, id: &str) -> String {
         let Selection { topics, excluded } = &self.selection;
         let words = [
             Some(format!("--id {id} --topics '{}'", topics.join(","))),
             (!excluded.is_empty()).then(|| format!("--exclude '{}'", excluded.join(","))),
-            self.new_name.as_ref().map(|it| format!("--as {it}")),
+            self.new_name.as_ref().map(|name| format!("--as {name}")),
             self.until_ms
-                .and_then(|it| jiff::Timestamp::from_millisecond(it).ok())
-                .map(|it| format!("--until {it}")),
+                .and_then(|until_ms| jiff::Timestamp::from_millisecond(until_ms).ok())
+                .map(|time| format!("--until {time}")),
             (self.on_loss == OnLoss::Skip).then(|| "--incomplete".to_owned()),
         ];
         Vec::from_iter(words.into_iter().flatten()).join(" ")
@@ -156,71 +170,79 @@ impl TopicOptions {
 }
 
 impl<'a> Plan<'a> {
-    /// Plans the restore of the selected topics. `saved` is the metadata of the backup. A topic that cannot be restored does not block
-    /// the others, and is named in `lacks`.
+    /// Plans the restore of the selected topics into a running cluster, without changing anything. `backup_image` is the metadata of the backup. A topic that cannot be restored does not block the others, and is named in `problems`.
+    #[deprecated = "RN:pub:7408579:make:build"]
     pub async fn make(
         cluster: &'a Cluster,
         bucket: &'a Bucket,
         backup: &Backup,
-        saved: &Image,
+        backup_image: &Image,
         options: &'a TopicOptions,
         progress: &'a Progress,
     ) -> Result<Plan<'a>, BackupError> {
         options.selection.check(backup.topics())?;
-        let chosen = Vec::from_iter(
-            saved.topics().filter(|it| !it.internal && options.selection.has(&it.name)),
+        let selected_topics = Vec::from_iter(
+            backup_image
+                .topics()
+                .filter(|topic| !topic.internal && options.selection.has(&topic.name)),
         );
-        if chosen.is_empty() || (options.new_name.is_some() && chosen.len() > 1) {
+        if selected_topics.is_empty() || (options.new_name.is_some() && selected_topics.len() > 1) {
             return Err(BackupError::Conflict(format!(
                 "the patterns choose {} topics; a restore needs at least one, and --as exactly one",
-                chosen.len()
+                selected_topics.len()
             )));
         }
 
-        let command = options.command(&backup.id);
+        let command = options.to_command_line(&backup.id);
         let mut plan = Plan {
             topics: Vec::new(),
             lacks: Vec::new(),
             warnings: Vec::new(),
-            groups: BTreeMap::new(),
-            source: Source::new(cluster, progress, bucket.patience(), bucket.patience()),
+            group_offsets: BTreeMap::new(),
+            client: ClusterClient::new(cluster, progress, bucket.patience(), bucket.patience()),
             bucket,
             options,
-            backup: backup.id.clone(),
-            mirror: format!("restore-{:08x}", records::crc::crc32c(command.as_bytes())),
+            backup_id: backup.id.clone(),
+            // The name depends only on the options, so that the same command resumes an interrupted restore.
+            mirror_name: format!("restore-{:08x}", records::crc::crc32c(command.as_bytes())),
             command,
         };
-        let present = plan.source.image().await?;
-        for topic in chosen {
-            match plan.plan_topic(topic, backup, saved, &present).await {
+        let cluster_image = plan.client.fetch_image().await?;
+        for topic in selected_topics {
+            match plan.plan_topic(topic, backup, backup_image, &cluster_image).await {
                 Ok(planned) => plan.topics.push(planned),
                 Err(BackupError::Conflict(obstacle)) => plan.lacks.push(obstacle),
                 Err(error) => return Err(error),
             }
         }
-        plan.check_whole(&present)?;
+        plan.check_consistency(&cluster_image)?;
 
         if !plan.topics.is_empty() {
-            let mut coordinator_state = CoordinatorState::read(bucket, backup, saved).await?;
+            let mut coordinator_state =
+                CoordinatorState::read(bucket, backup, backup_image).await?;
             if let Some(until_ms) = options.until_ms.filter(|ms| *ms < backup.time_ms()) {
-                let earlier = match &options.earlier_backup {
+                let earlier_state = match &options.earlier_backup {
                     Some(id) => {
-                        CoordinatorState::read(bucket, &Backup::read(bucket, id).await?, saved)
-                            .await?
+                        CoordinatorState::read(
+                            bucket,
+                            &Backup::read(bucket, id).await?,
+                            backup_image,
+                        )
+                        .await?
                     }
                     None => CoordinatorState::default(),
                 };
-                coordinator_state.rewind(until_ms, &earlier);
+                coordinator_state.rewind(until_ms, &earlier_state);
             }
-            if let Some(lack) = coordinator_state.lacks.first()
+            if let Some(problem) = coordinator_state.problems.first()
                 && options.on_loss == OnLoss::Fail
             {
                 return Err(BackupError::Conflict(format!(
-                    "{lack}; positions of groups or outcomes of transactions are unknown, and --incomplete restores without them"
+                    "{problem}; positions of groups or outcomes of transactions are unknown, and --incomplete restores without them"
                 )));
             }
-            plan.add_commits(&coordinator_state)?;
-            plan.add_groups(coordinator_state).await?;
+            plan.add_commit_markers(&coordinator_state)?;
+            plan.add_group_offsets(coordinator_state).await?;
         }
         Ok(plan)
     }
@@ -233,18 +255,17 @@ impl<'a> Plan<'a> {
 
     /// The ids of the groups whose committed offsets are restored.
     pub fn groups(&self) -> impl Iterator<Item = &str> {
-        self.groups.keys().map(|it| &*it.id)
+        self.group_offsets.keys().map(|group| &*group.id)
     }
 
-    /// Plans the partitions, the settings and the ACL sources of one topic. `saved` is the backup's metadata, and `present` the
-    /// cluster's. A `Conflict` says why this topic cannot be restored.
+    /// Plans the restore of one topic: its partitions, its settings, its replication factor, and the topics whose deny ACLs it inherits. A `Conflict` says why this topic cannot be restored.
     #[env::boxed]
     async fn plan_topic(
         &mut self,
         topic: &TopicImage,
         backup: &Backup,
-        saved: &Image,
-        present: &Image,
+        backup_image: &Image,
+        cluster_image: &Image,
     ) -> Result<PlannedTopic, BackupError> {
         if !backup.selection.has(&topic.name) {
             return Err(BackupError::Conflict(format!(
@@ -253,80 +274,95 @@ impl<'a> Plan<'a> {
             )));
         }
         let name = self.options.new_name.as_deref().unwrap_or(&topic.name);
-        let queue = saved.topology().queue_of(topic.id);
-        // A stream keeps all its messages and has no progress, so it can be declared on the restored topic, with its offsets.
-        let is_copied_to_queue = queue.is_some_and(|it| it.owns_topic && !it.rules.is_stream());
+        let queue = backup_image.topology().queue_of(topic.id);
+        // An AMQP stream keeps all its messages and has no delivery state, so it can be declared on the restored topic. The records of any other queue have to be copied into a new queue.
+        let is_copied_to_queue =
+            queue.is_some_and(|queue| queue.owns_topic && !queue.rules.is_stream());
         // A queue on an existing topic would have no policy, and would keep its acknowledged messages.
         if is_copied_to_queue && name == &*topic.name {
             return Err(BackupError::Conflict(format!(
                 "{name} belonged to an AMQP queue; give it another name with --as, and see 'Restore an AMQP queue' in the manual"
             )));
         }
-        self.check_free(name, present)?;
+        self.check_name_available(name, cluster_image)?;
 
         let mut partitions = Vec::new();
-        for (number, _) in (0..).zip(&topic.partitions) {
-            let found = backup.partitions.iter().find(|it| it.key() == (topic.id.0, number));
+        for (partition_index, _) in (0..).zip(&topic.partitions) {
+            let saved_partition = backup
+                .partitions
+                .iter()
+                .find(|partition| partition.key() == (topic.id.0, partition_index));
             partitions.push(
                 self.plan_partition(
-                    found
+                    saved_partition
                         .ok_or_else(|| malformed("the backup lacks a partition of its metadata"))?,
                 )
                 .await?,
             );
         }
-        self.warn_of_gaps(topic, backup, &partitions);
-        self.warnings.extend(queue.map(|it| {
-            format!("the queue {} and its bindings do not return with the topic", it.declared.name)
+        self.warn_of_missing_records(topic, backup, &partitions);
+        self.warnings.extend(queue.map(|queue| {
+            format!(
+                "the queue {} and its bindings do not return with the topic",
+                queue.declared.name
+            )
         }));
 
-        let mut configs = saved
+        let mut configs = backup_image
             .config(&ConfigResource::Topic(topic.name.to_string()))
-            .map(|it| BTreeMap::clone(it))
+            .map(|configs| BTreeMap::clone(configs))
             .unwrap_or_default();
-        configs.retain(|key, _| !SETTINGS_OF_MOVES.contains(&key.as_str()));
-        let log =
-            TopicConfig::in_force(&BrokerConfig::default().in_cluster(present).0, &configs).log;
+        configs.retain(|key, _| !REASSIGNMENT_THROTTLE_KEYS.contains(&key.as_str()));
+        let log_config =
+            TopicConfig::in_force(&BrokerConfig::default().in_cluster(cluster_image).0, &configs)
+                .log;
 
-        let mut sources = saved.policy().acls().copies().sources_of(&topic.name);
+        let mut sources = backup_image.policy().acls().copies().sources_of(&topic.name);
         sources.insert(&topic.name);
-        // A partition that is moving has its old replicas and its new ones.
-        let replicas = (0..)
+        // A partition that is being reassigned has both its old and its new replicas.
+        let replication_factor = (0..)
             .zip(&topic.partitions)
-            .map(|(number, partition)| match topic.reassignments.get(&number) {
-                Some(moving) => moving.origin.len().max(moving.target.len()),
+            .map(|(partition_index, partition)| match topic.reassignments.get(&partition_index) {
+                Some(reassignment) => reassignment.origin.len().max(reassignment.target.len()),
                 None => partition.replicas.len(),
             })
             .min()
-            .filter(|it| topic.fixed_factor && *it <= present.brokers().count());
-        let new = NewTopic {
+            .filter(|count| topic.fixed_factor && *count <= cluster_image.brokers().count());
+        let new_topic = NewTopic {
             name: name.to_owned(),
             configs,
-            replication_factor: replicas.and_then(|it| it.try_into().ok()),
+            replication_factor: replication_factor.and_then(|count| count.try_into().ok()),
             partitions: partitions
                 .iter()
-                .map(|it| (it.saved.start, it.saved.last.map_or(0, |last| last.epoch)))
+                .map(|planned| {
+                    (planned.saved.start, planned.saved.last.map_or(0, |last| last.epoch))
+                })
                 .collect(),
-            sources: sources.into_iter().filter(|it| *it != name).map(str::to_owned).collect(),
+            sources: sources
+                .into_iter()
+                .filter(|source| *source != name)
+                .map(str::to_owned)
+                .collect(),
             queue_topic: is_copied_to_queue.then(|| topic.name.to_string()),
         };
 
-        let mut planned = PlannedTopic { partitions, lifted: BTreeMap::new(), log, new };
-        planned.spare_old_records(self.source.now_ms());
+        let mut planned =
+            PlannedTopic { partitions, lifted: BTreeMap::new(), log_config, new_topic };
+        planned.relax_retention(self.client.now_ms());
         Ok(planned)
     }
 
     /// Warns if the backup ends before `--until`, or if no record of the topic would be restored.
-    fn warn_of_gaps(
+    fn warn_of_missing_records(
         &mut self,
         topic: &TopicImage,
         backup: &Backup,
         partitions: &[PlannedPartition],
     ) {
-        if self.options.until_ms.is_some_and(|it| it > backup.time_ms()) {
+        if self.options.until_ms.is_some_and(|until_ms| until_ms > backup.time_ms()) {
             self.warnings.push(format!("the backup of {} ends before that time", topic.name));
         }
-        if partitions.iter().all(|it| it.end() <= it.saved.start) {
+        if partitions.iter().all(|planned| planned.end() <= planned.saved.start) {
             self.warnings.push(format!(
                 "this restores no record of {}; --id chooses another backup",
                 topic.name
@@ -334,15 +370,15 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Fails if a topic with this name exists, unless an interrupted run of this restore has created it.
-    fn check_free(&self, name: &str, present: &Image) -> Result<(), BackupError> {
-        let Some(topic) = present.topic(name) else { return Ok(()) };
-        let owner = topic.mirror.as_ref().map_or("", |it| &it.mirror);
-        match present.mirror(owner).filter(|it| it.is_restore()) {
-            _ if owner == self.mirror => Ok(()),
-            Some(other) => Err(BackupError::Conflict(format!(
-                "the topic {name} belongs to an unfinished restore; go on with {}, or delete the topic and the mirror {owner}",
-                other.cluster_id
+    /// Fails if a topic with this name exists, unless an interrupted run of this restore has created it. A restore owns its topics through a mirror, whose `cluster_id` holds the restore's command line.
+    fn check_name_available(&self, name: &str, cluster_image: &Image) -> Result<(), BackupError> {
+        let Some(topic) = cluster_image.topic(name) else { return Ok(()) };
+        let owning_mirror = topic.mirror.as_ref().map_or("", |state| &state.mirror);
+        match cluster_image.mirror(owning_mirror).filter(|mirror| mirror.is_restore()) {
+            _ if owning_mirror == self.mirror_name => Ok(()),
+            Some(other_restore) => Err(BackupError::Conflict(format!(
+                "the topic {name} belongs to an unfinished restore; go on with {}, or delete the topic and the mirror {owning_mirror}",
+                other_restore.cluster_id
             ))),
             None => Err(BackupError::Conflict(format!(
                 "the topic {name} exists; delete it, or choose another name with --as"
@@ -350,45 +386,43 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Plans one partition, and applies `on_loss` if the backup lacks some of its records. Refuses `--until` inside a compacted
-    /// partition.
+    /// Plans the restore of one partition. If the backup lacks some of its records, either fails or notes that in `problems`, as the options say. Rejects `--until` inside a compacted partition.
     async fn plan_partition(
         &mut self,
-        saved: &SavedPartition,
+        saved_partition: &SavedPartition,
     ) -> Result<PlannedPartition, BackupError> {
         let on_loss = self.options.on_loss;
-        let refuse = |lack| {
+        let incomplete_error = |problem| {
             BackupError::Conflict(format!(
-                "{lack}; --id chooses another backup, and --incomplete restores the rest of that topic"
+                "{problem}; --id chooses another backup, and --incomplete restores the rest of that topic"
             ))
         };
-        match saved.lack() {
-            Some(lack) if on_loss == OnLoss::Fail => return Err(refuse(lack)),
-            lack => self.lacks.extend(lack),
+        match saved_partition.lack() {
+            Some(problem) if on_loss == OnLoss::Fail => return Err(incomplete_error(problem)),
+            problem => self.lacks.extend(problem),
         }
 
-        let planned = match self
-            .inspect_objects(saved)
-            .await
-            .map_err(|error| error.of(&saved.topic, saved.partition))
-        {
-            Err(error) if error.is_loss() && on_loss == OnLoss::Fail => {
-                return Err(refuse(error.to_string()));
-            }
-            Err(error) if error.is_loss() => {
-                self.lacks.push(error.to_string());
-                PlannedPartition {
-                    saved: saved.emptied(),
-                    cut: Cut::at(saved.end),
-                    oldest_ms: None,
+        let planned =
+            match self.inspect_objects(saved_partition).await.map_err(|error| {
+                error.in_partition(&saved_partition.topic, saved_partition.partition)
+            }) {
+                Err(error) if error.is_loss() && on_loss == OnLoss::Fail => {
+                    return Err(incomplete_error(error.to_string()));
                 }
-            }
-            outcome => outcome?,
-        };
-        if saved.is_compacted && planned.end() < saved.end {
+                Err(error) if error.is_loss() => {
+                    self.lacks.push(error.to_string());
+                    PlannedPartition {
+                        saved: saved_partition.emptied(),
+                        restore_point: RestorePoint::at_offset(saved_partition.end),
+                        oldest_timestamp_ms: None,
+                    }
+                }
+                outcome => outcome?,
+            };
+        if saved_partition.is_compacted && planned.end() < saved_partition.end {
             return Err(BackupError::Conflict(format!(
                 "{} is compacted, so it may have dropped the values of that time; choose an earlier backup with --id instead of --until",
-                saved.topic
+                saved_partition.topic
             )));
         }
         Ok(planned)
@@ -398,142 +432,163 @@ impl<'a> Plan<'a> {
     /// checks that all objects exist.
     async fn inspect_objects(
         &self,
-        saved: &SavedPartition,
+        saved_partition: &SavedPartition,
     ) -> Result<PlannedPartition, BackupError> {
-        let entries = entries(self.bucket, saved).await?;
+        let entries = list_objects(self.bucket, saved_partition).await?;
         if self.options.on_loss == OnLoss::Fail && !entries.is_empty() {
-            let folder = saved.folder(self.bucket);
-            let present: HashSet<String> = folder.names().await?.into_iter().collect();
-            if let Some(lost) = entries.iter().find(|it| !present.contains(&it.name)) {
-                return Err(BucketError::Missing(folder.path(lost)).into());
+            let object_prefix = saved_partition.object_prefix(self.bucket);
+            let existing_names: HashSet<String> =
+                object_prefix.names().await?.into_iter().collect();
+            if let Some(lost) = entries.iter().find(|entry| !existing_names.contains(&entry.name)) {
+                return Err(BucketError::Missing(object_prefix.path(lost)).into());
             }
         }
 
-        let cut = match self.options.until_ms {
+        let restore_point = match self.options.until_ms {
             Some(time_ms) => {
-                Cut::at_time(self.bucket, saved, &entries, time_ms, self.options.on_loss).await?
+                RestorePoint::at_time(
+                    self.bucket,
+                    saved_partition,
+                    &entries,
+                    time_ms,
+                    self.options.on_loss,
+                )
+                .await?
             }
-            None => Cut::at(saved.end),
+            None => RestorePoint::at_offset(saved_partition.end),
         };
         Ok(PlannedPartition {
-            saved: saved.clone(),
-            cut,
-            oldest_ms: self.oldest_ms(saved, &entries).await?,
+            saved: saved_partition.clone(),
+            restore_point,
+            oldest_timestamp_ms: self.first_batch_timestamp(saved_partition, &entries).await?,
         })
     }
 
-    /// The timestamp of the first batch, which may get a segment of its own.
-    async fn oldest_ms(
+    /// Returns the timestamp of the partition's first batch, which decides when retention may delete the first segment. Falls back to the first object's newest timestamp if that object is lost. `None` if there is no batch or no timestamp.
+    async fn first_batch_timestamp(
         &self,
-        saved: &SavedPartition,
+        saved_partition: &SavedPartition,
         entries: &[archive::Entry],
     ) -> Result<Option<i64>, BackupError> {
         let Some(first) = entries.first() else { return Ok(None) };
-        match saved.folder(self.bucket).object(first).await {
+        match saved_partition.object_prefix(self.bucket).object(first).await {
             Ok(object) => Ok(object
-                .batches(Offset(saved.start))
+                .batches(Offset(saved_partition.start))
                 .next()
-                .map(|it| it.header.max_timestamp.0)
-                .filter(|it| *it >= 0)),
-            Err(failed @ BucketError::Failed(_)) => Err(failed.into()),
+                .map(|batch| batch.header.max_timestamp.0)
+                .filter(|timestamp| *timestamp >= 0)),
+            Err(error @ BucketError::Failed(_)) => Err(error.into()),
             Err(_) => Ok(Some(first.max_timestamp)),
         }
     }
 
-    /// Fails if the plan omits a topic that an earlier run has begun to fill, because the promotion would open it incomplete. Also
-    /// fails if `--until` could split a transaction that spans partitions.
-    fn check_whole(&self, present: &Image) -> Result<(), BackupError> {
-        if present
-            .topics_of_mirror(&self.mirror)
-            .any(|begun| self.topics.iter().all(|it| it.name() != &*begun.name))
-        {
+    /// Fails if the plan omits a topic that an interrupted run has begun to restore, because finishing the restore would make that incomplete topic writable. Also fails if `--until` could split a transaction that spans partitions.
+    fn check_consistency(&self, cluster_image: &Image) -> Result<(), BackupError> {
+        if cluster_image.topics_of_mirror(&self.mirror_name).any(|started_topic| {
+            self.topics.iter().all(|planned| planned.name() != &*started_topic.name)
+        }) {
             return Err(BackupError::Conflict(self.lacks.join("; ")));
         }
 
-        let partitions = Vec::from_iter(self.topics.iter().flat_map(|it| &it.partitions));
-        match partitions.iter().find(|it| it.cut.drops_transactions && partitions.len() > 1) {
-            Some(it) => Err(BackupError::Conflict(format!(
+        let partitions = Vec::from_iter(self.topics.iter().flat_map(|topic| &topic.partitions));
+        match partitions
+            .iter()
+            .find(|planned| planned.restore_point.drops_transactions && partitions.len() > 1)
+        {
+            Some(partition) => Err(BackupError::Conflict(format!(
                 "{} has transactions after that time, and a cut could tear one; choose an earlier backup with --id instead of --until",
-                it.saved.topic
+                partition.saved.topic
             ))),
             None => Ok(()),
         }
     }
 
-    /// Adds the commit markers that the transaction coordinators would have written next. The promotion aborts all other open
-    /// transactions.
-    fn add_commits(&mut self, coordinated: &CoordinatorState) -> Result<(), BackupError> {
-        for PlannedPartition { saved, cut, .. } in
-            self.topics.iter_mut().flat_map(|it| &mut it.partitions)
+    /// Adds a commit marker to each restored partition for the transactions whose commit was decided at the time of the backup. All other open transactions are aborted when the topic becomes writable.
+    fn add_commit_markers(
+        &mut self,
+        coordinator_state: &CoordinatorState,
+    ) -> Result<(), BackupError> {
+        for PlannedPartition { saved, restore_point, .. } in
+            self.topics.iter_mut().flat_map(|topic| &mut topic.partitions)
         {
-            if saved.ends_early() || cut.drops_transactions {
+            // Records of the transaction may be missing, and a marker would commit only a part of it.
+            if saved.ends_early() || restore_point.drops_transactions {
                 continue;
             }
-            let Some(last) = saved.last else { continue };
+            let Some(last_batch) = saved.last else { continue };
 
-            let mut markers = Markers {
-                bytes: std::mem::take(&mut cut.tail),
-                next: Offset(cut.end),
-                epoch: LeaderEpoch(last.epoch),
-                time: Timestamp(saved.newest_ms.unwrap_or(-1)),
+            let mut markers = TxnMarkerBuilder {
+                bytes: std::mem::take(&mut restore_point.extra_batches),
+                next_offset: Offset(restore_point.end_offset),
+                leader_epoch: LeaderEpoch(last_batch.epoch),
+                timestamp: Timestamp(saved.newest_ms.unwrap_or(-1)),
             };
 
-            for producer in coordinated.commits.get(&saved.key()).into_iter().flatten() {
-                let committed = true;
-                markers.push(producer.id, producer.epoch, committed)?;
+            for producer in
+                coordinator_state.decided_commits.get(&saved.key()).into_iter().flatten()
+            {
+                markers.push(producer.id, producer.epoch, TransactionResult::Commit)?;
             }
 
-            cut.tail = markers.bytes;
-            cut.end = markers.next.0;
+            restore_point.extra_batches = markers.bytes;
+            restore_point.end_offset = markers.next_offset.0;
         }
         Ok(())
     }
 
     /// Adds the committed offsets of the backup's groups to the plan, clamped to the restored ranges. A group with active members is an
     /// error, unless the topic gets a new name: then the group is skipped with a warning.
-    async fn add_groups(&mut self, coordinated: CoordinatorState) -> Result<(), BackupError> {
-        self.lacks.extend(coordinated.lacks);
-        for (group, mut positions) in coordinated.groups {
-            if matches(&self.options.excluded_groups, &group.id) {
+    async fn add_group_offsets(
+        &mut self,
+        coordinator_state: CoordinatorState,
+    ) -> Result<(), BackupError> {
+        self.lacks.extend(coordinator_state.problems);
+        for (group, mut positions) in coordinator_state.groups {
+            if matches_any_glob(&self.options.excluded_groups, &group.id) {
                 continue;
             }
             for topic in &mut self.topics {
                 let mut is_behind = false;
-                for PlannedPartition { saved, cut, .. } in &topic.partitions {
+                for PlannedPartition { saved, restore_point, .. } in &topic.partitions {
                     let Some(position) = positions.remove(&saved.key()) else { continue };
-                    is_behind |= position.offset.0 < cut.end;
-                    self.groups.entry(group.clone()).or_default().push(CommittedOffset {
+                    is_behind |= position.offset.0 < restore_point.end_offset;
+                    self.group_offsets.entry(group.clone()).or_default().push(CommittedOffset {
                         place: TopicPartition::new(topic.name(), saved.partition),
-                        offset: position.offset.min(Offset(cut.end)).max(Offset(saved.start)),
+                        offset: position
+                            .offset
+                            .min(Offset(restore_point.end_offset))
+                            .max(Offset(saved.start)),
                         leader_epoch: None,
                         metadata: position.metadata,
                     });
                 }
+                // The group has yet to read some restored records, so compaction must not remove their tombstones.
                 if is_behind {
-                    topic.spare_tombstones();
+                    topic.suspend_compaction();
                 }
             }
         }
 
-        let listed = Admin::new(self.source.cluster).list_groups().await?;
-        let active =
-            listed.into_iter().filter(|it| !matches!(it.state.as_deref(), Some("Empty" | "Dead")));
-        let active = BTreeSet::from_iter(active.map(|it| it.id));
-        let active = Vec::from_iter(
-            self.groups
-                .extract_if(.., |group, _| active.contains(&group.id))
+        let live_groups = Admin::new(self.client.cluster).list_groups().await?;
+        let active_groups = live_groups
+            .into_iter()
+            .filter(|group| !matches!(group.state.as_deref(), Some("Empty" | "Dead")));
+        let active_groups = BTreeSet::from_iter(active_groups.map(|group| group.id));
+        let active_groups = Vec::from_iter(
+            self.group_offsets
+                .extract_if(.., |group, _| active_groups.contains(&group.id))
                 .map(|(group, _)| group.id),
         )
         .join(", ");
         match &self.options.new_name {
-            _ if active.is_empty() => {}
+            _ if active_groups.is_empty() => {}
             Some(name) => self.warnings.push(format!(
-                "these groups have members, so they get no positions in {name}: {active}"
+                "these groups have members, so they get no positions in {name}: {active_groups}"
             )),
             // They would begin to read before they have their positions.
             None => {
                 return Err(BackupError::Conflict(format!(
-                    "these groups have members: {active}; stop them, or give them to --exclude-groups"
+                    "these groups have members: {active_groups}; stop them, or give them to --exclude-groups"
                 )));
             }
         }
