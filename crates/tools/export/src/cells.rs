@@ -5,50 +5,54 @@ use jiff::civil::DateTime;
 use schemas::{Cell, ColumnType};
 
 /// Formats a cell as text. Dates and times are in ISO 8601, or plain numbers if they are beyond the year 9999.
-pub(crate) fn text(cell: &Cell, kind: ColumnType) -> String {
-    // The library's timestamps end before the last day of 9999.
-    let after = |since| DateTime::constant(1970, 1, 1, 0, 0, 0, 0).checked_add(since).ok();
-    let time = |since: SignedDuration, number: i64| {
-        after(since).map_or_else(|| number.to_string(), |it| format!("{it}Z"))
+pub(crate) fn format_cell(cell: &Cell, column_type: ColumnType) -> String {
+    // `jiff::Timestamp` ends before the last day of 9999, so this uses a civil date and time.
+    let since_epoch =
+        |duration| DateTime::constant(1970, 1, 1, 0, 0, 0, 0).checked_add(duration).ok();
+    let format_timestamp = |duration: SignedDuration, raw_value: i64| {
+        since_epoch(duration)
+            .map_or_else(|| raw_value.to_string(), |date_time| format!("{date_time}Z"))
     };
-    match (cell, kind) {
+    match (cell, column_type) {
         (Cell::Int(days), ColumnType::Date) => {
-            after(SignedDuration::from_hours(i64::from(*days) * 24))
-                .map_or_else(|| days.to_string(), |it| it.date().to_string())
+            since_epoch(SignedDuration::from_hours(i64::from(*days) * 24))
+                .map_or_else(|| days.to_string(), |date_time| date_time.date().to_string())
         }
-        (Cell::Long(it), ColumnType::TimestampMillis) => {
-            time(SignedDuration::from_millis(*it), *it)
+        (Cell::Long(value), ColumnType::TimestampMillis) => {
+            format_timestamp(SignedDuration::from_millis(*value), *value)
         }
-        (Cell::Long(it), ColumnType::TimestampMicros) => {
-            time(SignedDuration::from_micros(*it), *it)
+        (Cell::Long(value), ColumnType::TimestampMicros) => {
+            format_timestamp(SignedDuration::from_micros(*value), *value)
         }
-        (Cell::Long(it), ColumnType::UnsignedLong) => it.cast_unsigned().to_string(),
-        (Cell::Bytes(it), ColumnType::Decimal { scale, .. }) => decimal(it, scale.into()),
+        (Cell::Long(value), ColumnType::UnsignedLong) => value.cast_unsigned().to_string(),
+        (Cell::Bytes(value), ColumnType::Decimal { scale, .. }) => {
+            format_decimal(value, scale.into())
+        }
         (Cell::Null, _) => String::new(),
-        (Cell::Boolean(it), _) => it.to_string(),
-        (Cell::Int(it), _) => it.to_string(),
-        (Cell::Long(it), _) => it.to_string(),
-        (Cell::Float(it), _) => it.to_string(),
-        (Cell::Double(it), _) => it.to_string(),
-        (Cell::Text(it), _) => it.clone(),
-        (Cell::Bytes(it), _) => String::from_utf8_lossy(it).into_owned(),
+        (Cell::Boolean(value), _) => value.to_string(),
+        (Cell::Int(value), _) => value.to_string(),
+        (Cell::Long(value), _) => value.to_string(),
+        (Cell::Float(value), _) => value.to_string(),
+        (Cell::Double(value), _) => value.to_string(),
+        (Cell::Text(value), _) => value.clone(),
+        (Cell::Bytes(value), _) => String::from_utf8_lossy(value).into_owned(),
     }
 }
 
 /// Reads the unscaled value of a decimal, which is big-endian two's complement.
-pub(crate) fn unscaled(bytes: &[u8]) -> i128 {
-    let sign = -i128::from(bytes.first().is_some_and(|it| *it >= 0x80));
+pub(crate) fn decode_unscaled(bytes: &[u8]) -> i128 {
+    let sign = -i128::from(bytes.first().is_some_and(|byte| *byte >= 0x80));
     bytes.iter().fold(sign, |sum, byte| sum << 8 | i128::from(*byte))
 }
 
 /// Formats an unscaled decimal with `scale` digits after the point.
-fn decimal(bytes: &[u8], scale: usize) -> String {
-    let number = unscaled(bytes);
-    let mut text = format!("{:01$}", number.unsigned_abs(), scale + 1);
+fn format_decimal(bytes: &[u8], scale: usize) -> String {
+    let value = decode_unscaled(bytes);
+    let mut text = format!("{:01$}", value.unsigned_abs(), scale + 1);
     if scale > 0 {
         text.insert(text.len() - scale, '.');
     }
-    if number < 0 {
+    if value < 0 {
         text.insert(0, '-');
     }
     text
@@ -68,7 +72,7 @@ mod tests {
             (Cell::Long(end * 1_000 - 1), ColumnType::TimestampMillis, "9999-12-31T23:59:59.999Z"),
             (Cell::Long(-1), ColumnType::TimestampMicros, "1969-12-31T23:59:59.999999Z"),
         ] {
-            assert_eq!(text(&cell, kind), expected);
+            assert_eq!(format_cell(&cell, kind), expected);
         }
     }
 }

@@ -2,36 +2,37 @@
 
 use std::sync::Arc;
 
-use crate::columns::Layout;
+use crate::columns::ColumnLayout;
 use crate::ndjson;
 use crate::options::Format;
 use crate::parquet::group;
 use crate::row::Row;
 
-pub(crate) enum Chunk {
-    Parquet(Box<group::Group>),
-    Ndjson(ndjson::Lines),
+/// A buffer of encoded rows that is appended to a file in one piece.
+pub(crate) enum RowBuffer {
+    Parquet(Box<group::RowGroup>),
+    Ndjson(ndjson::NdjsonBuffer),
 }
 
-impl Chunk {
-    pub(crate) fn new(format: Format, layout: &Arc<Layout>) -> Chunk {
+impl RowBuffer {
+    pub(crate) fn new(format: Format, layout: &Arc<ColumnLayout>) -> RowBuffer {
         match format {
-            Format::Parquet(_) => Chunk::Parquet(Box::new(group::Group::new(layout))),
-            Format::Ndjson => Chunk::Ndjson(ndjson::Lines::default()),
+            Format::Parquet(_) => RowBuffer::Parquet(Box::new(group::RowGroup::new(layout))),
+            Format::Ndjson => RowBuffer::Ndjson(ndjson::NdjsonBuffer::default()),
         }
     }
 
-    pub(crate) fn push(&mut self, layout: &Layout, row: &Row<'_>) {
+    pub(crate) fn push(&mut self, layout: &ColumnLayout, row: &Row<'_>) {
         match self {
-            Chunk::Parquet(group) => group.push(row),
-            Chunk::Ndjson(lines) => lines.push(layout, row),
+            RowBuffer::Parquet(group) => group.push(row),
+            RowBuffer::Ndjson(lines) => lines.push(layout, row),
         }
     }
 
     pub(crate) fn bytes(&self) -> usize {
         match self {
-            Chunk::Parquet(group) => group.bytes,
-            Chunk::Ndjson(lines) => lines.bytes,
+            RowBuffer::Parquet(group) => group.bytes,
+            RowBuffer::Ndjson(lines) => lines.bytes,
         }
     }
 }

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use schemas::Column;
 
 use crate::limits::COLUMNS_MAX;
-use crate::widening::wider;
+use crate::widening::common_type;
 
-/// Our own columns, and those that readers take from the folders' names.
-const RESERVED: [&str; 12] = [
+/// The export's fixed columns, and those that query engines derive from the Hive directory names.
+const RESERVED_NAMES: [&str; 12] = [
     "record_offset",
     "timestamp",
     "key",
@@ -27,8 +27,9 @@ const RESERVED: [&str; 12] = [
     "partition",
 ];
 
+/// The columns that hold the decoded fields of records.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Layout {
+pub(crate) struct ColumnLayout {
     /// Rises with each change.
     pub(crate) generation: u32,
     pub(crate) columns: Vec<Column>,
@@ -36,76 +37,83 @@ pub(crate) struct Layout {
 
 /// The columns of the layout that the cells of one schema's table go to.
 #[derive(Debug)]
-pub(crate) struct Placement {
+pub(crate) struct ColumnMapping {
     /// Layouts from this generation on can hold the cells.
     pub(crate) generation: u32,
     pub(crate) indexes: Vec<usize>,
 }
 
+/// Merges the columns of all schemas that an export has seen into one layout.
 #[derive(Default)]
-pub(crate) struct Union {
-    pub(crate) layout: Arc<Layout>,
+pub(crate) struct SchemaUnion {
+    pub(crate) layout: Arc<ColumnLayout>,
     /// By the name in lower case: the index, and the generation of the column's last change.
-    known: HashMap<String, (usize, u32)>,
+    columns_by_name: HashMap<String, (usize, u32)>,
 }
 
-impl Union {
-    /// Adds `columns` to the layout, or widens the existing columns with their names, and returns where each one is. The names must
-    /// already be free of collisions. `None` if the layout would get too many columns.
-    pub(crate) fn place(&mut self, columns: Vec<Column>) -> Option<Placement> {
-        let new = columns.iter().filter(|it| !self.known.contains_key(&it.name.to_lowercase()));
-        if self.known.len() + new.count() > COLUMNS_MAX {
+impl SchemaUnion {
+    /// Adds the `columns` of one schema to the merged layout, or widens the types of the existing columns with their names. Returns the index of each, and the layout generation from which on it can hold them all.
+    ///
+    /// The names must already be free of collisions. `None` if the layout would get too many columns.
+    pub(crate) fn merge_columns(&mut self, columns: Vec<Column>) -> Option<ColumnMapping> {
+        let new_columns = columns
+            .iter()
+            .filter(|column| !self.columns_by_name.contains_key(&column.name.to_lowercase()));
+        if self.columns_by_name.len() + new_columns.count() > COLUMNS_MAX {
             return None;
         }
 
-        let next = self.layout.generation + 1;
-        let mut placement = Placement { generation: 0, indexes: Vec::new() };
+        let next_generation = self.layout.generation + 1;
+        let mut mapping = ColumnMapping { generation: 0, indexes: Vec::new() };
         for column in columns {
-            let end = self.layout.columns.len();
-            let (index, changed) =
-                self.known.entry(column.name.to_lowercase()).or_insert((end, next));
-            let old = self.layout.columns.get(*index).map(|it| it.kind);
-            let kind = old.map_or(column.kind, |old| wider(old, column.kind));
+            let next_index = self.layout.columns.len();
+            let (index, changed_in) = self
+                .columns_by_name
+                .entry(column.name.to_lowercase())
+                .or_insert((next_index, next_generation));
+            let old_kind = self.layout.columns.get(*index).map(|existing| existing.kind);
+            let kind = old_kind.map_or(column.kind, |old_kind| common_type(old_kind, column.kind));
 
-            if old != Some(kind) {
+            if old_kind != Some(kind) {
                 let layout = Arc::make_mut(&mut self.layout);
-                layout.generation = next;
-                *changed = next;
+                layout.generation = next_generation;
+                *changed_in = next_generation;
                 match layout.columns.get_mut(*index) {
-                    Some(known) => known.kind = kind,
+                    Some(existing_column) => existing_column.kind = kind,
                     None => layout.columns.push(column),
                 }
             }
 
-            placement.generation = placement.generation.max(*changed);
-            placement.indexes.push(*index);
+            mapping.generation = mapping.generation.max(*changed_in);
+            mapping.indexes.push(*index);
         }
-        Some(placement)
+        Some(mapping)
     }
 }
 
-/// Renames the fields that would collide with our columns or with each other. The others keep their names.
-pub(crate) fn renamed(mut fields: Vec<Column>) -> Vec<Column> {
-    let mut taken: HashSet<String> = RESERVED.map(str::to_owned).into();
+/// Renames the schema fields that would collide with the export's fixed columns or with each other, ignoring case. A reserved name gets the prefix `value_`, and a duplicate gets a number.
+pub(crate) fn resolve_name_collisions(mut fields: Vec<Column>) -> Vec<Column> {
+    let mut used_names: HashSet<String> = RESERVED_NAMES.map(str::to_owned).into();
     // A field `value_timestamp` gets a prefix too, so that it never shares a column with a field `timestamp`.
     let is_reserved = |name: &str| {
         let name = name.to_lowercase();
-        let mut stems = std::iter::successors(Some(&*name), |it| it.strip_prefix("value_"));
-        stems.any(|it| it.is_empty() || RESERVED.contains(&it))
+        let mut stems = std::iter::successors(Some(&*name), |stem| stem.strip_prefix("value_"));
+        stems.any(|stem| stem.is_empty() || RESERVED_NAMES.contains(&stem))
     };
-    let mut order: Vec<&mut Column> = fields.iter_mut().collect();
+    let mut colliding_fields: Vec<&mut Column> = fields.iter_mut().collect();
 
-    // Lower case first. The order of the fields does not matter, so that a new version can change it.
-    order.sort_by(|a, b| b.name.cmp(&a.name));
-    order.retain(|it| is_reserved(&it.name) || !taken.insert(it.name.to_lowercase()));
-    for field in order {
+    // A name in lower case wins. Sorting makes the result independent of the field order, which a new schema version can change.
+    colliding_fields.sort_by(|a, b| b.name.cmp(&a.name));
+    colliding_fields
+        .retain(|field| is_reserved(&field.name) || !used_names.insert(field.name.to_lowercase()));
+    for field in colliding_fields {
         let prefix = if is_reserved(&field.name) { "value_" } else { "" };
         let stem = format!("{prefix}{}", field.name);
         field.name.clone_from(&stem);
-        let mut number = 1;
-        while !taken.insert(field.name.to_lowercase()) {
-            number += 1;
-            field.name = format!("{stem}_{number}");
+        let mut suffix = 1;
+        while !used_names.insert(field.name.to_lowercase()) {
+            suffix += 1;
+            field.name = format!("{stem}_{suffix}");
         }
     }
     fields

@@ -1,7 +1,6 @@
 //! Writes the committed records of a topic to Parquet or NDJSON files.
 //!
-//! Records flow from `reader` through `sink` and `chunk` to the threads of `lanes`. `folder` owns the files' names, and
-//! finds where the last run has stopped.
+//! Records flow from `reader` through `sink` and `chunk` to the threads of `writers`. `output_dir` owns the files' names, and finds where the last run has stopped.
 //!
 //! Invariant: the files of a partition hold each committed record below its cursor exactly once. A file appears whole,
 //! with its cursor, and only after the file before it is durable. There is no other state.
@@ -11,24 +10,24 @@ mod chunk;
 mod columns;
 mod cursor;
 mod error;
-mod folder;
-mod lanes;
 mod limits;
 mod ndjson;
 mod options;
+mod output_dir;
 mod parquet;
 mod reader;
 mod row;
 mod sink;
 mod upload;
 mod widening;
+mod writers;
 
 use client::Cluster;
 
 pub use error::{ExportError, RegistryError};
 pub use options::{Compression, Format, Options, Progress, Schemas};
 
-/// Exports until the end, or until `stop` resolves. Then it completes the open files, after most errors too.
+/// Exports a topic up to its end, or until `stop` resolves. Then completes the open files, after most errors too. Calls `report` with the progress as it goes.
 pub async fn run(
     cluster: &Cluster,
     options: &Options,
@@ -38,20 +37,21 @@ pub async fn run(
 ) -> Result<Progress, ExportError> {
     let mut stop = std::pin::pin!(stop);
     let mut reader = tokio::select! {
-        reader = reader::Reader::open(cluster, options) => reader?,
+        reader = reader::TopicReader::open(cluster, options) => reader?,
         () = &mut stop => return Ok(Progress { was_stopped: true, ..Progress::default() }),
     };
-    let read = tokio::select! {
-        read = reader.run(schemas, report) => read.map(|()| false),
+    // The result is `Ok(true)` if `stop` ended the export.
+    let read_result = tokio::select! {
+        read_result = reader.run(schemas, report) => read_result.map(|()| false),
         () = stop => Ok(true),
     };
 
     // After a truncation, the open files can hold records that the log has lost.
-    if let Err(error @ ExportError::Cut { .. }) = read {
+    if let Err(error @ ExportError::Cut { .. }) = read_result {
         return Err(error);
     }
 
-    let finished = reader.sink.finish().await;
-    let was_stopped = read?;
-    Ok(Progress { was_stopped, ..finished? })
+    let finish_result = reader.sink.finish().await;
+    let was_stopped = read_result?;
+    Ok(Progress { was_stopped, ..finish_result? })
 }

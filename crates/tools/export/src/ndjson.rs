@@ -6,7 +6,7 @@ use schemas::{Cell, ColumnType};
 use serde::Serialize;
 
 use crate::cells;
-use crate::columns::Layout;
+use crate::columns::ColumnLayout;
 use crate::limits::PAGE_BYTES;
 use crate::row::Row;
 
@@ -18,94 +18,97 @@ static BASE64: engine::GeneralPurpose = general_purpose::STANDARD;
 
 /// NDJSON lines in memory. They are split into pages, because a single buffer would be copied each time it grows.
 #[derive(Default)]
-pub(crate) struct Lines {
+pub(crate) struct NdjsonBuffer {
     pub(crate) pages: Vec<Vec<u8>>,
     pub(crate) bytes: usize,
 }
 
-impl Lines {
-    pub(crate) fn push(&mut self, layout: &Layout, row: &Row<'_>) {
-        if self.pages.last().is_none_or(|it| it.len() >= PAGE_BYTES - PAGE_BYTES / 16) {
+impl NdjsonBuffer {
+    /// Appends a row as one line of JSON. Starts a new page when the last one is nearly full, so that the line rarely makes it grow.
+    pub(crate) fn push(&mut self, layout: &ColumnLayout, row: &Row<'_>) {
+        if self.pages.last().is_none_or(|page| page.len() >= PAGE_BYTES - PAGE_BYTES / 16) {
             self.pages.push(Vec::with_capacity(PAGE_BYTES.min(2 * self.bytes)));
         }
         if let Some(page) = self.pages.last_mut() {
-            let before = page.len();
-            line(page, layout, row);
-            self.bytes += page.len() - before;
+            let old_len = page.len();
+            write_line(page, layout, row);
+            self.bytes += page.len() - old_len;
         }
     }
 }
 
-/// Appends a row as one line of JSON.
-fn line(out: &mut Vec<u8>, layout: &Layout, row: &Row<'_>) {
-    field(out, b"{\"record_offset\":", &row.offset);
-    field(out, b",\"timestamp\":", &row.timestamp);
-    bytes(out, b",\"key", row.key);
-    bytes(out, b",\"value", row.value);
+/// Appends a record as one line of JSON: its fixed fields, its headers, and then the fields that were decoded with its schema.
+fn write_line(out: &mut Vec<u8>, layout: &ColumnLayout, row: &Row<'_>) {
+    write_field(out, b"{\"record_offset\":", &row.offset);
+    write_field(out, b",\"timestamp\":", &row.timestamp);
+    write_bytes_field(out, b",\"key", row.key);
+    write_bytes_field(out, b",\"value", row.value);
     out.extend_from_slice(b",\"headers\":[");
 
     for (index, (name, value)) in row.headers.enumerate() {
-        let before: &[u8] = if index == 0 { b"{\"name\":" } else { b",{\"name\":" };
-        field(out, before, &String::from_utf8_lossy(name));
-        bytes(out, b",\"value", value);
+        let prefix: &[u8] = if index == 0 { b"{\"name\":" } else { b",{\"name\":" };
+        write_field(out, prefix, &String::from_utf8_lossy(name));
+        write_bytes_field(out, b",\"value", value);
         out.push(b'}');
     }
 
     out.push(b']');
     if let Some(error) = row.error {
-        field(out, b",\"decode_error\":", &error);
+        write_field(out, b",\"decode_error\":", &error);
     }
 
     for (index, kind, cell) in row.cells {
         if let Some(column) = layout.columns.get(*index) {
-            field(out, b",", &column.name);
-            typed(out, cell, *kind);
+            write_field(out, b",", &column.name);
+            write_cell(out, cell, *kind);
         }
     }
     out.extend_from_slice(b"}\n");
 }
 
-fn field(out: &mut Vec<u8>, before: &[u8], value: &impl Serialize) {
-    out.extend_from_slice(before);
+fn write_field(out: &mut Vec<u8>, prefix: &[u8], value: &impl Serialize) {
+    out.extend_from_slice(prefix);
     // Numbers and text always serialize, and a vector takes every write.
     let _ = serde_json::to_writer(out, value);
 }
 
 /// Appends a field as a string if its bytes are UTF-8, and as `NAME_base64` otherwise. `name` lacks its closing quote.
-fn bytes(out: &mut Vec<u8>, name: &[u8], bytes: Option<&[u8]>) {
+fn write_bytes_field(out: &mut Vec<u8>, name: &[u8], bytes: Option<&[u8]>) {
     out.extend_from_slice(name);
     match bytes.map(str::from_utf8).transpose() {
-        Ok(text) => field(out, b"\":", &text),
-        Err(_) => base64(out, b"_base64\":", bytes.unwrap_or_default()),
+        Ok(text) => write_field(out, b"\":", &text),
+        Err(_) => write_base64_field(out, b"_base64\":", bytes.unwrap_or_default()),
     }
 }
 
-fn base64(out: &mut Vec<u8>, before: &[u8], bytes: &[u8]) {
-    out.extend_from_slice(before);
+fn write_base64_field(out: &mut Vec<u8>, prefix: &[u8], bytes: &[u8]) {
+    out.extend_from_slice(prefix);
     out.push(b'"');
     let start = out.len();
     out.resize(start + bytes.len().div_ceil(3) * 4, 0);
-    // The room is exact.
+    // The buffer has exactly the size of the encoding, so this cannot fail.
     let _ = BASE64.encode_slice(bytes, &mut out[start..]);
     out.push(b'"');
 }
 
-/// Appends a colon and the cell as a JSON value.
-fn typed(out: &mut Vec<u8>, cell: &Cell, kind: ColumnType) {
+/// Appends a colon and the cell as a JSON value. What JSON has no type for, such as a date or an infinite float, becomes a string.
+fn write_cell(out: &mut Vec<u8>, cell: &Cell, kind: ColumnType) {
     match (cell, kind) {
         (Cell::Null, _) => out.extend_from_slice(b":null"),
-        (Cell::Boolean(it), _) => field(out, b":", it),
-        (Cell::Int(it), ColumnType::Int) => field(out, b":", it),
-        (Cell::Long(it), ColumnType::Long) => field(out, b":", it),
-        (Cell::Long(it), ColumnType::UnsignedLong) => field(out, b":", &it.cast_unsigned()),
-        (Cell::Float(it), _) if it.is_finite() => field(out, b":", it),
-        (Cell::Double(it), _) if it.is_finite() => field(out, b":", it),
-        (Cell::Text(it), ColumnType::Json) => {
-            out.push(b':');
-            out.extend_from_slice(forms::json::compact(it).as_bytes());
+        (Cell::Boolean(value), _) => write_field(out, b":", value),
+        (Cell::Int(value), ColumnType::Int) => write_field(out, b":", value),
+        (Cell::Long(value), ColumnType::Long) => write_field(out, b":", value),
+        (Cell::Long(value), ColumnType::UnsignedLong) => {
+            write_field(out, b":", &value.cast_unsigned());
         }
-        (Cell::Text(it), _) => field(out, b":", it),
-        (Cell::Bytes(it), ColumnType::Bytes) => base64(out, b":", it),
-        _ => field(out, b":", &cells::text(cell, kind)),
+        (Cell::Float(value), _) if value.is_finite() => write_field(out, b":", value),
+        (Cell::Double(value), _) if value.is_finite() => write_field(out, b":", value),
+        (Cell::Text(value), ColumnType::Json) => {
+            out.push(b':');
+            out.extend_from_slice(forms::json::compact(value).as_bytes());
+        }
+        (Cell::Text(value), _) => write_field(out, b":", value),
+        (Cell::Bytes(value), ColumnType::Bytes) => write_base64_field(out, b":", value),
+        _ => write_field(out, b":", &cells::format_cell(cell, kind)),
     }
 }

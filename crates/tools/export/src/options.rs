@@ -44,7 +44,8 @@ pub enum Compression {
 pub struct Options {
     /// The topic.
     pub topic: String,
-    /// The folder that gets `topic=NAME`.
+    /// The directory that gets `topic=NAME`.
+    #[deprecated = "RN:pub:3590622:to:output_root"]
     pub to: PathBuf,
     /// The bucket that receives the complete files. The directory `to` then has to be new, and serves only this run.
     pub bucket: Option<bucket::Bucket>,
@@ -69,6 +70,7 @@ pub struct Options {
 }
 
 /// Where schemas come from.
+#[deprecated = "RN:pub:2080954:Schemas:SchemaSource"]
 pub trait Schemas {
     /// Looks up the schema that a record's mark (its schema id or GUID) names. `None` if there is none.
     fn schema(

@@ -19,17 +19,23 @@ use env::disk::{Lock, OpenMode};
 use schemas::Column;
 
 use crate::cursor::Cursor;
-use crate::error::{ExportError, at};
+use crate::error::{ExportError, disk_error};
 use crate::options::{Format, Options};
 use crate::parquet;
-use crate::upload::Upload;
+use crate::upload::BucketSync;
 
-const OPEN_FILE: &str = ".open.tmp";
+const TEMP_FILE_NAME: &str = ".open.tmp";
 
-/// A file with records: its first offset, its path, and the cursor if its name has that.
-type File = (i64, PathBuf, Option<Cursor>);
+/// A complete file with records.
+#[derive(Clone)]
+struct DataFile {
+    first_offset: i64,
+    path: PathBuf,
+    /// The cursor in the file's name. A Parquet file has it in its footer instead.
+    name_cursor: Option<Cursor>,
+}
 
-/// What [`Folder::recover`] has found in a partition's directory.
+/// What [`OutputDir::recover`] has found in a partition's directory.
 #[derive(Debug, Default)]
 pub(crate) struct RecoveredPartition {
     pub(crate) cursor: Option<Cursor>,
@@ -39,266 +45,319 @@ pub(crate) struct RecoveredPartition {
     pub(crate) columns: Vec<Column>,
 }
 
-pub(crate) struct Folder {
+/// The locked output directory of one topic.
+pub(crate) struct OutputDir {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
     pub(crate) format: Format,
-    /// Where the topic's folder is prepared.
-    draft: PathBuf,
-    upload: Option<Upload>,
+    /// Where the topic's directory is prepared.
+    staging_dir: PathBuf,
+    bucket_sync: Option<BucketSync>,
     _lock: Lock,
 }
 
-impl Folder {
-    /// Locks the topic's output directory against other exports. With a bucket, it also creates an empty file for each existing object.
-    pub(crate) fn lock(disk: &Arc<dyn Disk>, options: &Options) -> Result<Folder, ExportError> {
-        let to = std::path::absolute(&options.to).map_err(at(&options.to))?;
-        let name = escaped(&options.topic);
-        disk.create_dir_all(&to).map_err(at(&to))?;
-        let dir = to.join(format!("topic={name}"));
-        let lock = to.join(format!(".{name}.lock"));
+impl OutputDir {
+    /// Locks the topic's output directory against other exports. When the export goes to a bucket, it also creates an empty local placeholder for each existing object.
+    pub(crate) fn lock(disk: &Arc<dyn Disk>, options: &Options) -> Result<OutputDir, ExportError> {
+        let root = std::path::absolute(&options.to).map_err(disk_error(&options.to))?;
+        let name = escape_topic_name(&options.topic);
+        disk.create_dir_all(&root).map_err(disk_error(&root))?;
+        let dir = root.join(format!("topic={name}"));
+        let lock = root.join(format!(".{name}.lock"));
         let lock = disk.lock(&lock).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => ExportError::Locked(dir.clone()),
-            _ => at(&lock)(error),
+            _ => disk_error(&lock)(error),
         })?;
 
         // A killed run may have left names that are not durable yet.
-        for folder in to.ancestors() {
-            match disk.sync_dir(folder) {
-                Err(error) if folder == to => return Err(at(folder)(error)),
+        for ancestor in root.ancestors() {
+            match disk.sync_dir(ancestor) {
+                Err(error) if ancestor == root => return Err(disk_error(ancestor)(error)),
                 // An ancestor may be unreadable or read-only. Then we have not created anything in it.
                 _ => {}
             }
         }
 
-        let draft = to.join(format!(".{name}.new"));
+        let staging_dir = root.join(format!(".{name}.new"));
         let upload = options
             .bucket
             .as_ref()
-            .map(|it| Upload::new(it, disk, &to))
+            .map(|bucket| BucketSync::new(bucket, disk, &root))
             .transpose()
-            .map_err(at(&to))?;
-        upload.iter().try_for_each(|it| it.fill(&dir)).map_err(at(&dir))?;
-        Ok(Folder { disk: disk.clone(), dir, format: options.format, draft, upload, _lock: lock })
+            .map_err(disk_error(&root))?;
+        upload
+            .iter()
+            .try_for_each(|upload| upload.create_placeholders(&dir))
+            .map_err(disk_error(&dir))?;
+        Ok(OutputDir {
+            disk: disk.clone(),
+            dir,
+            format: options.format,
+            staging_dir,
+            bucket_sync: upload,
+            _lock: lock,
+        })
     }
 
     pub(crate) fn is_new(&self) -> Result<bool, ExportError> {
         match self.disk.read_dir(&self.dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
-            listed => Ok(listed.map_err(at(&self.dir))?.is_empty()),
+            listed => Ok(listed.map_err(disk_error(&self.dir))?.is_empty()),
         }
     }
 
-    /// Creates the topic's directory with a bookmark at the start of each partition. That is one atomic step, so a second run never
-    /// chooses other start offsets.
-    pub(crate) fn begin(&self, starts: &[Cursor]) -> Result<(), ExportError> {
+    /// Creates the topic's directory for the first export, with a bookmark (an empty file whose name stores a cursor) at the start offset of each partition. One rename publishes them all, so a second run never chooses other start offsets.
+    pub(crate) fn initialize(&self, start_cursors: &[Cursor]) -> Result<(), ExportError> {
         let disk = &self.disk;
-        let sync_parent = || self.dir.parent().map_or(Ok(()), |it| disk.sync_dir(it));
+        let sync_parent = || self.dir.parent().map_or(Ok(()), |parent| disk.sync_dir(parent));
         let prepare = || {
-            for stale in [&self.draft, &self.dir].into_iter().filter(|it| disk.exists(it)) {
-                disk.remove_dir_all(stale)?;
+            for stale_dir in
+                [&self.staging_dir, &self.dir].into_iter().filter(|path| disk.exists(path))
+            {
+                disk.remove_dir_all(stale_dir)?;
                 sync_parent()?;
             }
 
-            let dirs = (0..starts.len()).map(|it| self.draft.join(format!("partition={it}")));
-            for (dir, start) in dirs.clone().zip(starts) {
+            let dirs = (0..start_cursors.len())
+                .map(|partition| self.staging_dir.join(format!("partition={partition}")));
+            for (dir, start) in dirs.clone().zip(start_cursors) {
                 disk.create_dir_all(&dir)?;
-                disk.open(&dir.join(bookmark_name(start.next, start)), OpenMode::CreateNew)?;
+                disk.open(&dir.join(bookmark_name(start.next_offset, start)), OpenMode::CreateNew)?;
             }
 
             dirs.into_iter().try_for_each(|dir| disk.sync_dir(&dir))?;
-            disk.sync_dir(&self.draft)?;
-            disk.rename(&self.draft, &self.dir)?;
-            if let Some(upload) = &self.upload {
-                upload.begin(
+            disk.sync_dir(&self.staging_dir)?;
+            disk.rename(&self.staging_dir, &self.dir)?;
+            if let Some(upload) = &self.bucket_sync {
+                upload.initialize(
                     &self.dir,
-                    starts
-                        .iter()
-                        .enumerate()
-                        .map(|(at, start)| self.bookmark(at, start.next, start)),
+                    start_cursors.iter().enumerate().map(|(partition, start)| {
+                        self.bookmark_path(partition, start.next_offset, start)
+                    }),
                 )?;
             }
             sync_parent()
         };
-        prepare().map_err(at(&self.dir))
+        prepare().map_err(disk_error(&self.dir))
     }
 
-    pub(crate) fn of(&self, partition: usize) -> PathBuf {
+    pub(crate) fn partition_dir(&self, partition: usize) -> PathBuf {
         self.dir.join(format!("partition={partition}"))
     }
 
-    pub(crate) fn open_file(&self, partition: usize) -> PathBuf {
-        self.of(partition).join(OPEN_FILE)
+    pub(crate) fn temp_file_path(&self, partition: usize) -> PathBuf {
+        self.partition_dir(partition).join(TEMP_FILE_NAME)
     }
 
-    /// Finds where a partition continues, makes that durable, and removes what a crash has left.
+    /// Finds where the export of a partition continues: after its last data file, or at a later bookmark (an empty file whose name stores a cursor). Syncs the directory, and removes what a crash has left.
     pub(crate) fn recover(&self, partition: usize) -> Result<RecoveredPartition, ExportError> {
-        let dir = self.of(partition);
-        self.disk.create_dir_all(&dir).map_err(at(&dir))?;
-        for folder in [&self.dir, &dir] {
-            self.disk.sync_dir(folder).map_err(at(folder))?;
+        let dir = self.partition_dir(partition);
+        self.disk.create_dir_all(&dir).map_err(disk_error(&dir))?;
+        for path_to_sync in [&self.dir, &dir] {
+            self.disk.sync_dir(path_to_sync).map_err(disk_error(path_to_sync))?;
         }
 
         let mut files = Vec::new();
         let mut bookmarks = Vec::new();
-        for entry in self.disk.read_dir(&dir).map_err(at(&dir))? {
+        for entry in self.disk.read_dir(&dir).map_err(disk_error(&dir))? {
             let path = dir.join(&entry.name);
-            match Name::of(&entry.name) {
-                _ if entry.name == OPEN_FILE => self.disk.remove_file(&path).map_err(at(&path))?,
-                Some(Name::Bookmark(first, cursor)) => bookmarks.push(((first, cursor), path)),
-                Some(Name::Data(_, found, _)) if found != self.format.extension() => {
-                    return Err(ExportError::OtherFormat { dir: self.dir.clone(), found });
+            match FileName::parse(&entry.name) {
+                _ if entry.name == TEMP_FILE_NAME => {
+                    self.disk.remove_file(&path).map_err(disk_error(&path))?;
                 }
-                Some(Name::Data(first, _, named)) => files.push((first, path, named)),
+                Some(FileName::Bookmark(first_offset, cursor)) => {
+                    bookmarks.push(((first_offset, cursor), path));
+                }
+                Some(FileName::Data(_, extension, _)) if extension != self.format.extension() => {
+                    return Err(ExportError::OtherFormat {
+                        dir: self.dir.clone(),
+                        found: extension,
+                    });
+                }
+                Some(FileName::Data(first_offset, _, name_cursor)) => {
+                    files.push(DataFile { first_offset, path, name_cursor });
+                }
                 None => {}
             }
         }
 
-        let read = |(_, path, named): File| self.end_of(&path, named);
-        let (cursor, columns) = self.remove_doubles(&files)?.map(read).transpose()?.unzip();
-        let mut found =
+        let read_cursor = |file: DataFile| self.read_file_cursor(&file.path, file.name_cursor);
+        let (cursor, columns) =
+            self.remove_duplicate_files(&files)?.map(read_cursor).transpose()?.unzip();
+        let mut recovered =
             RecoveredPartition { cursor, bookmark: None, columns: columns.unwrap_or_default() };
-        let end = found.cursor.map(|it| it.next);
-        bookmarks.sort_by_key(|((_, cursor), _)| std::cmp::Reverse(cursor.next));
+        let files_end = recovered.cursor.map(|cursor| cursor.next_offset);
+        bookmarks.sort_by_key(|((_, cursor), _)| std::cmp::Reverse(cursor.next_offset));
 
-        for ((first, cursor), path) in bookmarks {
+        for ((first_offset, cursor), path) in bookmarks {
             // A bookmark that does not follow the last file is old, or someone has removed files to export them again.
-            if found.bookmark.is_none() && end.is_none_or(|end| end == first && end < cursor.next) {
-                found.cursor = Some(cursor);
-                found.bookmark = Some((first, path));
+            if recovered.bookmark.is_none()
+                && files_end.is_none_or(|files_end| {
+                    files_end == first_offset && files_end < cursor.next_offset
+                })
+            {
+                recovered.cursor = Some(cursor);
+                recovered.bookmark = Some((first_offset, path));
             } else {
-                self.remove(&path).map_err(at(&path))?;
+                self.remove(&path).map_err(disk_error(&path))?;
             }
         }
-        Ok(found)
+        Ok(recovered)
     }
 
-    /// Of the files with the same first offset, keeps the longest that ends before the next file, and removes the others. Duplicates
-    /// exist because an upload of an earlier run can land in a bucket after a later run has replaced it. Returns the last file.
-    fn remove_doubles(&self, files: &[File]) -> Result<Option<File>, ExportError> {
-        let mut last = None;
-        let mut following = i64::MAX;
-        for duplicates in files.chunk_by(|one, other| one.0 == other.0).rev() {
-            let end = |it: &&File| it.2.map(|it| it.next).filter(|it| *it <= following);
-            let Some(kept) = duplicates.iter().max_by_key(end) else { continue };
-            for (_, path, _) in duplicates.iter().filter(|it| it.1 != kept.1) {
-                self.remove(path).map_err(at(path))?;
+    /// Of the data files with the same first offset, keeps the longest that ends before the next file, and removes the others. Duplicates exist because an upload of an earlier run can land in a bucket after a later run has replaced it.
+    ///
+    /// `files` are sorted by offset. Returns the last file that remains.
+    fn remove_duplicate_files(&self, files: &[DataFile]) -> Result<Option<DataFile>, ExportError> {
+        let mut last_file = None;
+        let mut next_file_start = i64::MAX;
+        for duplicates in files.chunk_by(|a, b| a.first_offset == b.first_offset).rev() {
+            let usable_end = |file: &&DataFile| {
+                file.name_cursor
+                    .map(|cursor| cursor.next_offset)
+                    .filter(|end| *end <= next_file_start)
+            };
+            let Some(longest) = duplicates.iter().max_by_key(usable_end) else { continue };
+            for file in duplicates.iter().filter(|file| file.path != longest.path) {
+                self.remove(&file.path).map_err(disk_error(&file.path))?;
             }
-            last = last.or_else(|| Some(kept.clone()));
-            following = kept.0;
+            last_file = last_file.or_else(|| Some(longest.clone()));
+            next_file_start = longest.first_offset;
         }
-        Ok(last)
+        Ok(last_file)
     }
 
-    /// Returns the names of the files and bookmarks that reach beyond `cursor`, where the log was truncated. The operator has to move
-    /// them away. It leaves a bookmark, in case no other name remains.
-    pub(crate) fn mark_cut(
+    /// Returns the names of the files that reach beyond `cursor`, where the log was truncated. The operator has to move them away.
+    ///
+    /// Writes a bookmark (an empty file whose name stores a cursor) before those files, so that the next run knows where to continue even if no other file remains.
+    pub(crate) fn record_truncation(
         &self,
         partition: usize,
         mut cursor: Cursor,
     ) -> Result<Vec<String>, ExportError> {
-        let dir = self.of(partition);
-        let cut = cursor.next;
-        let mut beyond = Vec::new();
-        let mut is_past_files = false;
-        for entry in self.disk.read_dir(&dir).map_err(at(&dir))?.into_iter().rev() {
-            match Name::of(&entry.name) {
-                Some(Name::Bookmark(_, found)) if found.next > cut => {}
-                Some(Name::Data(first, _, named)) if !is_past_files => {
-                    is_past_files = first < cut;
-                    if is_past_files && self.end_of(&dir.join(&entry.name), named)?.0.next <= cut {
+        let dir = self.partition_dir(partition);
+        let truncation_offset = cursor.next_offset;
+        let mut invalid_names = Vec::new();
+        let mut is_below_truncation = false;
+        // The names sort by offset, so this visits the newest data file first.
+        for entry in self.disk.read_dir(&dir).map_err(disk_error(&dir))?.into_iter().rev() {
+            match FileName::parse(&entry.name) {
+                Some(FileName::Bookmark(_, bookmark_cursor))
+                    if bookmark_cursor.next_offset > truncation_offset => {}
+                Some(FileName::Data(first_offset, _, name_cursor)) if !is_below_truncation => {
+                    is_below_truncation = first_offset < truncation_offset;
+                    if is_below_truncation
+                        && self.read_file_cursor(&dir.join(&entry.name), name_cursor)?.0.next_offset
+                            <= truncation_offset
+                    {
                         continue;
                     }
-                    cursor.next = cursor.next.min(first);
+                    cursor.next_offset = cursor.next_offset.min(first_offset);
                 }
                 _ => continue,
             }
-            beyond.push(entry.name);
+            invalid_names.push(entry.name);
         }
 
-        if !beyond.is_empty() {
-            let path = self.bookmark(partition, cursor.next, &cursor);
-            self.mark(partition, &path).map_err(at(&path))?;
+        if !invalid_names.is_empty() {
+            let path = self.bookmark_path(partition, cursor.next_offset, &cursor);
+            self.write_bookmark(partition, &path).map_err(disk_error(&path))?;
         }
 
-        beyond.reverse();
-        Ok(beyond)
+        invalid_names.reverse();
+        Ok(invalid_names)
     }
 
-    /// Returns the cursor of a data file, and its typed columns. `named` is the cursor in the file's name. Without one, both come from
-    /// the Parquet footer.
-    fn end_of(
+    /// Returns the cursor after a data file's last record, and the file's schema columns. `name_cursor` is the cursor in the name of an NDJSON file. Without one, both come from the Parquet footer.
+    fn read_file_cursor(
         &self,
         path: &Path,
-        named: Option<Cursor>,
+        name_cursor: Option<Cursor>,
     ) -> Result<(Cursor, Vec<Column>), ExportError> {
-        if let Some(cursor) = named {
+        if let Some(cursor) = name_cursor {
             return Ok((cursor, Vec::new()));
         }
-        let read = || parquet::footer_of(&*self.disk.open(path, OpenMode::Read)?);
-        self.upload.as_ref().map_or_else(read, |it| it.with_content(path, read)).map_err(|error| {
-            match error.kind() {
+        let read_footer = || parquet::read_footer(&*self.disk.open(path, OpenMode::Read)?);
+        self.bucket_sync
+            .as_ref()
+            .map_or_else(read_footer, |upload| upload.with_downloaded(path, read_footer))
+            .map_err(|error| match error.kind() {
                 io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
                     ExportError::Foreign { path: path.to_owned(), reason: error.to_string() }
                 }
-                _ => at(path)(error),
-            }
-        })
+                _ => disk_error(path)(error),
+            })
     }
 
-    /// Renames a partition's open file to its final name, and uploads it if there is a bucket. The file must be durable.
-    pub(crate) fn publish(&self, partition: usize, first: i64, cursor: &Cursor) -> io::Result<()> {
-        let dir = self.of(partition);
+    /// Renames a partition's temporary file to its final name, and uploads it if the export goes to a bucket. The file must be synced already.
+    pub(crate) fn publish(
+        &self,
+        partition: usize,
+        first_offset: i64,
+        cursor: &Cursor,
+    ) -> io::Result<()> {
+        let dir = self.partition_dir(partition);
         let path = dir.join(match self.format {
-            Format::Parquet(_) => format!("{first:020}.parquet"),
-            Format::Ndjson => format!("{first:020}.{cursor}.ndjson"),
+            Format::Parquet(_) => format!("{first_offset:020}.parquet"),
+            Format::Ndjson => format!("{first_offset:020}.{cursor}.ndjson"),
         });
         if self.disk.exists(&path) {
             return Err(io::Error::other(format!("{} exists already", path.display())));
         }
 
-        self.upload.iter().try_for_each(|it| it.store(&self.open_file(partition), &path))?;
-        self.disk.rename(&self.open_file(partition), &path)?;
+        self.bucket_sync
+            .iter()
+            .try_for_each(|upload| upload.upload_file(&self.temp_file_path(partition), &path))?;
+        self.disk.rename(&self.temp_file_path(partition), &path)?;
         self.disk.sync_dir(&dir)
     }
 
     /// Makes a bookmark, durably.
-    pub(crate) fn mark(&self, partition: usize, path: &Path) -> io::Result<()> {
-        self.upload.iter().try_for_each(|it| it.mark(path))?;
+    pub(crate) fn write_bookmark(&self, partition: usize, path: &Path) -> io::Result<()> {
+        self.bucket_sync.iter().try_for_each(|upload| upload.put_empty(path))?;
         self.disk.open(path, OpenMode::Create)?;
-        self.disk.sync_dir(&self.of(partition))
+        self.disk.sync_dir(&self.partition_dir(partition))
     }
 
     /// Removes a bookmark or a file.
     pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
-        self.upload.iter().try_for_each(|it| it.remove(path))?;
+        self.bucket_sync.iter().try_for_each(|upload| upload.remove(path))?;
         self.disk.remove_file(path)
     }
 
-    pub(crate) fn bookmark(&self, partition: usize, first: i64, cursor: &Cursor) -> PathBuf {
-        self.of(partition).join(bookmark_name(first, cursor))
+    pub(crate) fn bookmark_path(
+        &self,
+        partition: usize,
+        first_offset: i64,
+        cursor: &Cursor,
+    ) -> PathBuf {
+        self.partition_dir(partition).join(bookmark_name(first_offset, cursor))
     }
 }
 
 /// A parsed file name. The number is the first offset.
-enum Name {
+enum FileName {
     Bookmark(i64, Cursor),
     /// A file with records, its extension, and the cursor if the name has one.
     Data(i64, &'static str, Option<Cursor>),
 }
 
-impl Name {
+impl FileName {
     /// Parses the name of a data file, or of a bookmark (an empty file whose name stores a cursor). `None` for any other name.
-    fn of(name: &str) -> Option<Name> {
+    fn parse(name: &str) -> Option<FileName> {
         Some(match name.split('.').collect::<Vec<_>>()[..] {
-            [first, next, check, topic, "empty"] => Name::Bookmark(
-                offset(first.strip_prefix('_')?)?,
-                Cursor::parse(next, check, topic)?,
+            [first_offset, next_offset, truncation_check, topic_id, "empty"] => FileName::Bookmark(
+                parse_offset(first_offset.strip_prefix('_')?)?,
+                Cursor::parse(next_offset, truncation_check, topic_id)?,
             ),
-            [first, "parquet"] => Name::Data(offset(first)?, "parquet", None),
-            [first, next, check, topic, "ndjson"] => {
-                Name::Data(offset(first)?, "ndjson", Cursor::parse(next, check, topic))
+            [first_offset, "parquet"] => {
+                FileName::Data(parse_offset(first_offset)?, "parquet", None)
             }
+            [first_offset, next_offset, truncation_check, topic_id, "ndjson"] => FileName::Data(
+                parse_offset(first_offset)?,
+                "ndjson",
+                Cursor::parse(next_offset, truncation_check, topic_id),
+            ),
             _ => return None,
         })
     }
@@ -309,13 +368,13 @@ fn bookmark_name(first: i64, cursor: &Cursor) -> String {
 }
 
 /// Parses an offset of exactly 20 digits, as file names have it.
-fn offset(text: &str) -> Option<i64> {
-    text.parse().ok().filter(|it| text.len() == 20 && *it >= 0)
+fn parse_offset(text: &str) -> Option<i64> {
+    text.parse().ok().filter(|offset| text.len() == 20 && *offset >= 0)
 }
 
 /// Percent-encodes a topic's name for a path, as Hive does. Kafka's names need no escapes, but the broker is not trusted with our
 /// paths.
-fn escaped(topic: &str) -> String {
+fn escape_topic_name(topic: &str) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'_').remove(b'-');
     utf8_percent_encode(topic, ESCAPED).to_string()
 }

@@ -1,11 +1,11 @@
 //! Fetches from all leaders, with one request in flight for each, and feeds the sink.
 //!
 //! It never skips records silently: an offset that the log no longer has is an error. Before it fetches from a leader in a new epoch,
-//! it asks whether that leader still has what was read. On each new connection, [`cuts`] also compares the records, because a restored
+//! it asks whether that leader still has what was read. On each new connection, [`truncation`] also compares the records, because a restored
 //! node can stay in its epoch.
 
-mod cuts;
 mod requests;
+mod truncation;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -21,172 +21,202 @@ use wire::ErrorCode;
 use wire::messages::fetch::{FetchPartition, PartitionData};
 use wire::messages::offset_for_leader_epoch::OffsetForLeaderPartition;
 
-use self::requests::{Answer, check};
+use self::requests::{LeaderResponse, check_error_code};
 use crate::cursor::Cursor;
 use crate::error::ExportError;
 use crate::limits::{
     FETCH_PARTITION_BYTES, METADATA_EVERY, PAUSE_COUNTS_FOR, STUCK_AFTER, UNKNOWN_TOPIC_FOR, WAIT,
 };
 use crate::options::{Options, Progress, Schemas};
-use crate::sink::Sink;
+use crate::sink::FileSink;
 
 /// The fetch state of one partition.
 #[derive(Clone, Default)]
-struct State {
+struct FetchState {
     /// The leader epoch in which the cursor was found valid.
-    checked: Option<i32>,
+    validated_epoch: Option<i32>,
     /// Whether a request for this partition is in flight.
-    is_asked: bool,
+    is_in_flight: bool,
     /// Whether the log is known to reach the cursor.
-    is_reached: bool,
+    log_reaches_cursor: bool,
     /// Whether the log was verified to be the one that was read before.
-    is_compared: bool,
+    is_log_verified: bool,
     /// Whether the request in flight serves that verification.
-    is_comparing: bool,
-    /// The node that it was last asked at, unless that connection has failed since.
-    node: Option<i32>,
-    /// The value of `turn` when it last returned records. Requests list the lowest first, because a response fills up in that order.
-    served: u64,
+    is_verifying: bool,
+    /// The node that got the last request, unless that connection has failed since.
+    last_node: Option<i32>,
+    /// The value of `fetch_sequence` when it last returned records. Requests list the lowest first, because a response fills up in that order.
+    last_served: u64,
 }
 
-/// A node, the partitions that it was asked for with their leader epochs, and its answer.
-type Reply = (i32, BTreeMap<usize, i32>, Result<(Connection, Answer), ClientError>);
+/// A node, the requested partitions with their leader epochs, and its response.
+type CompletedRequest =
+    (i32, BTreeMap<usize, i32>, Result<(Connection, LeaderResponse), ClientError>);
 
-pub(crate) struct Reader {
-    pub(crate) sink: Sink,
+pub(crate) struct TopicReader {
+    pub(crate) sink: FileSink,
     cluster: Cluster,
     options: Options,
     topic: Arc<Topic>,
-    states: Vec<State>,
-    asking: JoinSet<Reply>,
+    states: Vec<FetchState>,
+    in_flight: JoinSet<CompletedRequest>,
     busy_nodes: HashSet<i32>,
     /// One connection for each node. Each is used until it fails, so that no restart of a node goes unnoticed.
     connections: HashMap<i32, Connection>,
     /// `--rate` allows the next request at this time.
-    paused_until: Duration,
-    /// The nodes whose last answer asked for a pause, and when that ends.
-    pausing_nodes: HashMap<i32, Duration>,
-    turn: u64,
-    refresh: Deadline,
-    unknown_until: Option<Deadline>,
+    rate_limited_until: Duration,
+    /// The nodes whose last response had a throttle time, and when that ends.
+    throttling_nodes: HashMap<i32, Duration>,
+    fetch_sequence: u64,
+    metadata_deadline: Deadline,
+    unknown_topic_deadline: Option<Deadline>,
 }
 
-fn batches_in(data: &PartitionData) -> bytes::Bytes {
+fn record_bytes(data: &PartitionData) -> bytes::Bytes {
     data.records.as_ref().and_then(wire::Records::to_bytes).unwrap_or_default()
 }
 
 /// The listed offset, or `i64::MAX` if there is none, as for a time after the last record.
-fn offset_of(listed: &ListedOffset) -> i64 {
-    listed.offset.map_or(i64::MAX, |it| it.0)
+fn offset_or_max(listed: &ListedOffset) -> i64 {
+    listed.offset.map_or(i64::MAX, |offset| offset.0)
 }
 
-impl Reader {
-    /// Locks the output directory, and finds where each partition starts and, without `follows`, ends. A first run records its start
-    /// offsets.
-    pub(crate) async fn open(cluster: &Cluster, options: &Options) -> Result<Reader, ExportError> {
+impl TopicReader {
+    /// Locks the output directory, and finds the offset at which the export of each partition starts. Unless the export follows the topic, also fixes where each ends. A first run stores its start offsets in the directory.
+    pub(crate) async fn open(
+        cluster: &Cluster,
+        options: &Options,
+    ) -> Result<TopicReader, ExportError> {
         let topic = cluster.topic(&options.topic).await?;
-        let id = topic.id.unwrap_or_default();
-        let count = topic.partitions.len();
-        let mut reader = Reader {
-            sink: Sink::open(cluster.env(), options)?,
+        let topic_id = topic.id.unwrap_or_default();
+        let partition_count = topic.partitions.len();
+        let mut reader = TopicReader {
+            sink: FileSink::open(cluster.env(), options)?,
             cluster: cluster.with_own_connections(),
             options: options.clone(),
             topic,
-            states: vec![State::default(); count],
-            asking: JoinSet::new(),
+            states: vec![FetchState::default(); partition_count],
+            in_flight: JoinSet::new(),
             busy_nodes: HashSet::new(),
             connections: HashMap::new(),
-            paused_until: Duration::ZERO,
-            pausing_nodes: HashMap::new(),
-            turn: 0,
-            refresh: Deadline::after(METADATA_EVERY),
-            unknown_until: None,
+            rate_limited_until: Duration::ZERO,
+            throttling_nodes: HashMap::new(),
+            fetch_sequence: 0,
+            metadata_deadline: Deadline::after(METADATA_EVERY),
+            unknown_topic_deadline: None,
         };
 
-        let ends = reader.list(0..count, OffsetSpec::Latest, Isolation::ReadCommitted).await?;
-        reader.sink.progress.was_continued = !reader.sink.folder.is_new()?;
+        let end_offsets = reader
+            .list_offsets(0..partition_count, OffsetSpec::Latest, Isolation::ReadCommitted)
+            .await?;
+        reader.sink.progress.was_continued = !reader.sink.output_dir.is_new()?;
         if !reader.sink.progress.was_continued {
-            let find = |spec| reader.offsets(0..count, spec, Isolation::ReadCommitted);
-            let firsts = find(OffsetSpec::Earliest).await?;
-            let wanted = find(options.from).await?;
-            let starts = wanted.iter().zip(firsts).zip(&ends).zip(reader.newest_ms().await?);
-            let starts = starts.map(|(((wanted, first), end), newest_ms)| {
-                let next = first.max(offset_of(end).min(*wanted));
-                // This epoch ends at `next` or later, unless the log is cut.
-                let epoch = if next > 0 { end.leader_epoch.map(|it| it.0) } else { None };
-                Cursor { epoch, ..Cursor::at(next, newest_ms, id) }
+            let find_offsets = |spec| {
+                reader.list_offset_values(0..partition_count, spec, Isolation::ReadCommitted)
+            };
+            let log_start_offsets = find_offsets(OffsetSpec::Earliest).await?;
+            let requested = find_offsets(options.from).await?;
+            let starts = requested
+                .iter()
+                .zip(log_start_offsets)
+                .zip(&end_offsets)
+                .zip(reader.max_timestamps().await?);
+            let starts = starts.map(|(((requested, log_start), end), max_timestamp_ms)| {
+                let next_offset = log_start.max(offset_or_max(end).min(*requested));
+                // This epoch ends at `next_offset` or later, unless the log is truncated.
+                let epoch =
+                    if next_offset > 0 { end.leader_epoch.map(|epoch| epoch.0) } else { None };
+                Cursor {
+                    leader_epoch: epoch,
+                    ..Cursor::new(next_offset, max_timestamp_ms, topic_id)
+                }
             });
-            reader.sink.folder.begin(&starts.collect::<Vec<_>>())?;
+            reader.sink.output_dir.initialize(&starts.collect::<Vec<_>>())?;
         }
 
-        reader.sink.grow(count, id)?;
+        reader.sink.add_partitions(partition_count, topic_id)?;
         if !options.follows {
-            let mut total = 0;
-            for ((part, state), end) in
-                reader.sink.parts.iter_mut().zip(&mut reader.states).zip(ends.iter().map(offset_of))
+            let mut total_offsets = 0;
+            for ((output, state), end) in reader
+                .sink
+                .partitions
+                .iter_mut()
+                .zip(&mut reader.states)
+                .zip(end_offsets.iter().map(offset_or_max))
             {
-                part.end = end;
-                state.is_reached = part.cursor.next <= end;
-                total += end.saturating_sub(part.cursor.next).max(0).unsigned_abs();
+                output.end_offset = end;
+                state.log_reaches_cursor = output.cursor.next_offset <= end;
+                total_offsets +=
+                    end.saturating_sub(output.cursor.next_offset).max(0).unsigned_abs();
             }
-            reader.sink.progress.offsets_total = Some(total);
+            reader.sink.progress.offsets_total = Some(total_offsets);
         }
         Ok(reader)
     }
 
-    fn place(&self, partition: usize) -> TopicPartition {
+    fn topic_partition(&self, partition: usize) -> TopicPartition {
         TopicPartition::new(self.topic.name.clone(), i32::try_from(partition).unwrap_or(i32::MAX))
     }
 
-    async fn list(
+    async fn list_offsets(
         &self,
         partitions: std::ops::Range<usize>,
         spec: OffsetSpec,
         isolation: Isolation,
     ) -> Result<Vec<ListedOffset>, ClientError> {
-        let wanted: Vec<_> = partitions.map(|it| (self.place(it), spec)).collect();
-        Admin::new(&self.cluster).list_offsets(isolation, &wanted).await
+        let queries: Vec<_> =
+            partitions.map(|partition| (self.topic_partition(partition), spec)).collect();
+        Admin::new(&self.cluster).list_offsets(isolation, &queries).await
     }
 
-    async fn offsets(
+    async fn list_offset_values(
         &self,
         partitions: std::ops::Range<usize>,
         spec: OffsetSpec,
         isolation: Isolation,
     ) -> Result<Vec<i64>, ClientError> {
-        Ok(self.list(partitions, spec, isolation).await?.iter().map(offset_of).collect())
+        Ok(self
+            .list_offsets(partitions, spec, isolation)
+            .await?
+            .iter()
+            .map(offset_or_max)
+            .collect())
     }
 
-    fn pause(&self) -> Duration {
-        self.paused_until.saturating_sub(self.cluster.env().clock.monotonic())
+    fn rate_limit_delay(&self) -> Duration {
+        self.rate_limited_until.saturating_sub(self.cluster.env().clock.monotonic())
     }
 
-    /// Records the pauses that `--rate` and the node demand after a fetch of `bytes`. Throttles the disk writes while any node asks for
-    /// pauses.
-    fn note_fetched(&mut self, node: i32, bytes: usize, pause: Duration) {
+    /// Records the delays that `--rate` and the node's `throttle_time` demand after a fetch of `bytes`. Throttles the disk writes too while any node throttles, since it may share the disk.
+    fn update_throttling(&mut self, node: i32, bytes: usize, throttle_time: Duration) {
         let now = self.cluster.env().clock.monotonic();
         if let Some(rate) = self.options.rate {
-            self.paused_until = now + Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64);
+            self.rate_limited_until =
+                now + Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64);
         }
-        // A node's request for a pause expires, because that node may have no more records and so never answer again.
-        self.pausing_nodes.retain(|it, end| *it != node && now < *end + PAUSE_COUNTS_FOR);
-        if !pause.is_zero() {
-            self.pausing_nodes.insert(node, now + pause);
+        // A node's throttle expires, because that node may have no more records and so never respond again.
+        self.throttling_nodes
+            .retain(|node_id, end| *node_id != node && now < *end + PAUSE_COUNTS_FOR);
+        if !throttle_time.is_zero() {
+            self.throttling_nodes.insert(node, now + throttle_time);
         }
-        self.sink.set_yielding(!self.pausing_nodes.is_empty());
+        self.sink.set_throttled(!self.throttling_nodes.is_empty());
     }
 
     /// Whether a partition is exported up to its end, and its log is verified to be the one that was read.
     fn is_done(&self, partition: usize) -> bool {
-        let part = &self.sink.parts[partition];
+        let output = &self.sink.partitions[partition];
         let state = &self.states[partition];
-        let is_valid = part.cursor.epoch.is_none() || state.checked.is_some();
-        let is_compared = state.is_compared || part.cursor.next == 0;
-        part.cursor.next >= part.end && state.is_reached && is_valid && is_compared
+        let is_epoch_validated =
+            output.cursor.leader_epoch.is_none() || state.validated_epoch.is_some();
+        let is_log_verified = state.is_log_verified || output.cursor.next_offset == 0;
+        output.cursor.next_offset >= output.end_offset
+            && state.log_reaches_cursor
+            && is_epoch_validated
+            && is_log_verified
     }
 
-    /// Fetches until all partitions are done, and retries transient failures. Without `follows`, fails after [`STUCK_AFTER`] without
-    /// progress.
+    /// Fetches until all partitions are exported, and retries transient failures. Unless the export follows the topic, fails after [`STUCK_AFTER`] without progress.
     pub(crate) async fn run(
         &mut self,
         schemas: &impl Schemas,
@@ -194,37 +224,39 @@ impl Reader {
     ) -> Result<(), ExportError> {
         let mut stuck_deadline = Deadline::after(STUCK_AFTER);
         let mut next_warning = Deadline::after(WAIT);
-        let mut failure = None::<ExportError>;
-        while let Some(partition) = (0..self.states.len()).find(|it| !self.is_done(*it)) {
+        let mut last_error = None::<ExportError>;
+        while let Some(partition) = (0..self.states.len()).find(|index| !self.is_done(*index)) {
             if !self.options.follows && stuck_deadline.has_passed() {
-                let next = self.sink.parts[partition].cursor.next;
-                return Err(
-                    failure.unwrap_or(ExportError::Stuck { place: self.place(partition), next })
-                );
+                let next_offset = self.sink.partitions[partition].cursor.next_offset;
+                return Err(last_error.unwrap_or(ExportError::Stuck {
+                    place: self.topic_partition(partition),
+                    next: next_offset,
+                }));
             }
 
-            let before = self.sink.progress.offsets;
-            let stepped = self.step(schemas).await;
-            let has_moved = self.sink.progress.offsets > before || !self.pause().is_zero();
-            if has_moved {
-                failure = None;
+            let offsets_before = self.sink.progress.offsets;
+            let result = self.poll_once(schemas).await;
+            let has_progressed =
+                self.sink.progress.offsets > offsets_before || !self.rate_limit_delay().is_zero();
+            if has_progressed {
+                last_error = None;
             }
-            match stepped {
+            match result {
                 Err(error) if error.is_retriable() => {
                     if next_warning.has_passed() {
                         tracing::warn!(%error, "reading failed, trying again");
                         next_warning = Deadline::after(METADATA_EVERY);
                     }
-                    self.refresh = Deadline::after(Duration::ZERO);
-                    failure = Some(error);
+                    self.metadata_deadline = Deadline::after(Duration::ZERO);
+                    last_error = Some(error);
                     sleep(WAIT).await;
                 }
                 other => other?,
             }
 
-            self.sink.save(self.options.file_age).await?;
+            self.sink.complete_due_files(self.options.file_age).await?;
             // The deadline is renewed after the save, because that may wait for a slow bucket.
-            if has_moved {
+            if has_progressed {
                 stuck_deadline = Deadline::after(STUCK_AFTER);
             }
             report(&self.sink.progress);
@@ -232,90 +264,109 @@ impl Reader {
         Ok(())
     }
 
-    /// Refreshes the metadata if that is due, sends requests to the idle leaders, and handles at most one answer. During a pause, it
-    /// only sleeps.
-    async fn step(&mut self, schemas: &impl Schemas) -> Result<(), ExportError> {
-        if self.refresh.has_passed() {
-            self.read_metadata().await?;
+    /// Runs one iteration of the fetch loop: refreshes the metadata if that is due, sends requests to the idle leaders, and handles at most one response. While the export is rate limited or throttled, it only sleeps.
+    ///
+    /// Fails if an epoch check shows that a log was truncated below the exported records.
+    async fn poll_once(&mut self, schemas: &impl Schemas) -> Result<(), ExportError> {
+        if self.metadata_deadline.has_passed() {
+            self.refresh_metadata().await?;
         }
 
-        // Unlike a pause for `--rate`, a pause that a node demands does not count as progress of the run.
-        let throttled_until = self.pausing_nodes.values().max().copied().unwrap_or_default();
+        // Unlike a delay for `--rate`, a node's throttle does not count as progress of the run.
+        let throttled_until = self.throttling_nodes.values().max().copied().unwrap_or_default();
         let throttle = throttled_until.saturating_sub(self.cluster.env().clock.monotonic());
-        let pause = self.pause().max(throttle);
-        if !pause.is_zero() {
-            sleep(pause.min(WAIT)).await;
+        let delay = self.rate_limit_delay().max(throttle);
+        if !delay.is_zero() {
+            sleep(delay.min(WAIT)).await;
             return Ok(());
         }
 
-        self.ask();
-        let (node, asked, answer) = match timeout(2 * WAIT, self.asking.join_next()).await {
+        self.send_requests();
+        let (node, requested_epochs, response) = match timeout(2 * WAIT, self.in_flight.join_next())
+            .await
+        {
             None => return Ok(()),
             Some(Some(Ok(reply))) => reply,
             Some(Some(Err(error))) => std::panic::resume_unwind(error.into_panic()),
+            // No request is in flight, so no unfinished partition has a leader.
             Some(None) => {
-                let first = (0..self.states.len()).find(|it| !self.is_done(*it));
-                let TopicPartition { topic, partition } = self.place(first.unwrap_or(0));
+                let unfinished = (0..self.states.len()).find(|index| !self.is_done(*index));
+                let TopicPartition { topic, partition } =
+                    self.topic_partition(unfinished.unwrap_or(0));
                 return Err(ClientError::NoLeader { topic: topic.to_string(), partition }.into());
             }
         };
 
         self.busy_nodes.remove(&node);
-        asked.keys().for_each(|it| self.states[*it].is_asked = false);
-        let asked_partition = |number: i32| asked.get_key_value(&usize::try_from(number).ok()?);
+        requested_epochs.keys().for_each(|index| self.states[*index].is_in_flight = false);
+        let requested_partition = |partition_index: i32| {
+            requested_epochs.get_key_value(&usize::try_from(partition_index).ok()?)
+        };
 
         // One partition that fails must not hold up the others.
         let mut result = Ok(());
-        let mut note = |outcome: Result<(), ExportError>| match outcome {
+        let mut defer_retriable = |outcome: Result<(), ExportError>| match outcome {
             Err(error) if error.is_retriable() => {
                 result = Err(error);
                 Ok(())
             }
             other => other,
         };
-        if answer.is_err() {
-            self.states.iter_mut().for_each(|state| _ = state.node.take_if(|it| *it == node));
+        // The node may have restarted, so its logs are verified again on the next connection.
+        if response.is_err() {
+            self.states
+                .iter_mut()
+                .for_each(|state| _ = state.last_node.take_if(|last_node| *last_node == node));
         }
 
-        let (connection, answer) = answer?;
+        let (connection, response) = response?;
         self.connections.insert(node, connection);
-        match answer {
-            Answer::NoEpochs => {
-                asked.iter().for_each(|(it, epoch)| self.states[*it].checked = Some(*epoch));
+        match response {
+            LeaderResponse::EpochsUnsupported => {
+                requested_epochs
+                    .iter()
+                    .for_each(|(index, epoch)| self.states[*index].validated_epoch = Some(*epoch));
             }
-            Answer::Epochs(ends) => {
-                for end in ends {
-                    let Some((&partition, &epoch)) = asked_partition(end.partition) else {
+            LeaderResponse::Epochs(epoch_ends) => {
+                for end in epoch_ends {
+                    let Some((&partition, &epoch)) = requested_partition(end.partition) else {
                         continue;
                     };
-                    let answered =
-                        check("OffsetForLeaderEpoch", &self.place(partition), end.error_code);
-                    if answered.is_ok() {
-                        let cursor = self.sink.parts[partition].cursor;
+                    let status = check_error_code(
+                        "OffsetForLeaderEpoch",
+                        &self.topic_partition(partition),
+                        end.error_code,
+                    );
+                    if status.is_ok() {
+                        let cursor = self.sink.partitions[partition].cursor;
                         // A leader knows no end for an epoch that it has not reached.
-                        if end.end_offset < 0 && epoch >= 0 && cursor.epoch > Some(epoch) {
-                            return Err(self.cut(partition, cursor.next - 1).await);
+                        if end.end_offset < 0 && epoch >= 0 && cursor.leader_epoch > Some(epoch) {
+                            return Err(self
+                                .truncation_error(partition, cursor.next_offset - 1)
+                                .await);
                         }
-                        if (0..cursor.next).contains(&end.end_offset) {
-                            return Err(self.cut(partition, end.end_offset).await);
+                        if (0..cursor.next_offset).contains(&end.end_offset) {
+                            return Err(self.truncation_error(partition, end.end_offset).await);
                         }
-                        self.states[partition].checked = Some(epoch);
+                        self.states[partition].validated_epoch = Some(epoch);
                     }
-                    note(answered.map_err(Into::into))?;
+                    defer_retriable(status.map_err(Into::into))?;
                 }
             }
-            Answer::Records(all, pause) => {
-                let bytes: usize = all.iter().map(|it| batches_in(it).len()).sum();
-                self.note_fetched(node, bytes, pause);
-                for data in all {
-                    let Some((&partition, &epoch)) = asked_partition(data.partition_index) else {
+            LeaderResponse::Records(partitions, delay) => {
+                let bytes: usize = partitions.iter().map(|data| record_bytes(data).len()).sum();
+                self.update_throttling(node, bytes, delay);
+                for data in partitions {
+                    let Some((&partition, &epoch)) = requested_partition(data.partition_index)
+                    else {
                         continue;
                     };
-                    self.states[partition].checked = Some(epoch);
-                    let taken = self.take(partition, &data, bytes == 0, schemas).await;
-                    let is_registry = matches!(taken, Err(ExportError::Registry(_)));
-                    note(taken)?;
-                    if is_registry {
+                    self.states[partition].validated_epoch = Some(epoch);
+                    let outcome =
+                        self.handle_partition_data(partition, &data, bytes == 0, schemas).await;
+                    let is_registry_error = matches!(outcome, Err(ExportError::Registry(_)));
+                    defer_retriable(outcome)?;
+                    if is_registry_error {
                         break;
                     }
                 }
@@ -326,60 +377,68 @@ impl Reader {
 
     /// Refreshes the topic's leaders, and adds new partitions if the export follows. Fails if the topic was recreated, or stays
     /// unknown.
-    async fn read_metadata(&mut self) -> Result<(), ExportError> {
+    async fn refresh_metadata(&mut self) -> Result<(), ExportError> {
         self.cluster.uncache_topic(&self.topic.name);
         let topic = match self.cluster.topic(&self.topic.name).await {
             Err(error @ ClientError::UnknownTopic { .. }) => {
-                let until = self.unknown_until.get_or_insert(Deadline::after(UNKNOWN_TOPIC_FOR));
-                return if until.has_passed() { Err(error.into()) } else { Ok(()) };
+                let deadline =
+                    self.unknown_topic_deadline.get_or_insert(Deadline::after(UNKNOWN_TOPIC_FOR));
+                return if deadline.has_passed() { Err(error.into()) } else { Ok(()) };
             }
-            found => found?,
+            result => result?,
         };
         if topic.id != self.topic.id {
-            return Err(ExportError::OtherTopic(self.sink.folder.dir.clone()));
+            return Err(ExportError::OtherTopic(self.sink.output_dir.dir.clone()));
         }
         if self.options.follows {
-            self.sink.grow(topic.partitions.len(), topic.id.unwrap_or_default())?;
-            self.states.resize(self.sink.parts.len(), State::default());
+            self.sink.add_partitions(topic.partitions.len(), topic.id.unwrap_or_default())?;
+            self.states.resize(self.sink.partitions.len(), FetchState::default());
         }
 
-        let all_have_leaders = topic.partitions.iter().all(|it| it.leader.is_some());
-        self.refresh = Deadline::after(if all_have_leaders { METADATA_EVERY } else { WAIT });
+        let all_have_leaders = topic.partitions.iter().all(|partition| partition.leader.is_some());
+        self.metadata_deadline =
+            Deadline::after(if all_have_leaders { METADATA_EVERY } else { WAIT });
         self.topic = topic;
-        self.unknown_until = None;
+        self.unknown_topic_deadline = None;
         Ok(())
     }
 
-    /// Sends a request to each leader that has none in flight: an epoch check if one of its partitions needs that, and a fetch
-    /// otherwise.
-    fn ask(&mut self) {
+    /// Sends a request to each leader that has none in flight: OffsetForLeaderEpoch if one of its partitions has a new leader epoch, and Fetch otherwise.
+    ///
+    /// On a new connection, the fetch starts at the last exported record, to verify that the log still has it.
+    fn send_requests(&mut self) {
         let mut by_node: BTreeMap<i32, Vec<(usize, i32, i32)>> = BTreeMap::new();
         for (index, partition) in self.topic.partitions.iter().take(self.states.len()).enumerate() {
-            if let Some(node) = partition.leader.filter(|it| !self.busy_nodes.contains(it))
-                && !self.states[index].is_asked
+            if let Some(node) = partition.leader.filter(|leader| !self.busy_nodes.contains(leader))
+                && !self.states[index].is_in_flight
                 && !self.is_done(index)
             {
-                let epoch = partition.leader_epoch.map_or(-1, |it| it.0);
+                let epoch = partition.leader_epoch.map_or(-1, |epoch| epoch.0);
                 by_node.entry(node).or_default().push((index, partition.id, epoch));
             }
         }
         for (node, mut partitions) in by_node {
-            partitions.sort_by_key(|it| self.states[it.0].served);
-            let mut checks = Vec::new();
+            // A response fills up in the order of the request, so the least recently served partition comes first.
+            partitions.sort_by_key(|&(index, ..)| self.states[index].last_served);
+            let mut epoch_checks = Vec::new();
             let mut fetches = Vec::new();
             for &(index, partition, current_leader_epoch) in &partitions {
-                let cursor = self.sink.parts[index].cursor;
+                let cursor = self.sink.partitions[index].cursor;
                 let state = &mut self.states[index];
-                state.is_compared &= state.node.replace(node) == Some(node);
-                let last_exported =
-                    if state.is_compared { None } else { cursor.last.map(|(offset, _)| offset) };
-                state.is_comparing = !state.is_compared;
+                let previous_node = state.last_node.replace(node);
+                state.is_log_verified &= previous_node == Some(node);
+                let last_exported = if state.is_log_verified {
+                    None
+                } else {
+                    cursor.last_record.map(|(offset, _)| offset)
+                };
+                state.is_verifying = !state.is_log_verified;
 
-                match cursor.epoch {
+                match cursor.leader_epoch {
                     Some(leader_epoch)
-                        if self.states[index].checked != Some(current_leader_epoch) =>
+                        if self.states[index].validated_epoch != Some(current_leader_epoch) =>
                     {
-                        checks.push(OffsetForLeaderPartition {
+                        epoch_checks.push(OffsetForLeaderPartition {
                             partition,
                             current_leader_epoch,
                             leader_epoch,
@@ -388,107 +447,119 @@ impl Reader {
                     _ => fetches.push(FetchPartition {
                         partition,
                         current_leader_epoch,
-                        fetch_offset: last_exported.unwrap_or(cursor.next),
+                        fetch_offset: last_exported.unwrap_or(cursor.next_offset),
                         partition_max_bytes: FETCH_PARTITION_BYTES,
                         ..FetchPartition::default()
                     }),
                 }
-                self.states[index].is_asked = true;
+                self.states[index].is_in_flight = true;
             }
 
             self.busy_nodes.insert(node);
             let cluster = self.cluster.clone();
             let topic = self.topic.clone();
             let mode = requests::FetchMode {
-                follows: self.options.follows,
-                yields: self.pausing_nodes.contains_key(&node),
+                is_following: self.options.follows,
+                is_throttled: self.throttling_nodes.contains_key(&node),
             };
-            let compares = partitions.iter().any(|it| self.states[it.0].is_comparing);
-            let wait = if compares { Duration::ZERO } else { WAIT };
+            let is_verifying =
+                partitions.iter().any(|&(index, ..)| self.states[index].is_verifying);
+            let max_wait = if is_verifying { Duration::ZERO } else { WAIT };
             let open_connection = self.connections.remove(&node);
-            self.asking.spawn(async move {
-                let answer = async {
+            self.in_flight.spawn(async move {
+                let response = async {
                     let connection = match open_connection {
                         Some(connection) => connection,
                         None => cluster.node(node).await?,
                     };
-                    let answer = if checks.is_empty() {
-                        requests::fetch(&cluster, &connection, &topic, fetches, mode, wait).await
+                    let response = if epoch_checks.is_empty() {
+                        requests::fetch(&cluster, &connection, &topic, fetches, mode, max_wait)
+                            .await
                     } else {
-                        requests::epochs(&connection, &topic, checks).await
+                        requests::fetch_epoch_ends(&connection, &topic, epoch_checks).await
                     };
-                    Ok((connection, answer?))
+                    Ok((connection, response?))
                 };
-                let answer = answer.await;
-                (node, partitions.iter().map(|it| (it.0, it.2)).collect(), answer)
+                let response = response.await;
+                (
+                    node,
+                    partitions.iter().map(|&(index, _, epoch)| (index, epoch)).collect(),
+                    response,
+                )
             });
         }
     }
 
-    /// Handles one partition of a fetch response: verifies the log if that is due, and passes the batches to the sink.
-    async fn take(
+    /// Handles one partition of a fetch response. If the fetch went back to the last exported record, first verifies that the log was not truncated and rewritten. Then passes the batches to the sink, which writes the files.
+    async fn handle_partition_data(
         &mut self,
         partition: usize,
         data: &PartitionData,
         is_response_empty: bool,
         schemas: &impl Schemas,
     ) -> Result<(), ExportError> {
-        match check("Fetch", &self.place(partition), data.error_code) {
+        match check_error_code("Fetch", &self.topic_partition(partition), data.error_code) {
             Err(error) if error.code() == Some(ErrorCode::OffsetOutOfRange) => {
-                return self.out_of_range(partition).await;
+                return self.handle_out_of_range(partition).await;
             }
             other => other?,
         }
 
-        let bytes = batches_in(data);
-        let cursor = self.sink.parts[partition].cursor;
-        if self.states[partition].is_comparing {
-            if cursor.last.is_some() && data.high_watermark < cursor.next {
-                return self.out_of_range(partition).await;
+        let bytes = record_bytes(data);
+        let cursor = self.sink.partitions[partition].cursor;
+        if self.states[partition].is_verifying {
+            if cursor.last_record.is_some() && data.high_watermark < cursor.next_offset {
+                return self.handle_out_of_range(partition).await;
             }
-            // Other partitions may have filled the response. If none has, compaction has taken the last record.
-            if bytes.is_empty() && !is_response_empty && cursor.last.is_some() {
+            // Other partitions may have filled the response. If none has, compaction has removed the last exported record.
+            if bytes.is_empty() && !is_response_empty && cursor.last_record.is_some() {
                 return Ok(());
             }
-            self.compare(partition, &bytes).await?;
+            self.verify_log(partition, &bytes).await?;
         }
 
-        self.states[partition].is_reached = true;
+        self.states[partition].log_reaches_cursor = true;
         if !bytes.is_empty() {
-            self.turn += 1;
-            self.states[partition].served = self.turn;
+            self.fetch_sequence += 1;
+            self.states[partition].last_served = self.fetch_sequence;
             let aborted = data.aborted_transactions.as_deref().unwrap_or_default();
-            self.sink.take(partition, &bytes, aborted, schemas).await?;
+            self.sink.write_batches(partition, &bytes, aborted, schemas).await?;
         }
         Ok(())
     }
 
-    /// Handles an offset that is out of range. A cursor beyond the log's end is a truncation. A cursor below its start is an error,
-    /// unless `skips_missing` allows the gap.
-    async fn out_of_range(&mut self, partition: usize) -> Result<(), ExportError> {
-        let find = async |spec| {
-            let found = self.offsets(partition..partition + 1, spec, Isolation::ReadUncommitted);
-            found.await.map(|it| it.first().copied().unwrap_or(0))
+    /// Handles OFFSET_OUT_OF_RANGE. An export position beyond the log's end means a truncation. One below the log's start is an error, unless `--skip-missing` allows the gap.
+    async fn handle_out_of_range(&mut self, partition: usize) -> Result<(), ExportError> {
+        let find_offset = async |spec| {
+            let offsets =
+                self.list_offset_values(partition..partition + 1, spec, Isolation::ReadUncommitted);
+            offsets.await.map(|offsets| offsets.first().copied().unwrap_or(0))
         };
-        let start = find(OffsetSpec::Earliest).await?;
-        let end = find(OffsetSpec::Latest).await?;
-        let place = self.place(partition);
-        let next = self.sink.parts[partition].cursor.next;
+        let log_start = find_offset(OffsetSpec::Earliest).await?;
+        let log_end = find_offset(OffsetSpec::Latest).await?;
+        let topic_partition = self.topic_partition(partition);
+        let next_offset = self.sink.partitions[partition].cursor.next_offset;
 
-        if next > end {
-            return Err(self.cut(partition, end).await);
-        } else if next >= start {
-            // The leader has changed between the two answers, or retention has taken the last exported record.
-            if self.sink.parts[partition].cursor.last.take_if(|it| it.0 < start).is_none() {
+        if next_offset > log_end {
+            return Err(self.truncation_error(partition, log_end).await);
+        } else if next_offset >= log_start {
+            // The leader has changed between the two responses, or retention has deleted the last exported record.
+            let last_record = &mut self.sink.partitions[partition].cursor.last_record;
+            let deleted_record = last_record.take_if(|(offset, _)| *offset < log_start);
+            if deleted_record.is_none() {
                 sleep(WAIT).await;
             }
         } else if self.options.skips_missing {
-            tracing::warn!(partition = %place, from = next, to = start, "skipping deleted records");
-            self.sink.progress.skipped += start.abs_diff(next);
-            self.sink.witness(partition, self.cluster.env().clock.wall_ms());
-            self.sink.advance(partition, start, None);
+            tracing::warn!(partition = %topic_partition, from = next_offset, to = log_start, "skipping deleted records");
+            self.sink.progress.skipped += log_start.abs_diff(next_offset);
+            self.sink.raise_max_timestamp(partition, self.cluster.env().clock.wall_ms());
+            self.sink.advance_cursor(partition, log_start, None);
         } else {
-            return Err(ExportError::Expired { place, next, start });
+            return Err(ExportError::Expired {
+                place: topic_partition,
+                next: next_offset,
+                start: log_start,
+            });
         }
         Ok(())
     }

@@ -16,17 +16,17 @@ use uuid::Uuid;
 use wire::messages::fetch::AbortedTransaction;
 
 use self::decoder::{DecodedRecord, Decoder};
-use crate::chunk::Chunk;
-use crate::columns::Layout;
+use crate::chunk::RowBuffer;
+use crate::columns::ColumnLayout;
 use crate::cursor::Cursor;
 use crate::error::ExportError;
-use crate::folder::Folder;
-use crate::lanes::{Job, Lanes};
 use crate::limits::{
     BATCH_BYTES_MAX, BUFFERED_BYTES_MAX, CHUNK_BYTES, FILE_PIECES_MAX, FIXED_LEAVES, PIECES_MAX,
 };
 use crate::options::{Format, Options, Progress, Schemas};
+use crate::output_dir::OutputDir;
 use crate::row::Row;
+use crate::writers::{FileTotals, WriteJob, WriterPool};
 
 /// The end of the year 9999. DuckDB fails on a whole column for one time that it cannot hold.
 const TIMESTAMP_MAX: i64 = 253_402_300_799_999;
@@ -35,78 +35,91 @@ const TIMESTAMP_MAX: i64 = 253_402_300_799_999;
 pub(crate) struct PartitionOutput {
     pub(crate) cursor: Cursor,
     /// Where this run ends.
-    pub(crate) end: i64,
+    pub(crate) end_offset: i64,
     /// The next offset according to the files on disk.
-    saved: i64,
-    /// Since when the cursor is beyond `saved`.
-    moved: Option<Duration>,
+    saved_offset: i64,
+    /// Since when the cursor is beyond `saved_offset`.
+    unsaved_since: Option<Duration>,
     bookmark: Option<(i64, PathBuf)>,
     file: Option<OpenFile>,
 }
 
+/// How much of a partition's output a flush writes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FlushMode {
+    /// Appends the buffered rows to the open file.
+    AppendRows,
+    /// Also completes the file, which saves the cursor.
+    CompleteFile,
+}
+
 struct OpenFile {
-    first: i64,
-    layout: Arc<Layout>,
-    chunk: Option<Chunk>,
+    first_offset: i64,
+    layout: Arc<ColumnLayout>,
+    buffer: Option<RowBuffer>,
     bytes: u64,
-    pieces: usize,
+    column_chunks: usize,
 }
 
 impl PartitionOutput {
-    fn buffered(&self) -> usize {
-        self.file.as_ref().and_then(|it| it.chunk.as_ref()).map_or(0, Chunk::bytes)
+    fn buffered_bytes(&self) -> usize {
+        self.file.as_ref().and_then(|file| file.buffer.as_ref()).map_or(0, RowBuffer::bytes)
     }
 }
 
-pub(crate) struct Sink {
-    pub(crate) parts: Vec<PartitionOutput>,
+pub(crate) struct FileSink {
+    pub(crate) partitions: Vec<PartitionOutput>,
     pub(crate) progress: Progress,
-    pub(crate) folder: Arc<Folder>,
+    pub(crate) output_dir: Arc<OutputDir>,
     options: Options,
     clock: Arc<dyn Clock>,
     decoder: Decoder,
-    lanes: Lanes,
-    buffered: usize,
+    writers: WriterPool,
+    buffered_bytes: usize,
 }
 
-impl Sink {
-    /// Locks the output directory, and starts the threads that write to it. The sink has no partitions until [`Sink::grow`] adds them.
-    pub(crate) fn open(env: &Env, options: &Options) -> Result<Sink, ExportError> {
-        let folder = Arc::new(Folder::lock(&env.disk, options)?);
-        Ok(Sink {
-            parts: Vec::new(),
+impl FileSink {
+    /// Locks the output directory, and starts the threads that write to it. The sink has no partitions until [`FileSink::add_partitions`] adds them.
+    pub(crate) fn open(env: &Env, options: &Options) -> Result<FileSink, ExportError> {
+        let output_dir = Arc::new(OutputDir::lock(&env.disk, options)?);
+        Ok(FileSink {
+            partitions: Vec::new(),
             progress: Progress::default(),
-            lanes: Lanes::start(&folder)?,
-            folder,
+            writers: WriterPool::start(&output_dir)?,
+            output_dir,
             options: options.clone(),
             clock: env.clock.clone(),
             decoder: Decoder::default(),
-            buffered: 0,
+            buffered_bytes: 0,
         })
     }
 
     /// Whether to write in small steps, because a broker may wait for the same disk.
-    pub(crate) fn set_yielding(&self, yields: bool) {
-        self.lanes.set_yielding(yields);
+    pub(crate) fn set_throttled(&self, is_throttled: bool) {
+        self.writers.set_throttled(is_throttled);
     }
 
-    /// Adds partitions up to `count`, and recovers their cursors. One without files was created after the first run, so it starts at 0.
-    pub(crate) fn grow(&mut self, count: usize, topic: Uuid) -> Result<(), ExportError> {
-        for partition in self.parts.len()..count {
-            let found = self.folder.recover(partition)?;
-            let cursor = found.cursor.unwrap_or(Cursor::at(0, 0, topic));
-            if cursor.topic != topic && !cursor.topic.is_nil() {
-                return Err(ExportError::OtherTopic(self.folder.dir.clone()));
+    /// Adds partitions up to `count`, and recovers from the output directory where each continues. One without files was created after the first run, so it starts at offset 0.
+    pub(crate) fn add_partitions(
+        &mut self,
+        count: usize,
+        topic_id: Uuid,
+    ) -> Result<(), ExportError> {
+        for partition in self.partitions.len()..count {
+            let recovered = self.output_dir.recover(partition)?;
+            let cursor = recovered.cursor.unwrap_or(Cursor::new(0, 0, topic_id));
+            if cursor.topic_id != topic_id && !cursor.topic_id.is_nil() {
+                return Err(ExportError::OtherTopic(self.output_dir.dir.clone()));
             }
 
-            // Types keep widening from run to run. Otherwise a reader would have to unite them, and fails at some.
-            self.decoder.union.place(found.columns);
-            self.parts.push(PartitionOutput {
-                cursor: Cursor { topic, ..cursor },
-                end: i64::MAX,
-                saved: cursor.next,
-                moved: None,
-                bookmark: found.bookmark,
+            // Column types keep widening from run to run. Otherwise a query engine would have to merge them, and fails at some.
+            self.decoder.schema_union.merge_columns(recovered.columns);
+            self.partitions.push(PartitionOutput {
+                cursor: Cursor { topic_id, ..cursor },
+                end_offset: i64::MAX,
+                saved_offset: cursor.next_offset,
+                unsaved_since: None,
+                bookmark: recovered.bookmark,
                 file: None,
             });
         }
@@ -114,7 +127,7 @@ impl Sink {
     }
 
     /// Writes the committed records of the fetched batches to a partition's open file, and advances its cursor.
-    pub(crate) async fn take(
+    pub(crate) async fn write_batches(
         &mut self,
         partition: usize,
         bytes: &[u8],
@@ -122,35 +135,35 @@ impl Sink {
         schemas: &impl Schemas,
     ) -> Result<(), ExportError> {
         let mut filter = AbortFilter::new(Isolation::ReadCommitted, aborted);
-        // The clock covers the records that compaction or retention has removed here, and another replica may still have.
-        self.witness(partition, self.clock.wall_ms());
+        // The current time bounds the timestamps of records that compaction or retention has removed here, and that another replica may still have.
+        self.raise_max_timestamp(partition, self.clock.wall_ms());
         for batch in records::batches(bytes).tolerating_partial_tail() {
-            let batch = batch.map_err(|error| self.damaged(partition, &error))?;
-            batch.check_crc().map_err(|error| self.damaged(partition, &error))?;
-            let PartitionOutput { cursor, end, .. } = self.parts[partition];
-            if batch.header.base_offset.0 >= end {
+            let batch = batch.map_err(|error| self.corrupt_records_error(partition, &error))?;
+            batch.check_crc().map_err(|error| self.corrupt_records_error(partition, &error))?;
+            let PartitionOutput { cursor, end_offset, .. } = self.partitions[partition];
+            if batch.header.base_offset.0 >= end_offset {
                 // Compaction can leave a gap around the end.
-                self.advance(partition, end, epoch_of(&batch));
+                self.advance_cursor(partition, end_offset, leader_epoch_of(&batch));
                 break;
             }
 
-            let next = batch.header.next_offset().0.min(end);
-            self.witness(partition, batch.header.max_timestamp.0);
-            if filter.passes(&batch) && cursor.next < next {
-                self.take_batch(partition, &batch, schemas).await?;
+            let next_offset = batch.header.next_offset().0.min(end_offset);
+            self.raise_max_timestamp(partition, batch.header.max_timestamp.0);
+            if filter.passes(&batch) && cursor.next_offset < next_offset {
+                self.write_batch(partition, &batch, schemas).await?;
             }
-            self.advance(partition, next, epoch_of(&batch));
+            self.advance_cursor(partition, next_offset, leader_epoch_of(&batch));
         }
         Ok(())
     }
 
-    /// Raises the cursor's `newest_ms`: records with timestamps up to `time_ms` may now be below the cursor.
-    pub(crate) fn witness(&mut self, partition: usize, time_ms: i64) {
-        let newest = &mut self.parts[partition].cursor.newest_ms;
-        *newest = time_ms.max(*newest);
+    /// Raises the cursor's `max_timestamp_ms`: records with timestamps up to `time_ms` may now be below the cursor.
+    pub(crate) fn raise_max_timestamp(&mut self, partition: usize, time_ms: i64) {
+        let max_timestamp_ms = &mut self.partitions[partition].cursor.max_timestamp_ms;
+        *max_timestamp_ms = time_ms.max(*max_timestamp_ms);
     }
 
-    /// The checksum of the record at this offset, if the first batch has it. A marker does not count.
+    /// Returns the checksum of the record at `offset`, if the first batch of `bytes` has it. A transaction marker does not count.
     pub(crate) fn checksum_at(
         &self,
         partition: usize,
@@ -161,87 +174,98 @@ impl Sink {
             return Ok(None);
         };
 
-        let batch = batch.map_err(|error| self.damaged(partition, &error))?;
-        batch.check_crc().map_err(|error| self.damaged(partition, &error))?;
-        let section = batch.uncompressed_records(BATCH_BYTES_MAX);
-        let section = section.map_err(|error| self.damaged(partition, &error))?;
+        let batch = batch.map_err(|error| self.corrupt_records_error(partition, &error))?;
+        batch.check_crc().map_err(|error| self.corrupt_records_error(partition, &error))?;
+        let record_bytes = batch.uncompressed_records(BATCH_BYTES_MAX);
+        let record_bytes =
+            record_bytes.map_err(|error| self.corrupt_records_error(partition, &error))?;
         if batch.header.attributes.is_control() {
             return Ok(None);
         }
 
         let delta = offset.saturating_sub(batch.header.base_offset.0);
-        let found =
-            batch.records(&section).flatten().find(|it| i64::from(it.offset_delta) == delta);
-        Ok(found.map(|it| checksum(&batch, &it)))
+        let target = batch
+            .records(&record_bytes)
+            .flatten()
+            .find(|record| i64::from(record.offset_delta) == delta);
+        Ok(target.map(|record| checksum(&batch, &record)))
     }
 
     /// Drops the open files, which can hold records that the log has lost. Returns the names of the files that reach beyond the
     /// truncation at `offset`.
-    pub(crate) fn mark_cut(
+    pub(crate) fn record_truncation(
         &mut self,
         partition: usize,
         offset: i64,
     ) -> Result<Vec<String>, ExportError> {
-        self.lanes.join()?;
-        let Cursor { newest_ms, topic, .. } = self.parts[partition].cursor;
-        self.folder.mark_cut(partition, Cursor::at(offset, newest_ms, topic))
+        self.writers.join()?;
+        let Cursor { max_timestamp_ms: newest_ms, topic_id: topic, .. } =
+            self.partitions[partition].cursor;
+        self.output_dir.record_truncation(partition, Cursor::new(offset, newest_ms, topic))
     }
 
-    /// Decodes and buffers the records of one batch that lie between the cursor and the partition's end. Flushes full chunks, and
-    /// starts a new file when a schema needs other columns.
-    async fn take_batch(
+    /// Decodes and buffers the records of one batch that lie between the export's cursor and its end offset. Flushes full buffers, and starts a new file when a schema needs other columns. Remembers the checksum of the last record, to detect a truncation later.
+    async fn write_batch(
         &mut self,
         partition: usize,
         batch: &Batch<'_>,
         schemas: &impl Schemas,
     ) -> Result<(), ExportError> {
-        let section = batch.uncompressed_records(BATCH_BYTES_MAX);
-        let section = section.map_err(|error| self.damaged(partition, &error))?;
+        let record_bytes = batch.uncompressed_records(BATCH_BYTES_MAX);
+        let record_bytes =
+            record_bytes.map_err(|error| self.corrupt_records_error(partition, &error))?;
         let now = self.clock.monotonic();
-        let mut last = None;
-        for record in batch.records(&section) {
-            let record = record.map_err(|error| self.damaged(partition, &error))?;
+        let mut last_record = None;
+        for record in batch.records(&record_bytes) {
+            let record = record.map_err(|error| self.corrupt_records_error(partition, &error))?;
             let offset = batch.header.base_offset.0.saturating_add(record.offset_delta.into());
-            let part = &self.parts[partition];
-            if !(part.cursor.next..part.end).contains(&offset) {
+            let output = &self.partitions[partition];
+            if !(output.cursor.next_offset..output.end_offset).contains(&offset) {
                 continue;
             }
 
             let mut decoded = DecodedRecord::default();
-            let marks = if self.options.is_raw { [None, None] } else { decoder::marks(&record) };
-            if marks.iter().any(Option::is_some) {
-                self.decoder.prepare(&marks, schemas, now).await?;
-                decoded = self.decoder.decode(&marks);
-                if part.file.as_ref().is_some_and(|it| it.layout.generation < decoded.generation) {
-                    let completes_file = true;
-                    self.flush(partition, completes_file).await?;
+            let schema_ids =
+                if self.options.is_raw { [None, None] } else { decoder::schema_ids(&record) };
+            if schema_ids.iter().any(Option::is_some) {
+                self.decoder.load_schemas(&schema_ids, schemas, now).await?;
+                decoded = self.decoder.decode(&schema_ids);
+                if output
+                    .file
+                    .as_ref()
+                    .is_some_and(|file| file.layout.generation < decoded.layout_generation)
+                {
+                    self.flush(partition, FlushMode::CompleteFile).await?;
                 }
             }
 
             let timestamp = record.timestamp(&batch.header).0;
             let (is_chunk_full, is_file_full) =
-                self.push(partition, offset, timestamp, &record, decoded);
-            self.advance(partition, offset + 1, epoch_of(batch));
+                self.buffer_record(partition, offset, timestamp, &record, decoded);
+            self.advance_cursor(partition, offset + 1, leader_epoch_of(batch));
             if is_chunk_full || is_file_full {
-                self.parts[partition].cursor.last = Some((offset, checksum(batch, &record)));
-                self.flush(partition, is_file_full).await?;
-            } else if self.buffered > BUFFERED_BYTES_MAX {
-                let largest = (0..self.parts.len()).max_by_key(|it| self.parts[*it].buffered());
-                let completes_file = false;
-                self.flush(largest.unwrap_or(partition), completes_file).await?;
+                self.partitions[partition].cursor.last_record =
+                    Some((offset, checksum(batch, &record)));
+                let mode =
+                    if is_file_full { FlushMode::CompleteFile } else { FlushMode::AppendRows };
+                self.flush(partition, mode).await?;
+            } else if self.buffered_bytes > BUFFERED_BYTES_MAX {
+                let largest = (0..self.partitions.len())
+                    .max_by_key(|index| self.partitions[*index].buffered_bytes());
+                self.flush(largest.unwrap_or(partition), FlushMode::AppendRows).await?;
             }
-            last = Some((offset, record));
+            last_record = Some((offset, record));
         }
 
-        if let Some((offset, record)) = last {
-            self.parts[partition].cursor.last = Some((offset, checksum(batch, &record)));
+        if let Some((offset, record)) = last_record {
+            self.partitions[partition].cursor.last_record =
+                Some((offset, checksum(batch, &record)));
         }
         Ok(())
     }
 
-    /// Appends a record to the partition's chunk, and opens a file if there is none. Returns whether the chunk is full, and whether the
-    /// file is.
-    fn push(
+    /// Appends a record to the partition's row buffer, and starts a file if there is none. Returns whether the buffer is full, and whether the file is.
+    fn buffer_record(
         &mut self,
         partition: usize,
         offset: i64,
@@ -249,13 +273,15 @@ impl Sink {
         record: &Record<'_>,
         mut decoded: DecodedRecord,
     ) -> (bool, bool) {
-        let part = &mut self.parts[partition];
-        let before = part.buffered();
-        let file = part.file.get_or_insert_with(|| {
-            let layout = self.decoder.union.layout.clone();
-            OpenFile { first: offset, layout, chunk: None, bytes: 0, pieces: 0 }
+        let output = &mut self.partitions[partition];
+        let bytes_before = output.buffered_bytes();
+        let file = output.file.get_or_insert_with(|| {
+            let layout = self.decoder.schema_union.layout.clone();
+            OpenFile { first_offset: offset, layout, buffer: None, bytes: 0, column_chunks: 0 }
         });
-        let chunk = file.chunk.get_or_insert_with(|| Chunk::new(self.options.format, &file.layout));
+        let buffer =
+            file.buffer.get_or_insert_with(|| RowBuffer::new(self.options.format, &file.layout));
+        // A timestamp of -1 means that the record has none.
         if !(-1..=TIMESTAMP_MAX).contains(&timestamp) {
             decoded.error.get_or_insert_with(|| format!("timestamp {timestamp} is out of range"));
         }
@@ -268,7 +294,8 @@ impl Sink {
         let keeps_value = self.options.keeps_bytes || !decoded.replaces_value;
         let row = Row {
             offset,
-            timestamp: Some(timestamp).filter(|it| (0..=TIMESTAMP_MAX).contains(it)),
+            timestamp: Some(timestamp)
+                .filter(|timestamp_ms| (0..=TIMESTAMP_MAX).contains(timestamp_ms)),
             key: record.key,
             value: if keeps_value { record.value } else { None },
             headers: record.headers,
@@ -276,85 +303,105 @@ impl Sink {
             cells: &decoded.cells,
         };
 
-        chunk.push(&file.layout, &row);
-        self.buffered += chunk.bytes() - before;
+        buffer.push(&file.layout, &row);
+        self.buffered_bytes += buffer.bytes() - bytes_before;
         self.progress.records += 1;
         self.progress.undecoded += u64::from(row.error.is_some());
-        (chunk.bytes() >= CHUNK_BYTES, file.bytes + chunk.bytes() as u64 >= self.options.file_bytes)
+        (
+            buffer.bytes() >= CHUNK_BYTES,
+            file.bytes + buffer.bytes() as u64 >= self.options.file_bytes,
+        )
     }
 
     /// Moves the cursor forward.
-    pub(crate) fn advance(&mut self, partition: usize, next: i64, epoch: Option<i32>) {
-        let part = &mut self.parts[partition];
-        if next > part.cursor.next {
-            self.progress.offsets += next.abs_diff(part.cursor.next);
-            part.cursor.next = next;
-            part.cursor.epoch = epoch;
-            part.moved.get_or_insert_with(|| self.clock.monotonic());
+    pub(crate) fn advance_cursor(
+        &mut self,
+        partition: usize,
+        next_offset: i64,
+        leader_epoch: Option<i32>,
+    ) {
+        let output = &mut self.partitions[partition];
+        if next_offset > output.cursor.next_offset {
+            self.progress.offsets += next_offset.abs_diff(output.cursor.next_offset);
+            output.cursor.next_offset = next_offset;
+            output.cursor.leader_epoch = leader_epoch;
+            output.unsaved_since.get_or_insert_with(|| self.clock.monotonic());
         }
     }
 
-    /// Sends a partition's rows to the disk. With `completes`, it also saves the cursor, in a file or a bookmark.
-    async fn flush(&mut self, partition: usize, mut completes: bool) -> Result<(), ExportError> {
-        let pieces_max = (PIECES_MAX / self.parts.len()).min(FILE_PIECES_MAX);
-        let part = &mut self.parts[partition];
-        let room = self.lanes.room(part.buffered()).await?;
+    /// Queues a partition's buffered rows for the writer threads. When it completes the file, it also saves the export's cursor: in that file, or, without rows, in a bookmark (an empty file whose name stores the cursor).
+    async fn flush(&mut self, partition: usize, mode: FlushMode) -> Result<(), ExportError> {
+        let mut completes_file = mode == FlushMode::CompleteFile;
+        let column_chunks_max = (PIECES_MAX / self.partitions.len()).min(FILE_PIECES_MAX);
+        let output = &mut self.partitions[partition];
+        let permit = self.writers.reserve(output.buffered_bytes()).await?;
         let mut jobs = Vec::new();
-        if let Some(file) = &mut part.file
-            && let Some(chunk) = file.chunk.take()
+        if let Some(file) = &mut output.file
+            && let Some(buffer) = file.buffer.take()
         {
-            self.buffered -= chunk.bytes();
-            file.bytes += chunk.bytes() as u64;
-            file.pieces += FIXED_LEAVES + file.layout.columns.len();
-            completes |= file.pieces >= pieces_max;
-            jobs.push(Job::Append(file.layout.clone(), chunk));
+            self.buffered_bytes -= buffer.bytes();
+            file.bytes += buffer.bytes() as u64;
+            file.column_chunks += FIXED_LEAVES + file.layout.columns.len();
+            // The metadata of each column chunk stays in memory until the footer is written.
+            completes_file |= file.column_chunks >= column_chunks_max;
+            jobs.push(WriteJob::Append(file.layout.clone(), buffer));
         }
 
-        if completes {
-            let old = part.bookmark.take();
-            if let Some(file) = part.file.take() {
-                jobs.push(Job::Publish(file.first, part.cursor));
+        if completes_file {
+            let old_bookmark = output.bookmark.take();
+            if let Some(file) = output.file.take() {
+                jobs.push(WriteJob::CompleteFile(file.first_offset, output.cursor));
             } else {
-                let first = old.as_ref().map_or(part.saved, |it| it.0);
-                let path = self.folder.bookmark(partition, first, &part.cursor);
-                part.bookmark = Some((first, path.clone()));
-                jobs.push(Job::Bookmark(path));
+                let first_offset =
+                    old_bookmark.as_ref().map_or(output.saved_offset, |(offset, _)| *offset);
+                let path = self.output_dir.bookmark_path(partition, first_offset, &output.cursor);
+                output.bookmark = Some((first_offset, path.clone()));
+                jobs.push(WriteJob::WriteBookmark(path));
             }
 
-            jobs.extend(old.map(|it| Job::Remove(it.1)));
-            part.saved = part.cursor.next;
-            part.moved = None;
+            jobs.extend(old_bookmark.map(|(_, path)| WriteJob::RemoveBookmark(path)));
+            output.saved_offset = output.cursor.next_offset;
+            output.unsaved_since = None;
         }
 
-        self.lanes.send(partition, jobs, room);
+        self.writers.send(partition, jobs, permit);
         Ok(())
     }
 
-    /// Completes the file or the bookmark of each partition that has had unsaved progress for `age`, or has reached its end.
-    pub(crate) async fn save(&mut self, age: Duration) -> Result<(), ExportError> {
+    /// Saves the cursor of each partition that has had unsaved progress for `max_age`, or has reached its end offset, by completing its file. Fails if a writer thread has stopped.
+    pub(crate) async fn complete_due_files(
+        &mut self,
+        max_age: Duration,
+    ) -> Result<(), ExportError> {
         let now = self.clock.monotonic();
-        for partition in 0..self.parts.len() {
-            let PartitionOutput { moved, cursor, end, .. } = self.parts[partition];
-            if moved.is_some_and(|since| now.saturating_sub(since) >= age || cursor.next >= end) {
-                let completes_file = true;
-                self.flush(partition, completes_file).await?;
+        for partition in 0..self.partitions.len() {
+            let PartitionOutput { unsaved_since, cursor, end_offset, .. } =
+                self.partitions[partition];
+            if unsaved_since.is_some_and(|since| {
+                now.saturating_sub(since) >= max_age || cursor.next_offset >= end_offset
+            }) {
+                self.flush(partition, FlushMode::CompleteFile).await?;
             }
         }
-        self.lanes.check()
+        self.writers.check_running()
     }
 
     /// Completes all files.
     pub(crate) async fn finish(&mut self) -> Result<Progress, ExportError> {
-        self.save(Duration::ZERO).await?;
-        let (files, bytes) = self.lanes.join()?;
+        self.complete_due_files(Duration::ZERO).await?;
+        let FileTotals { files, bytes } = self.writers.join()?;
         Ok(Progress { files, bytes, ..self.progress })
     }
 
-    fn damaged(&self, partition: usize, reason: &dyn std::fmt::Display) -> ExportError {
+    fn corrupt_records_error(
+        &self,
+        partition: usize,
+        reason: &dyn std::fmt::Display,
+    ) -> ExportError {
         ExportError::Client(ClientError::DamagedRecords {
             topic: self.options.topic.clone(),
             partition: i32::try_from(partition).unwrap_or(i32::MAX),
-            offset: self.parts[partition].cursor.next,
+            offset: self.partitions[partition].cursor.next_offset,
             reason: reason.to_string(),
         })
     }
@@ -366,8 +413,8 @@ fn checksum(batch: &Batch<'_>, record: &Record<'_>) -> u32 {
     parts.into_iter().fold(0, |sum, part| sum.rotate_left(8) ^ records::crc::crc32c(part))
 }
 
-fn epoch_of(batch: &Batch<'_>) -> Option<i32> {
-    Some(batch.header.leader_epoch.0).filter(|it| *it >= 0)
+fn leader_epoch_of(batch: &Batch<'_>) -> Option<i32> {
+    Some(batch.header.leader_epoch.0).filter(|epoch| *epoch >= 0)
 }
 
 #[cfg(test)]

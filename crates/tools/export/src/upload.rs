@@ -1,4 +1,4 @@
-//! Keeps a bucket in step with an export's folder, which then has an empty file for each object.
+//! Keeps a bucket in step with an export's directory, which then has an empty placeholder file for each object.
 //!
 //! The bucket is the only state. It has no rename, so an object `_begun` says that all partitions have their first bookmark.
 
@@ -11,24 +11,28 @@ use env::Disk;
 use env::disk::OpenMode;
 use tokio::runtime::Runtime;
 
-const BEGUN: &str = "_begun";
+const INITIALIZED_MARKER: &str = "_begun";
 /// One request carries a file.
 const FILE_BYTES_MAX: u64 = 1 << 30;
 
-pub(crate) struct Upload {
+pub(crate) struct BucketSync {
     bucket: Bucket,
     disk: Arc<dyn Disk>,
-    /// The folder that stands for the bucket's prefix.
+    /// The directory that stands for the bucket's prefix.
     root: PathBuf,
     /// A separate runtime, because the export's threads block while they wait for its requests.
     runtime: Option<Runtime>,
 }
 
-impl Upload {
-    pub(crate) fn new(bucket: &Bucket, disk: &Arc<dyn Disk>, root: &Path) -> io::Result<Upload> {
+impl BucketSync {
+    pub(crate) fn new(
+        bucket: &Bucket,
+        disk: &Arc<dyn Disk>,
+        root: &Path,
+    ) -> io::Result<BucketSync> {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-        Ok(Upload {
+        Ok(BucketSync {
             bucket: bucket.clone(),
             disk: disk.clone(),
             root: root.to_owned(),
@@ -36,8 +40,8 @@ impl Upload {
         })
     }
 
-    /// Sends a request about the object for a path, and waits for it.
-    fn ask<T: Send + 'static, F>(
+    /// Runs a bucket request for the object that the local `path` stands for, and blocks until it completes.
+    fn run_blocking<T: Send + 'static, F>(
         &self,
         path: &Path,
         request: impl FnOnce(Bucket, String) -> F,
@@ -47,31 +51,34 @@ impl Upload {
     {
         let name =
             path.strip_prefix(&self.root).map_err(io::Error::other)?.to_string_lossy().into_owned();
-        let (answer, answered) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let request = request(self.bucket.clone(), name);
         let _entered = self.runtime.as_ref().map(Runtime::enter);
-        env::spawn(async move { drop(answer.send(request.await)) });
-        answered.recv().map_err(io::Error::other)?.map_err(io::Error::other)
+        env::spawn(async move { drop(sender.send(request.await)) });
+        receiver.recv().map_err(io::Error::other)?.map_err(io::Error::other)
     }
 
-    /// Creates an empty local file for each object of the topic's directory `dir`. If the bucket has only bookmarks and no `_begun`,
-    /// deletes them.
-    pub(crate) fn fill(&self, dir: &Path) -> io::Result<()> {
-        let names = self.ask(dir, async |bucket, name| bucket.list(&name, usize::MAX).await)?;
-        if names.iter().all(|it| it.ends_with(".empty")) {
+    /// Creates an empty local placeholder for each object under the topic's directory `dir`, so that recovery can work on file names.
+    ///
+    /// If the bucket has only bookmarks (the `.empty` objects that store start offsets), a first run was interrupted, and this deletes them.
+    pub(crate) fn create_placeholders(&self, dir: &Path) -> io::Result<()> {
+        let names =
+            self.run_blocking(dir, async |bucket, name| bucket.list(&name, usize::MAX).await)?;
+        if names.iter().all(|name| name.ends_with(".empty")) {
             // An earlier run has not recorded the start of all partitions.
-            return self.ask(dir, async move |bucket, _| bucket.delete(&names).await);
+            return self.run_blocking(dir, async move |bucket, _| bucket.delete(&names).await);
         }
 
         // The store is not trusted with our paths.
         for path in names
             .iter()
-            .filter(|it| !it.split('/').any(|part| part == ".."))
-            .map(|it| self.root.join(it))
-            .filter(|it| it.starts_with(dir))
+            .filter(|name| !name.split('/').any(|part| part == ".."))
+            .map(|name| self.root.join(name))
+            .filter(|path| path.starts_with(dir))
         {
-            if let Some(partition) = path.parent().filter(|it| it.parent() == Some(dir)) {
-                self.disk.create_dir_all(partition)?;
+            if let Some(partition_dir) = path.parent().filter(|parent| parent.parent() == Some(dir))
+            {
+                self.disk.create_dir_all(partition_dir)?;
                 self.disk.open(&path, OpenMode::Create)?;
             }
         }
@@ -79,23 +86,27 @@ impl Upload {
     }
 
     /// Stores an empty object.
-    pub(crate) fn mark(&self, path: &Path) -> io::Result<()> {
-        self.ask(path, async |bucket, name| bucket.put(&name, Vec::new().into()).await)
+    pub(crate) fn put_empty(&self, path: &Path) -> io::Result<()> {
+        self.run_blocking(path, async |bucket, name| bucket.put(&name, Vec::new().into()).await)
     }
 
     /// Stores the first bookmarks of a topic, and then `_begun`, so that the next run uses all of them or none.
-    pub(crate) fn begin(
+    pub(crate) fn initialize(
         &self,
         dir: &Path,
         mut bookmarks: impl Iterator<Item = PathBuf>,
     ) -> io::Result<()> {
-        bookmarks.try_for_each(|it| self.mark(&it)).and_then(|()| self.mark(&dir.join(BEGUN)))
+        bookmarks
+            .try_for_each(|path| self.put_empty(&path))
+            .and_then(|()| self.put_empty(&dir.join(INITIALIZED_MARKER)))
     }
 
-    /// Stores a file as the object for `path`, and empties it.
-    pub(crate) fn store(&self, file: &Path, path: &Path) -> io::Result<()> {
+    /// Uploads the local `file` as the object for `path`, and truncates it to an empty placeholder. Fails if the object exists.
+    pub(crate) fn upload_file(&self, file: &Path, path: &Path) -> io::Result<()> {
         let content = self.disk.read(file, FILE_BYTES_MAX)?;
-        if !self.ask(path, async |bucket, name| bucket.put_new(&name, content.into()).await)? {
+        if !self
+            .run_blocking(path, async |bucket, name| bucket.put_new(&name, content.into()).await)?
+        {
             return Err(io::Error::other(format!(
                 "{} exists already; another export may be running",
                 path.display()
@@ -105,13 +116,13 @@ impl Upload {
     }
 
     /// Downloads the object for `path` into its empty local file, calls `read`, and empties the file again.
-    pub(crate) fn with_content<T>(
+    pub(crate) fn with_downloaded<T>(
         &self,
         path: &Path,
         read: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<T> {
         let content =
-            self.ask(path, async |bucket, name| bucket.get(&name, FILE_BYTES_MAX).await)?;
+            self.run_blocking(path, async |bucket, name| bucket.get(&name, FILE_BYTES_MAX).await)?;
         let file = self.disk.open(path, OpenMode::Write)?;
         file.write_all_at(&[IoSlice::new(&content)], 0)?;
         let outcome = read();
@@ -119,11 +130,11 @@ impl Upload {
     }
 
     pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
-        self.ask(path, async |bucket, name| bucket.delete(&[name]).await)
+        self.run_blocking(path, async |bucket, name| bucket.delete(&[name]).await)
     }
 }
 
-impl Drop for Upload {
+impl Drop for BucketSync {
     fn drop(&mut self) {
         // A plain drop waits, which a task must not.
         self.runtime.take().into_iter().for_each(Runtime::shutdown_background);

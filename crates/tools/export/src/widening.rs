@@ -4,7 +4,7 @@
 
 use schemas::{Cell, ColumnType};
 
-use crate::cells::{text, unscaled};
+use crate::cells::{decode_unscaled, format_cell};
 
 /// Parquet's readers take decimals of at most so many digits.
 const PRECISION_MAX: u8 = 38;
@@ -12,12 +12,12 @@ const PRECISION_MAX: u8 = 38;
 const DOUBLE_DIGITS: u32 = 15;
 const MILLIS_PER_DAY: i64 = 86_400_000;
 
-/// The narrowest type for a `column` that now also gets values of the type `field`.
-pub(crate) fn wider(column: ColumnType, field: ColumnType) -> ColumnType {
+/// Returns the narrowest type for a `column` that, after a schema change, also gets values of the type `field`.
+pub(crate) fn common_type(column: ColumnType, field: ColumnType) -> ColumnType {
     use ColumnType::{
         Bytes, Date, Double, Float, Int, Long, Text, TimestampMicros, TimestampMillis,
     };
-    let is_number = |kind| matches!(kind, Float | Double) || digits(kind).is_some();
+    let is_number = |kind| matches!(kind, Float | Double) || decimal_digits(kind).is_some();
     match (column, field) {
         _ if column == field => column,
         // A logical type was added or removed. The column keeps its meaning, because no reader combines numbers with times.
@@ -37,24 +37,25 @@ pub(crate) fn wider(column: ColumnType, field: ColumnType) -> ColumnType {
 
 /// The digits of an exact type.
 struct Digits {
-    whole: u8,
+    integer: u8,
     fraction: u8,
 }
 
-fn digits(kind: ColumnType) -> Option<Digits> {
+/// The digits that an integer or decimal type has before and after the point. `None` for other types.
+fn decimal_digits(kind: ColumnType) -> Option<Digits> {
     let (precision, scale) = match kind {
         ColumnType::Int => (10, 0),
         ColumnType::Long | ColumnType::UnsignedLong => (20, 0),
         ColumnType::Decimal { precision, scale } => (precision, scale),
         _ => return None,
     };
-    Some(Digits { whole: precision - scale, fraction: scale })
+    Some(Digits { integer: precision - scale, fraction: scale })
 }
 
 fn common_decimal(one: ColumnType, other: ColumnType) -> Option<ColumnType> {
-    let (one, other) = digits(one).zip(digits(other))?;
+    let (one, other) = decimal_digits(one).zip(decimal_digits(other))?;
     let scale = one.fraction.max(other.fraction);
-    let precision = one.whole.max(other.whole) + scale;
+    let precision = one.integer.max(other.integer) + scale;
     (precision <= PRECISION_MAX).then_some(ColumnType::Decimal { precision, scale })
 }
 
@@ -66,50 +67,54 @@ pub(crate) struct Widened {
     pub(crate) is_exact: bool,
 }
 
-/// Converts a cell of the type `from` to the type `to`, which [`wider`] has chosen.
+/// Converts a cell of the type `from` to the type `to`, which [`common_type`] has chosen.
 pub(crate) fn widen(cell: &Cell, from: ColumnType, to: ColumnType) -> Widened {
     let exact = |cell| Widened { cell, is_exact: true };
-    let scale = digits(from).map_or(0, |it| it.fraction);
-    match (cell, integer(cell, from), to) {
+    let scale = decimal_digits(from).map_or(0, |digits| digits.fraction);
+    match (cell, to_integer(cell, from), to) {
         (Cell::Null, ..) => exact(Cell::Null),
-        (Cell::Float(it), _, ColumnType::Double) => exact(Cell::Double((*it).into())),
-        (_, Some(number), ColumnType::Double) => Widened {
-            // The text has no error of its own, unlike a division by a power of ten.
-            cell: format!("{number}e-{scale}").parse().map_or(Cell::Null, Cell::Double),
-            is_exact: number.unsigned_abs()
+        (Cell::Float(value), _, ColumnType::Double) => exact(Cell::Double((*value).into())),
+        (_, Some(unscaled_value), ColumnType::Double) => Widened {
+            // Parsing the text rounds only once, unlike a division by a power of ten.
+            cell: format!("{unscaled_value}e-{scale}").parse().map_or(Cell::Null, Cell::Double),
+            is_exact: unscaled_value.unsigned_abs()
                 <= if scale == 0 { 1 << 53 } else { 10_u128.pow(DOUBLE_DIGITS) },
         },
-        (_, Some(number), ColumnType::Decimal { scale: wider_scale, .. }) => {
-            let number = number * 10_i128.pow((wider_scale - scale).into());
-            exact(Cell::Bytes(number.to_be_bytes().into()))
+        (_, Some(unscaled_value), ColumnType::Decimal { scale: wider_scale, .. }) => {
+            let unscaled_value = unscaled_value * 10_i128.pow((wider_scale - scale).into());
+            exact(Cell::Bytes(unscaled_value.to_be_bytes().into()))
         }
-        (Cell::Int(it), _, ColumnType::Int | ColumnType::Date) => exact(Cell::Int(*it)),
+        (Cell::Int(value), _, ColumnType::Int | ColumnType::Date) => exact(Cell::Int(*value)),
         (
             _,
-            Some(number),
+            Some(unscaled_value),
             ColumnType::Long | ColumnType::TimestampMillis | ColumnType::TimestampMicros,
         ) => {
-            let number = i64::try_from(number * i128::from(units_per_unit(from, to)));
-            Widened { is_exact: number.is_ok(), cell: number.map_or(Cell::Null, Cell::Long) }
+            let unscaled_value =
+                i64::try_from(unscaled_value * i128::from(time_unit_factor(from, to)));
+            Widened {
+                is_exact: unscaled_value.is_ok(),
+                cell: unscaled_value.map_or(Cell::Null, Cell::Long),
+            }
         }
-        (.., ColumnType::Bytes) => exact(Cell::Bytes(text(cell, from).into_bytes())),
-        _ => exact(Cell::Text(text(cell, from))),
+        (.., ColumnType::Bytes) => exact(Cell::Bytes(format_cell(cell, from).into_bytes())),
+        _ => exact(Cell::Text(format_cell(cell, from))),
     }
 }
 
 /// The number in a cell of an exact type or of a time. For a decimal, it is the unscaled number.
-fn integer(cell: &Cell, kind: ColumnType) -> Option<i128> {
+fn to_integer(cell: &Cell, kind: ColumnType) -> Option<i128> {
     match (cell, kind) {
-        (Cell::Int(it), _) => Some((*it).into()),
-        (Cell::Long(it), ColumnType::UnsignedLong) => Some(it.cast_unsigned().into()),
-        (Cell::Long(it), _) => Some((*it).into()),
-        (Cell::Bytes(it), ColumnType::Decimal { .. }) => Some(unscaled(it)),
+        (Cell::Int(value), _) => Some((*value).into()),
+        (Cell::Long(value), ColumnType::UnsignedLong) => Some(value.cast_unsigned().into()),
+        (Cell::Long(value), _) => Some((*value).into()),
+        (Cell::Bytes(value), ColumnType::Decimal { .. }) => Some(decode_unscaled(value)),
         _ => None,
     }
 }
 
 /// How many units of the time `to` make one unit of the time `from`. 1 if either is a plain number.
-fn units_per_unit(from: ColumnType, to: ColumnType) -> i64 {
+fn time_unit_factor(from: ColumnType, to: ColumnType) -> i64 {
     match (from, to) {
         (ColumnType::Date, ColumnType::TimestampMillis) => MILLIS_PER_DAY,
         (ColumnType::Date, ColumnType::TimestampMicros) => MILLIS_PER_DAY * 1_000,
@@ -151,9 +156,12 @@ mod tests {
             (Int, Date, &Cell::Int(1), Int, "1"),
             (Text, decimal(10, 2), &price, Text, "-9.50"),
         ] {
-            assert_eq!(wider(column, field), expected_type, "{column:?} and {field:?}");
+            assert_eq!(common_type(column, field), expected_type, "{column:?} and {field:?}");
             let widened = widen(cell, field, expected_type);
-            assert_eq!((&*text(&widened.cell, expected_type), widened.is_exact), (expected, true));
+            assert_eq!(
+                (&*format_cell(&widened.cell, expected_type), widened.is_exact),
+                (expected, true)
+            );
         }
     }
 
@@ -183,13 +191,13 @@ mod tests {
         ];
         let variant_for = |kind| {
             let kind = if matches!(kind, Decimal { .. }) { Bytes } else { kind };
-            std::mem::discriminant(&cells.iter().find(|it| it.0 == kind).unwrap().1)
+            std::mem::discriminant(&cells.iter().find(|entry| entry.0 == kind).unwrap().1)
         };
         for index in 0..cells.len().pow(3) {
-            let history =
-                [1, cells.len(), cells.len().pow(2)].map(|it| &cells[index / it % cells.len()]);
-            let column = history.iter().map(|it| it.0).reduce(wider).unwrap();
-            for (kind, cell) in history.into_iter().filter(|it| it.0 != column) {
+            let history = [1, cells.len(), cells.len().pow(2)]
+                .map(|stride| &cells[index / stride % cells.len()]);
+            let column = history.iter().map(|entry| entry.0).reduce(common_type).unwrap();
+            for (kind, cell) in history.into_iter().filter(|entry| entry.0 != column) {
                 let widened = widen(cell, *kind, column);
                 let fits = !widened.is_exact
                     || std::mem::discriminant(&widened.cell) == variant_for(column);

@@ -10,20 +10,20 @@ use schemas::{Cell, ColumnType};
 
 use super::schema::decimal_storage;
 use crate::cells;
-use crate::columns::Layout;
+use crate::columns::ColumnLayout;
 use crate::limits::FIXED_LEAVES;
 use crate::limits::{COLUMN_BYTES, PAGE_BYTES};
 use crate::row::Row;
 
 /// Enough for the levels of a page with few nulls.
-const HEAD_BYTES: usize = 64;
+const LEVELS_RESERVED_BYTES: usize = 64;
 
-/// Repetition or definition levels, run-length encoded. `level` and `run` are the value and the length of the open run.
+/// Parquet's repetition or definition levels, run-length encoded. `level` and `run_length` describe the open run.
 #[derive(Default)]
 struct Levels {
     runs: Vec<u8>,
     level: u8,
-    run: u32,
+    run_length: u32,
 }
 
 impl Levels {
@@ -32,12 +32,12 @@ impl Levels {
             self.end_run();
             self.level = level;
         }
-        self.run += count;
+        self.run_length += count;
     }
 
     /// Encodes the open run, unless it is empty: its length as a varint header, and then its level.
     fn end_run(&mut self) {
-        let mut header = u64::from(std::mem::take(&mut self.run)) << 1;
+        let mut header = u64::from(std::mem::take(&mut self.run_length)) << 1;
         if header > 0 {
             while header >= 0x80 {
                 self.runs.push(header as u8 | 0x80);
@@ -60,14 +60,14 @@ pub(super) struct Page {
     definitions: Levels,
     values: Vec<u8>,
     /// The bytes before the first value. Levels that fit there spare a copy of the values.
-    head: usize,
+    reserved_len: usize,
     /// The number of values, including nulls.
     pub(super) count: u32,
-    booleans: u32,
+    boolean_count: u32,
 }
 
 impl Page {
-    /// Encodes the page: the kinds of levels that `column` has, followed by the values.
+    /// Encodes a Parquet data page: the repetition and definition levels that `column` has, followed by the values. Levels that fit into the space reserved before the values spare a copy.
     pub(super) fn into_bytes(mut self, column: &ColumnDescriptor) -> Bytes {
         let mut levels = Vec::new();
         if column.max_rep_level() > 0 {
@@ -77,28 +77,28 @@ impl Page {
             self.definitions.write(&mut levels);
         }
 
-        let Some(start) = self.head.checked_sub(levels.len()) else {
-            return [&levels, &self.values[self.head..]].concat().into();
+        let Some(start) = self.reserved_len.checked_sub(levels.len()) else {
+            return [&levels, &self.values[self.reserved_len..]].concat().into();
         };
 
-        self.values[start..self.head].copy_from_slice(&levels);
+        self.values[start..self.reserved_len].copy_from_slice(&levels);
         Bytes::from(self.values).slice(start..)
     }
 }
 
 /// The pages of one leaf column in a row group.
 #[derive(Default)]
-pub(super) struct Leaf {
-    pub(super) full: Vec<Page>,
+pub(super) struct LeafColumn {
+    pub(super) full_pages: Vec<Page>,
     pub(super) page: Page,
     rows: u32,
     /// The least and the greatest value, for 64-bit numbers.
-    pub(super) range: Option<(i64, i64)>,
+    pub(super) min_max: Option<(i64, i64)>,
 }
 
-impl Leaf {
+impl LeafColumn {
     /// Appends nulls until the column has `rows` rows.
-    pub(super) fn pad(&mut self, rows: u32) {
+    pub(super) fn pad_with_nulls(&mut self, rows: u32) {
         if self.rows < rows {
             let nulls = rows - self.rows;
             self.page.repetitions.push(0, nulls);
@@ -108,69 +108,72 @@ impl Leaf {
         }
     }
 
-    /// Starts the row `row`, and a new page if `len` more bytes would overfill the current one. Pages end only between rows.
-    fn begin(&mut self, row: u32, len: usize) {
-        self.pad(row);
+    /// Starts the row `row`, and a new Parquet page if `len` more bytes would overfill the current one. Pages end only between rows.
+    fn start_row(&mut self, row: u32, len: usize) {
+        self.pad_with_nulls(row);
         self.rows += 1;
-        let filled = self.page.values.len() - self.page.head;
-        if filled + len > PAGE_BYTES && filled > 0 {
-            let mut values = Vec::with_capacity(HEAD_BYTES + PAGE_BYTES.min(2 * filled).max(len));
-            values.resize(HEAD_BYTES, 0);
-            let next = Page { values, head: HEAD_BYTES, ..Page::default() };
-            self.full.push(std::mem::replace(&mut self.page, next));
+        let page_bytes = self.page.values.len() - self.page.reserved_len;
+        if page_bytes + len > PAGE_BYTES && page_bytes > 0 {
+            let mut values =
+                Vec::with_capacity(LEVELS_RESERVED_BYTES + PAGE_BYTES.min(2 * page_bytes).max(len));
+            values.resize(LEVELS_RESERVED_BYTES, 0);
+            let next_page = Page { values, reserved_len: LEVELS_RESERVED_BYTES, ..Page::default() };
+            self.full_pages.push(std::mem::replace(&mut self.page, next_page));
         }
     }
 
     /// Appends a value of fixed width. Returns about how many bytes it takes, as do the methods below.
-    fn fixed<const N: usize>(&mut self, row: u32, value: [u8; N]) -> usize {
-        self.begin(row, N);
+    fn push_fixed<const N: usize>(&mut self, row: u32, value: [u8; N]) -> usize {
+        self.start_row(row, N);
         self.page.definitions.push(1, 1);
         self.page.count += 1;
         self.page.values.extend_from_slice(&value);
         N
     }
 
-    fn long(&mut self, row: u32, value: i64) -> usize {
-        let (least, greatest) = self.range.unwrap_or((value, value));
-        self.range = Some((least.min(value), greatest.max(value)));
-        self.fixed(row, value.to_le_bytes())
+    fn push_long(&mut self, row: u32, value: i64) -> usize {
+        let (min, max) = self.min_max.unwrap_or((value, value));
+        self.min_max = Some((min.min(value), max.max(value)));
+        self.push_fixed(row, value.to_le_bytes())
     }
 
-    /// Appends an unscaled number, which has at most `precision` digits.
-    fn decimal(&mut self, row: u32, number: i128, precision: u8) -> usize {
+    /// Appends the unscaled value of a decimal with at most `precision` digits. Returns about how many bytes it takes.
+    fn push_decimal(&mut self, row: u32, unscaled: i128, precision: u8) -> usize {
         match decimal_storage(precision) {
-            Physical::INT32 => self.fixed(row, (number as i32).to_le_bytes()),
-            Physical::INT64 => self.long(row, number as i64),
+            Physical::INT32 => self.push_fixed(row, (unscaled as i32).to_le_bytes()),
+            Physical::INT64 => self.push_long(row, unscaled as i64),
             _ => {
                 // Readers expect the shortest form.
-                let spare = ((number ^ (number >> 127)).leading_zeros() as usize - 1) / 8;
-                self.bytes(row, number.to_be_bytes().get(spare..))
+                let sign_extension_bytes =
+                    ((unscaled ^ (unscaled >> 127)).leading_zeros() as usize - 1) / 8;
+                self.push_bytes(row, unscaled.to_be_bytes().get(sign_extension_bytes..))
             }
         }
     }
 
-    fn boolean(&mut self, row: u32, value: bool) -> usize {
-        self.begin(row, 1);
+    /// Appends a boolean, packed eight to a byte. Returns 1, as an estimate of its size in bytes.
+    fn push_boolean(&mut self, row: u32, value: bool) -> usize {
+        self.start_row(row, 1);
         let page = &mut self.page;
         page.definitions.push(1, 1);
-        match (page.booleans % 8, page.values.last_mut()) {
+        match (page.boolean_count % 8, page.values.last_mut()) {
             (bit @ 1.., Some(byte)) => *byte |= u8::from(value) << bit,
             _ => page.values.push(value.into()),
         }
         page.count += 1;
-        page.booleans += 1;
+        page.boolean_count += 1;
         1
     }
 
-    fn bytes(&mut self, row: u32, value: Option<&[u8]>) -> usize {
+    fn push_bytes(&mut self, row: u32, value: Option<&[u8]>) -> usize {
         let Some(bytes) = value else { return 0 };
-        self.begin(row, bytes.len() + 4);
-        self.entry(1, value)
+        self.start_row(row, bytes.len() + 4);
+        self.push_entry(1, value)
     }
 
-    /// Appends a definition level and, unless it is null, a byte array to the current row.
-    fn entry(&mut self, definition: u8, value: Option<&[u8]>) -> usize {
-        self.page.definitions.push(definition, 1);
+    /// Appends a Parquet definition level and, unless `value` is null, a byte array to the current row. Returns about how many bytes that takes.
+    fn push_entry(&mut self, definition_level: u8, value: Option<&[u8]>) -> usize {
+        self.page.definitions.push(definition_level, 1);
         self.page.count += 1;
         let Some(value) = value else { return 2 };
         self.page.values.extend_from_slice(&(value.len() as u32).to_le_bytes());
@@ -179,60 +182,69 @@ impl Leaf {
     }
 }
 
-pub(crate) struct Group {
-    pub(super) fixed: [Leaf; FIXED_LEAVES],
-    pub(super) typed: Vec<Leaf>,
+pub(crate) struct RowGroup {
+    pub(super) fixed_columns: [LeafColumn; FIXED_LEAVES],
+    pub(super) schema_columns: Vec<LeafColumn>,
     pub(super) rows: u32,
     pub(crate) bytes: usize,
 }
 
-impl Group {
-    pub(crate) fn new(layout: &Layout) -> Group {
-        let typed: Vec<_> = layout.columns.iter().map(|_| Leaf::default()).collect();
-        Group { fixed: Default::default(), rows: 0, bytes: typed.len() * COLUMN_BYTES, typed }
+impl RowGroup {
+    pub(crate) fn new(layout: &ColumnLayout) -> RowGroup {
+        let typed: Vec<_> = layout.columns.iter().map(|_| LeafColumn::default()).collect();
+        RowGroup {
+            fixed_columns: Default::default(),
+            rows: 0,
+            bytes: typed.len() * COLUMN_BYTES,
+            schema_columns: typed,
+        }
     }
 
     /// Appends a record's fixed fields, headers and decoded cells to the columns of this row group, and counts their size.
     pub(crate) fn push(&mut self, row: &Row<'_>) {
-        let [offset, timestamp, key, value, names, values, error] = &mut self.fixed;
-        let at = self.rows;
+        let [offset, timestamp, key, value, header_names, header_values, error] =
+            &mut self.fixed_columns;
+        let row_index = self.rows;
         self.rows += 1;
-        self.bytes += offset.long(at, row.offset)
-            + row.timestamp.map_or(0, |it| timestamp.long(at, it))
-            + key.bytes(at, row.key)
-            + value.bytes(at, row.value)
-            + error.bytes(at, row.error.map(str::as_bytes));
+        self.bytes += offset.push_long(row_index, row.offset)
+            + row.timestamp.map_or(0, |timestamp_ms| timestamp.push_long(row_index, timestamp_ms))
+            + key.push_bytes(row_index, row.key)
+            + value.push_bytes(row_index, row.value)
+            + error.push_bytes(row_index, row.error.map(str::as_bytes));
 
         for (index, (name, value)) in row.headers.enumerate() {
-            for leaf in [&mut *names, &mut *values] {
+            for leaf in [&mut *header_names, &mut *header_values] {
                 if index == 0 {
-                    leaf.begin(at, 0);
+                    leaf.start_row(row_index, 0);
                 }
+                // Repetition level 0 starts a row's list of headers, and 1 continues it.
                 leaf.page.repetitions.push(u8::from(index > 0), 1);
             }
-            self.bytes += names.entry(1, Some(String::from_utf8_lossy(name).as_bytes()))
-                + values.entry(1 + u8::from(value.is_some()), value);
+            // A header's value has definition level 2 if it is present, and 1 if it is null.
+            self.bytes += header_names
+                .push_entry(1, Some(String::from_utf8_lossy(name).as_bytes()))
+                + header_values.push_entry(1 + u8::from(value.is_some()), value);
         }
 
         for (index, kind, cell) in row.cells {
-            let Some(leaf) = self.typed.get_mut(*index) else { continue };
+            let Some(leaf) = self.schema_columns.get_mut(*index) else { continue };
             self.bytes += match cell {
                 Cell::Null => 0,
-                Cell::Boolean(it) => leaf.boolean(at, *it),
-                Cell::Int(it) => leaf.fixed(at, it.to_le_bytes()),
-                // Unsigned values get no statistics, because `long` would compare them as signed.
-                Cell::Long(it) if *kind == ColumnType::UnsignedLong => {
-                    leaf.fixed(at, it.to_le_bytes())
+                Cell::Boolean(cell_value) => leaf.push_boolean(row_index, *cell_value),
+                Cell::Int(cell_value) => leaf.push_fixed(row_index, cell_value.to_le_bytes()),
+                // Unsigned values get no statistics, because `push_long` would compare them as signed.
+                Cell::Long(cell_value) if *kind == ColumnType::UnsignedLong => {
+                    leaf.push_fixed(row_index, cell_value.to_le_bytes())
                 }
-                Cell::Long(it) => leaf.long(at, *it),
-                Cell::Float(it) => leaf.fixed(at, it.to_le_bytes()),
-                Cell::Double(it) => leaf.fixed(at, it.to_le_bytes()),
-                Cell::Text(it) => leaf.bytes(at, Some(it.as_bytes())),
-                Cell::Bytes(it) => match kind {
+                Cell::Long(cell_value) => leaf.push_long(row_index, *cell_value),
+                Cell::Float(cell_value) => leaf.push_fixed(row_index, cell_value.to_le_bytes()),
+                Cell::Double(cell_value) => leaf.push_fixed(row_index, cell_value.to_le_bytes()),
+                Cell::Text(cell_value) => leaf.push_bytes(row_index, Some(cell_value.as_bytes())),
+                Cell::Bytes(cell_value) => match kind {
                     ColumnType::Decimal { precision, .. } => {
-                        leaf.decimal(at, cells::unscaled(it), *precision)
+                        leaf.push_decimal(row_index, cells::decode_unscaled(cell_value), *precision)
                     }
-                    _ => leaf.bytes(at, Some(it)),
+                    _ => leaf.push_bytes(row_index, Some(cell_value)),
                 },
             };
         }

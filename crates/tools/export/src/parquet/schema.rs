@@ -1,4 +1,4 @@
-//! The columns of a file in Parquet's types. The order of the leaves is that of [`super::Group`].
+//! The columns of a file in Parquet's types. The order of the leaves is that of [`super::RowGroup`].
 
 use std::sync::Arc;
 
@@ -7,22 +7,22 @@ use parquet::errors::Result;
 use parquet::schema::types::{SchemaDescPtr, SchemaDescriptor, Type, TypePtr};
 use schemas::{Column, ColumnType};
 
-use crate::columns::Layout;
+use crate::columns::ColumnLayout;
 use crate::limits::FIXED_LEAVES;
 
 /// Builds the Parquet schema of a file: the fixed columns, followed by those of `layout`.
-pub(super) fn of(layout: &Layout) -> Result<SchemaDescPtr> {
-    let optional = |name, kind| leaf(name, kind, Repetition::OPTIONAL);
+pub(super) fn build_schema(layout: &ColumnLayout) -> Result<SchemaDescPtr> {
+    let optional = |name, kind| primitive_type(name, kind, Repetition::OPTIONAL);
     let group = |name, repetition, logical, fields| {
         let group = Type::group_type_builder(name).with_repetition(repetition);
         group.with_logical_type(logical).with_fields(fields).build().map(Arc::new)
     };
-    let name = leaf("name", ColumnType::Text, Repetition::REQUIRED)?;
+    let name = primitive_type("name", ColumnType::Text, Repetition::REQUIRED)?;
     let header = vec![name, optional("value", ColumnType::Bytes)?];
     let header = group("element", Repetition::REQUIRED, None, header)?;
     let list = group("list", Repetition::REPEATED, None, vec![header])?;
     let mut fields = vec![
-        leaf("record_offset", ColumnType::Long, Repetition::REQUIRED)?,
+        primitive_type("record_offset", ColumnType::Long, Repetition::REQUIRED)?,
         optional("timestamp", ColumnType::TimestampMillis)?,
         optional("key", ColumnType::Bytes)?,
         optional("value", ColumnType::Bytes)?,
@@ -38,13 +38,13 @@ pub(super) fn of(layout: &Layout) -> Result<SchemaDescPtr> {
     Ok(Arc::new(SchemaDescriptor::new(Arc::new(root))))
 }
 
-/// Recovers the typed columns of a layout from the schema of a file.
-pub(super) fn typed_columns(schema: &SchemaDescriptor) -> Vec<Column> {
+/// Recovers the columns of decoded fields, which follow the fixed columns, from the Parquet schema of an exported file. Skips a column whose type no export writes.
+pub(super) fn schema_columns(schema: &SchemaDescriptor) -> Vec<Column> {
     use ColumnType::{
         Boolean, Bytes, Date, Decimal, Double, Float, Int, Long, Text, TimestampMicros,
         TimestampMillis, UnsignedLong,
     };
-    let typed = schema.columns().iter().skip(FIXED_LEAVES).filter_map(|column| {
+    let columns = schema.columns().iter().skip(FIXED_LEAVES).filter_map(|column| {
         let name = column.name().to_owned();
         // Older files have every decimal as BYTE_ARRAY, so the physical type does not count.
         if let (Ok(precision), Ok(scale)) =
@@ -53,7 +53,7 @@ pub(super) fn typed_columns(schema: &SchemaDescriptor) -> Vec<Column> {
             return Some(Column { name, kind: Decimal { precision, scale } });
         }
 
-        let plain = [
+        let candidates = [
             Boolean,
             Int,
             Long,
@@ -67,16 +67,16 @@ pub(super) fn typed_columns(schema: &SchemaDescriptor) -> Vec<Column> {
             TimestampMicros,
         ];
 
-        let is_same = |it: TypePtr| {
-            it.get_physical_type() == column.physical_type()
-                && it.get_basic_info().logical_type_ref() == column.logical_type_ref()
+        let is_same = |candidate: TypePtr| {
+            candidate.get_physical_type() == column.physical_type()
+                && candidate.get_basic_info().logical_type_ref() == column.logical_type_ref()
         };
-        let kind = plain
-            .into_iter()
-            .find(|it| leaf(column.name(), *it, Repetition::OPTIONAL).is_ok_and(is_same))?;
+        let kind = candidates.into_iter().find(|kind| {
+            primitive_type(column.name(), *kind, Repetition::OPTIONAL).is_ok_and(is_same)
+        })?;
         Some(Column { name, kind })
     });
-    typed.collect()
+    columns.collect()
 }
 
 /// The physical type of a decimal. Spark reads BYTE_ARRAY only if a long is too small.
@@ -89,11 +89,11 @@ pub(super) fn decimal_storage(precision: u8) -> Physical {
 }
 
 /// Builds the Parquet type of a primitive column, with the physical and the logical type for `kind`.
-fn leaf(name: &str, kind: ColumnType, repetition: Repetition) -> Result<TypePtr> {
-    let mut digits = -1;
-    let mut fraction = -1;
+fn primitive_type(name: &str, kind: ColumnType, repetition: Repetition) -> Result<TypePtr> {
+    let mut decimal_precision = -1;
+    let mut decimal_scale = -1;
     let is_utc = true;
-    let time = |unit| (Physical::INT64, Some(LogicalType::timestamp(is_utc, unit)));
+    let timestamp_types = |unit| (Physical::INT64, Some(LogicalType::timestamp(is_utc, unit)));
     let (physical, logical) = match kind {
         ColumnType::Boolean => (Physical::BOOLEAN, None),
         ColumnType::Int => (Physical::INT32, None),
@@ -105,19 +105,22 @@ fn leaf(name: &str, kind: ColumnType, repetition: Repetition) -> Result<TypePtr>
         ColumnType::Text | ColumnType::Json => (Physical::BYTE_ARRAY, Some(LogicalType::String)),
         ColumnType::Bytes => (Physical::BYTE_ARRAY, None),
         ColumnType::Date => (Physical::INT32, Some(LogicalType::Date)),
-        ColumnType::TimestampMillis => time(TimeUnit::MILLIS),
-        ColumnType::TimestampMicros => time(TimeUnit::MICROS),
+        ColumnType::TimestampMillis => timestamp_types(TimeUnit::MILLIS),
+        ColumnType::TimestampMicros => timestamp_types(TimeUnit::MICROS),
         ColumnType::Decimal { precision, scale } => {
-            digits = precision.into();
-            fraction = scale.into();
-            (decimal_storage(precision), Some(LogicalType::decimal(fraction, digits)))
+            decimal_precision = precision.into();
+            decimal_scale = scale.into();
+            (
+                decimal_storage(precision),
+                Some(LogicalType::decimal(decimal_scale, decimal_precision)),
+            )
         }
     };
 
     let leaf = Type::primitive_type_builder(name, physical).with_repetition(repetition);
     leaf.with_logical_type(logical)
-        .with_precision(digits)
-        .with_scale(fraction)
+        .with_precision(decimal_precision)
+        .with_scale(decimal_scale)
         .build()
         .map(Arc::new)
 }
@@ -146,7 +149,8 @@ mod tests {
         let kinds =
             kinds.into_iter().chain([9, 18, 38].map(|precision| Decimal { precision, scale: 2 }));
         let columns = Vec::from_iter(kinds.map(|kind| Column { name: format!("{kind:?}"), kind }));
-        let schema = of(&Layout { generation: 1, columns: columns.clone() }).unwrap();
-        assert_eq!(typed_columns(&schema), columns);
+        let schema =
+            build_schema(&ColumnLayout { generation: 1, columns: columns.clone() }).unwrap();
+        assert_eq!(schema_columns(&schema), columns);
     }
 }

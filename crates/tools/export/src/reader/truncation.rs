@@ -1,4 +1,4 @@
-//! Detects a log that was truncated ("cut") and has grown again, as after a restore from a backup.
+//! Detects a log that was truncated and has grown again, as after a restore from a backup.
 //!
 //! There are two signs: the last exported record has changed, or a record below the cursor is later than all that were
 //! read. Compaction can take the first. The second needs producers that give their records the current time.
@@ -9,125 +9,141 @@ use client::{Admin, ClientError, Isolation, ListedOffset, OffsetSpec};
 use records::Timestamp;
 use wire::messages::fetch::FetchPartition;
 
-use super::requests::{self, Answer};
-use super::{Reader, batches_in};
+use super::requests::{self, LeaderResponse};
+use super::{TopicReader, record_bytes};
 use crate::cursor::Cursor;
 use crate::error::ExportError;
 use crate::limits::HIDDEN_MAX;
 
-impl Reader {
+impl TopicReader {
     /// For each partition, an upper bound of its records' timestamps: the largest one, or the current time if that is later.
-    pub(super) async fn newest_ms(&self) -> Result<Vec<i64>, ClientError> {
-        let places = (0..self.states.len()).map(|it| (self.place(it), OffsetSpec::MaxTimestamp));
+    pub(super) async fn max_timestamps(&self) -> Result<Vec<i64>, ClientError> {
+        let queries = (0..self.states.len())
+            .map(|index| (self.topic_partition(index), OffsetSpec::MaxTimestamp));
         let admin = Admin::new(&self.cluster);
-        let places = Vec::from_iter(places);
-        let listed = match admin.list_offsets(Isolation::ReadUncommitted, &places).await {
+        let queries = Vec::from_iter(queries);
+        let listed = match admin.list_offsets(Isolation::ReadUncommitted, &queries).await {
             Err(error) if error.is_retriable() => return Err(error),
             // Kafka supports this query only since 3.0.
             listed => listed.unwrap_or_default(),
         };
         let now = self.cluster.env().clock.wall_ms();
-        let newest = |index| listed.get(index).and_then(|it: &ListedOffset| it.timestamp);
-        Ok((0..places.len()).map(|index| newest(index).map_or(now, |it| it.0.max(now))).collect())
+        let listed_timestamp =
+            |index| listed.get(index).and_then(|listed: &ListedOffset| listed.timestamp);
+        Ok((0..queries.len())
+            .map(|index| listed_timestamp(index).map_or(now, |timestamp| timestamp.0.max(now)))
+            .collect())
     }
 
-    /// Fails if the log is not the one that was read. `bytes` are its batches from the last exported record on.
-    pub(super) async fn compare(
+    /// Fails if the log was truncated and rewritten since it was exported. Compares the checksum of the last exported record, and falls back to a search by timestamp. `bytes` are the log's batches from that record on.
+    pub(super) async fn verify_log(
         &mut self,
         partition: usize,
         bytes: &[u8],
     ) -> Result<(), ExportError> {
-        let cursor = self.sink.parts[partition].cursor;
-        let (last, sum) = cursor.last.unwrap_or((-1, 0));
-        let cut = match self.sink.checksum_at(partition, bytes, last)? {
-            Some(found) if found != sum => Some(last),
-            Some(_) if last + 1 == cursor.next => None,
-            _ => self.first_unseen(partition).await?,
+        let cursor = self.sink.partitions[partition].cursor;
+        let (last_offset, last_checksum) = cursor.last_record.unwrap_or((-1, 0));
+        let truncation_offset = match self.sink.checksum_at(partition, bytes, last_offset)? {
+            Some(checksum) if checksum != last_checksum => Some(last_offset),
+            Some(_) if last_offset + 1 == cursor.next_offset => None,
+            _ => self.find_rewritten_offset(partition).await?,
         };
-        if let Some(offset) = cut {
-            return Err(self.cut(partition, offset).await);
+        if let Some(offset) = truncation_offset {
+            return Err(self.truncation_error(partition, offset).await);
         }
 
-        self.states[partition].is_compared = true;
+        self.states[partition].is_log_verified = true;
         Ok(())
     }
 
-    /// Finds the first record below the cursor whose timestamp is later than all that were read. Such a record was written after a
-    /// truncation.
-    async fn first_unseen(&self, partition: usize) -> Result<Option<i64>, ExportError> {
-        let Cursor { next, mut newest_ms, .. } = self.sink.parts[partition].cursor;
-        if next <= 0 {
+    /// Finds the first offset below the export's position whose record has a later timestamp than all that were exported. Such a record was written after a truncation. Skips a few records that consumers never see.
+    async fn find_rewritten_offset(&self, partition: usize) -> Result<Option<i64>, ExportError> {
+        let Cursor { next_offset, mut max_timestamp_ms, .. } =
+            self.sink.partitions[partition].cursor;
+        if next_offset <= 0 {
             return Ok(None);
         }
 
         for _ in 0..HIDDEN_MAX {
-            let Some(later) = newest_ms.checked_add(1) else { break };
-            let wanted = [(self.place(partition), OffsetSpec::At(Timestamp(later)))];
+            let Some(search_from_ms) = max_timestamp_ms.checked_add(1) else { break };
+            let query =
+                [(self.topic_partition(partition), OffsetSpec::At(Timestamp(search_from_ms)))];
             let admin = Admin::new(&self.cluster);
-            let listed = admin.list_offsets(Isolation::ReadUncommitted, &wanted).await?;
-            let found = listed.first().and_then(|it| Some((it.offset?.0, it.timestamp?.0)));
-            let Some((offset, time)) = found.filter(|it| it.0 < next) else { break };
+            let listed = admin.list_offsets(Isolation::ReadUncommitted, &query).await?;
+            let first_match =
+                listed.first().and_then(|listed| Some((listed.offset?.0, listed.timestamp?.0)));
+            let Some((offset, timestamp_ms)) =
+                first_match.filter(|&(offset, _)| offset < next_offset)
+            else {
+                break;
+            };
             if !self.is_hidden(partition, offset).await? {
                 return Ok(Some(offset));
             }
-            newest_ms = time.max(later);
+            max_timestamp_ms = timestamp_ms.max(search_from_ms);
         }
         Ok(None)
     }
 
-    /// Whether consumers never get the record at `offset`. A look-up by time also finds the originals of delayed records, which are
-    /// hidden.
+    /// Whether consumers never get the record at `offset`. ListOffsets by time also finds the original of a delayed record, which the broker hides from fetches.
     async fn is_hidden(&self, partition: usize, offset: i64) -> Result<bool, ExportError> {
-        let place = self.place(partition);
-        let Some(leader) = self.topic.partitions.get(partition).and_then(|it| it.leader) else {
-            let topic = place.topic.to_string();
-            let partition = place.partition;
+        let topic_partition = self.topic_partition(partition);
+        let Some(leader) =
+            self.topic.partitions.get(partition).and_then(|partition| partition.leader)
+        else {
+            let topic = topic_partition.topic.to_string();
+            let partition = topic_partition.partition;
             return Err(ClientError::NoLeader { topic, partition }.into());
         };
 
         let connection = self.cluster.node(leader).await?;
-        let wanted = vec![FetchPartition {
-            partition: place.partition,
+        let fetch_partitions = vec![FetchPartition {
+            partition: topic_partition.partition,
             fetch_offset: offset,
             partition_max_bytes: 1,
             ..FetchPartition::default()
         }];
 
-        let answer = requests::fetch(
+        let response = requests::fetch(
             &self.cluster,
             &connection,
             &self.topic,
-            wanted,
+            fetch_partitions,
             requests::FetchMode::default(),
             Duration::ZERO,
         )
         .await?;
 
-        let Answer::Records(all, _) = answer else { return Ok(false) };
-        let Some(data) = all.first() else { return Ok(false) };
-        requests::check("Fetch", &place, data.error_code)?;
-        let is_open = (0..=offset).contains(&data.last_stable_offset);
-        Ok(!is_open && self.sink.checksum_at(partition, &batches_in(data), offset)?.is_none())
+        let LeaderResponse::Records(partitions, _) = response else { return Ok(false) };
+        let Some(data) = partitions.first() else { return Ok(false) };
+        requests::check_error_code("Fetch", &topic_partition, data.error_code)?;
+        // A record at or above the last stable offset is only withheld until the open transactions end.
+        let is_unstable = (0..=offset).contains(&data.last_stable_offset);
+        Ok(!is_unstable && self.sink.checksum_at(partition, &record_bytes(data), offset)?.is_none())
     }
 
     /// Builds the error for a log that was truncated at `offset` or before, and marks the truncation in the output directory.
-    pub(super) async fn cut(&mut self, partition: usize, offset: i64) -> ExportError {
-        // A new topic with the same name looks like a log that was cut.
-        if let Err(error @ ExportError::OtherTopic(_)) = self.read_metadata().await {
+    pub(super) async fn truncation_error(&mut self, partition: usize, offset: i64) -> ExportError {
+        // A recreated topic with the same name looks like a truncated log.
+        if let Err(error @ ExportError::OtherTopic(_)) = self.refresh_metadata().await {
             return error;
         }
 
-        let offset = match self.first_unseen(partition).await {
-            Ok(unseen) => unseen.map_or(offset, |it| it.min(offset)),
+        let offset = match self.find_rewritten_offset(partition).await {
+            Ok(rewritten) => rewritten.map_or(offset, |unseen_offset| unseen_offset.min(offset)),
             Err(error) => return error,
         };
-        let place = self.place(partition);
-        let next = self.sink.parts[partition].cursor.next;
+        let topic_partition = self.topic_partition(partition);
+        let next_offset = self.sink.partitions[partition].cursor.next_offset;
 
-        match self.sink.mark_cut(partition, offset) {
-            Ok(names) => {
-                ExportError::Cut { place, next, offset, dir: self.sink.folder.of(partition), names }
-            }
+        match self.sink.record_truncation(partition, offset) {
+            Ok(names) => ExportError::Cut {
+                place: topic_partition,
+                next: next_offset,
+                offset,
+                dir: self.sink.output_dir.partition_dir(partition),
+                names,
+            },
             Err(error) => error,
         }
     }

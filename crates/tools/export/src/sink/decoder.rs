@@ -9,7 +9,7 @@ use records::Record;
 use registry::{Mark, Side};
 use schemas::{Cell, Column, ColumnType, Schema};
 
-use crate::columns::{self, Layout, Placement, Union};
+use crate::columns::{self, ColumnLayout, ColumnMapping, SchemaUnion};
 use crate::error::RegistryError;
 use crate::limits::{
     COLUMNS_MAX, LIKELY_ID_MAX, MISS_LASTS, MISSES_MAX, MISSES_TRUSTED, RECENT_MAX, SCHEMAS_MAX,
@@ -20,15 +20,15 @@ use crate::widening;
 /// DuckDB keeps microseconds in 64 bits, and fails on a whole column for one time that it cannot hold.
 const MILLIS_MAX: u64 = 9_000_000_000_000_000;
 
-/// The marks of a key and a value, with their payloads.
-pub(super) type Marks<'a> = [Option<(Mark, Cow<'a, [u8]>)>; 2];
+/// The schema ids of a key and a value, with their payloads.
+pub(super) type SchemaIds<'a> = [Option<(Mark, Cow<'a, [u8]>)>; 2];
 
 /// Finds the schema id or GUID of a record's key and of its value, each in a header or at the start of the bytes.
-pub(super) fn marks<'a>(record: &Record<'a>) -> Marks<'a> {
+pub(super) fn schema_ids<'a>(record: &Record<'a>) -> SchemaIds<'a> {
     [(Side::Key, record.key), (Side::Value, record.value)].map(|(side, bytes)| {
         let bytes = bytes?;
-        let header = record.headers.filter(|it| it.0 == side.header().as_bytes()).last();
-        Mark::of(bytes, header.and_then(|it| it.1))
+        let header = record.headers.filter(|(name, _)| *name == side.header().as_bytes()).last();
+        Mark::of(bytes, header.and_then(|(_, value)| value))
     })
 }
 
@@ -38,17 +38,17 @@ pub(super) struct DecodedRecord {
     /// With the index of the column and the cell's type.
     pub(super) cells: Vec<(usize, ColumnType, Cell)>,
     /// The oldest layout that can hold the cells.
-    pub(super) generation: u32,
+    pub(super) layout_generation: u32,
     pub(super) error: Option<String>,
     /// Whether the cells hold the whole value.
     pub(super) replaces_value: bool,
 }
 
 impl DecodedRecord {
-    /// Gives each cell the type of its column.
-    pub(super) fn widen(&mut self, layout: &Layout) {
+    /// Converts each cell to the type of its column, which another schema version may have widened. After an inexact conversion, the record keeps its raw value too.
+    pub(super) fn widen(&mut self, layout: &ColumnLayout) {
         for (index, kind, cell) in &mut self.cells {
-            if let Some(column) = layout.columns.get(*index).filter(|it| it.kind != *kind) {
+            if let Some(column) = layout.columns.get(*index).filter(|column| column.kind != *kind) {
                 let widened = widening::widen(cell, *kind, column.kind);
                 self.replaces_value &= widened.is_exact;
                 *cell = widened.cell;
@@ -57,86 +57,88 @@ impl DecodedRecord {
         }
     }
 
-    fn add(&mut self, table: &Table, cells: impl Iterator<Item = Cell>) {
-        self.generation = self.generation.max(table.placement.generation);
-        let places = table.placement.indexes.iter().zip(&table.kinds);
-        self.cells.extend(places.zip(cells).map(|((index, kind), cell)| (*index, *kind, cell)));
+    fn add_cells(&mut self, table: &FieldColumns, cells: impl Iterator<Item = Cell>) {
+        self.layout_generation = self.layout_generation.max(table.mapping.generation);
+        let columns = table.mapping.indexes.iter().zip(&table.kinds);
+        self.cells.extend(columns.zip(cells).map(|((index, kind), cell)| (*index, *kind, cell)));
     }
 }
 
-struct Table {
-    placement: Placement,
+/// The output columns and the types for the fields of one message type of a schema.
+struct FieldColumns {
+    mapping: ColumnMapping,
     kinds: Vec<ColumnType>,
 }
 
-impl Table {
-    fn new(union: &mut Union, columns: Vec<Column>) -> Option<Table> {
-        let kinds = columns.iter().map(|it| it.kind).collect();
-        Some(Table { placement: union.place(columns)?, kinds })
+impl FieldColumns {
+    fn new(union: &mut SchemaUnion, columns: Vec<Column>) -> Option<FieldColumns> {
+        let kinds = columns.iter().map(|column| column.kind).collect();
+        Some(FieldColumns { mapping: union.merge_columns(columns)?, kinds })
     }
 }
 
 struct CachedSchema {
     schema: Arc<Schema>,
-    /// Whether the mark surely names this schema. A plain number may by accident begin with the id of a schema, and fit it.
-    is_meant: bool,
-    /// By the number of the schema's table. `None` for a table that would exceed the limit of columns.
-    tables: HashMap<usize, Option<Table>>,
+    /// Whether the record's id surely names this schema. A plain number may by accident begin with the id of a schema, and fit it.
+    is_certain_match: bool,
+    /// By the index of the schema's message type. `None` for one that would exceed the limit of columns.
+    tables: HashMap<usize, Option<FieldColumns>>,
 }
 
 #[derive(Default)]
 pub(super) struct Decoder {
-    pub(super) union: Union,
-    known: HashMap<Mark, CachedSchema>,
-    /// Until when each mark counts as unknown.
-    misses: HashMap<Mark, Duration>,
-    /// The last marks that were not looked up.
-    recent: VecDeque<Mark>,
-    key_table: Option<Table>,
+    pub(super) schema_union: SchemaUnion,
+    schema_cache: HashMap<Mark, CachedSchema>,
+    /// Until when each schema id counts as unknown.
+    unknown_ids: HashMap<Mark, Duration>,
+    /// The last schema ids that were not looked up.
+    recently_skipped: VecDeque<Mark>,
+    key_columns: Option<FieldColumns>,
 }
 
 impl Decoder {
-    /// Looks up and caches the schemas that [`Decoder::decode`] needs. After many misses, an unlikely id is looked up only when it
-    /// repeats.
-    pub(super) async fn prepare(
+    /// Looks up and caches the schemas that [`Decoder::decode`] needs for a record's key and value.
+    ///
+    /// Random bytes can look like a schema id. So after many failed lookups, an implausible id is looked up only when it repeats.
+    pub(super) async fn load_schemas(
         &mut self,
-        marks: &Marks<'_>,
+        schema_ids: &SchemaIds<'_>,
         schemas: &impl Schemas,
         now: Duration,
     ) -> Result<(), RegistryError> {
-        if self.known.len() >= SCHEMAS_MAX {
-            self.known.clear();
+        if self.schema_cache.len() >= SCHEMAS_MAX {
+            self.schema_cache.clear();
         }
-        if self.misses.len() >= MISSES_MAX {
-            self.misses = self.misses.drain().take(MISSES_TRUSTED).collect();
+        if self.unknown_ids.len() >= MISSES_MAX {
+            self.unknown_ids = self.unknown_ids.drain().take(MISSES_TRUSTED).collect();
         }
 
-        for &(mark, _) in marks.iter().flatten() {
-            if self.known.contains_key(&mark) {
+        for &(schema_id, _) in schema_ids.iter().flatten() {
+            if self.schema_cache.contains_key(&schema_id) {
                 continue;
             }
-            let is_likely = matches!(mark, Mark::Id(0..LIKELY_ID_MAX));
-            match self.misses.get(&mark) {
-                Some(until) if now < *until => {}
-                _ if !is_likely
-                    && self.misses.len() >= MISSES_TRUSTED
-                    && !self.recent.contains(&mark) =>
+            let is_plausible = matches!(schema_id, Mark::Id(0..LIKELY_ID_MAX));
+            match self.unknown_ids.get(&schema_id) {
+                Some(retry_at) if now < *retry_at => {}
+                _ if !is_plausible
+                    && self.unknown_ids.len() >= MISSES_TRUSTED
+                    && !self.recently_skipped.contains(&schema_id) =>
                 {
-                    self.recent.truncate(RECENT_MAX - 1);
-                    self.recent.push_front(mark);
+                    self.recently_skipped.truncate(RECENT_MAX - 1);
+                    self.recently_skipped.push_front(schema_id);
                 }
-                _ => match schemas.schema(mark).await? {
+                _ => match schemas.schema(schema_id).await? {
                     Some(schema) => {
-                        let is_meant = match mark {
+                        let is_certain_match = match schema_id {
                             Mark::Id(id) => schemas.is_of_topic(id).await,
                             Mark::Guid(_) => true,
                         };
-                        self.known.insert(
-                            mark,
-                            CachedSchema { schema, is_meant, tables: HashMap::new() },
+                        self.schema_cache.insert(
+                            schema_id,
+                            CachedSchema { schema, is_certain_match, tables: HashMap::new() },
                         );
                     }
-                    None => _ = self.misses.insert(mark, now + MISS_LASTS),
+                    None => _ = self.unknown_ids.insert(schema_id, now + MISS_LASTS),
                 },
             }
         }
@@ -144,74 +146,83 @@ impl Decoder {
     }
 
     /// Decodes a record's key and value into cells. If both fail, the error is that of the value.
-    pub(super) fn decode(&mut self, [key, value]: &Marks<'_>) -> DecodedRecord {
+    pub(super) fn decode(&mut self, [key, value]: &SchemaIds<'_>) -> DecodedRecord {
         let mut decoded = DecodedRecord::default();
-        let key = key.as_ref().and_then(|(mark, it)| self.key(*mark, it, &mut decoded).err());
-        let value = value.as_ref().and_then(|(mark, it)| self.value(*mark, it, &mut decoded).err());
+        let key = key.as_ref().and_then(|(schema_id, payload)| {
+            self.decode_key(*schema_id, payload, &mut decoded).err()
+        });
+        let value = value.as_ref().and_then(|(schema_id, payload)| {
+            self.decode_value(*schema_id, payload, &mut decoded).err()
+        });
         decoded.error = value.or(key);
         decoded
     }
 
     /// Adds the key to `decoded` as the cell `key_json`. A key with an unknown schema is no error.
-    fn key(
+    fn decode_key(
         &mut self,
-        mark: Mark,
+        schema_id: Mark,
         payload: &[u8],
         decoded: &mut DecodedRecord,
     ) -> Result<(), String> {
-        // Keys that are numbers begin with zeros too, and a key always keeps its bytes.
-        let Some(known) = self.known.get(&mark) else { return Ok(()) };
-        let json = (known.schema.decode_to_text(payload))
-            .map_err(|misfit| format!("the key does not fit schema {mark}: {misfit}"))?;
-        if self.key_table.is_none() {
+        // A numeric key begins with a zero byte, like a schema id. A key always keeps its raw bytes, so nothing is lost.
+        let Some(cached) = self.schema_cache.get(&schema_id) else { return Ok(()) };
+        let json = (cached.schema.decode_to_text(payload))
+            .map_err(|error| format!("the key does not fit schema {schema_id}: {error}"))?;
+        if self.key_columns.is_none() {
             let column = Column { name: "key_json".to_owned(), kind: ColumnType::Json };
-            self.key_table = Table::new(&mut self.union, vec![column]);
+            self.key_columns = FieldColumns::new(&mut self.schema_union, vec![column]);
         }
-        let table = self.key_table.as_ref().ok_or_else(too_wide)?;
-        decoded.add(table, [Cell::Text(json.to_string())].into_iter());
+        let columns = self.key_columns.as_ref().ok_or_else(too_many_columns_error)?;
+        decoded.add_cells(columns, [Cell::Text(json.to_string())].into_iter());
         Ok(())
     }
 
-    /// Adds the value's fields and its schema id to `decoded`. The error is the text for the column `decode_error`.
-    fn value(
+    /// Decodes a record's value with its cached schema, and adds the fields and the schema id to `decoded`. The error is the text for the column `decode_error`.
+    fn decode_value(
         &mut self,
-        mark: Mark,
+        schema_id: Mark,
         payload: &[u8],
         decoded: &mut DecodedRecord,
     ) -> Result<(), String> {
-        let Some(CachedSchema { schema, is_meant, tables }) = self.known.get_mut(&mark) else {
-            return Err(match self.misses.get(&mark) {
-                None => format!("{mark} is unlikely to name a schema"),
-                Some(_) => format!("no schema {mark} was found"),
+        let Some(CachedSchema { schema, is_certain_match, tables }) =
+            self.schema_cache.get_mut(&schema_id)
+        else {
+            return Err(match self.unknown_ids.get(&schema_id) {
+                None => format!("{schema_id} is unlikely to name a schema"),
+                Some(_) => format!("no schema {schema_id} was found"),
             });
         };
 
-        let unfit = |misfit| format!("the value does not fit schema {mark}: {misfit}");
-        let number = schema.table_of(payload).map_err(unfit)?;
-        let row = schema.row(payload).map_err(unfit)?;
-        let table = tables.entry(number).or_insert_with(|| {
-            let mut columns = columns::renamed(schema.columns(number));
+        let describe_mismatch =
+            |error| format!("the value does not fit schema {schema_id}: {error}");
+        let message_index = schema.table_of(payload).map_err(describe_mismatch)?;
+        let row = schema.row(payload).map_err(describe_mismatch)?;
+        let field_columns = tables.entry(message_index).or_insert_with(|| {
+            let mut columns = columns::resolve_name_collisions(schema.columns(message_index));
             columns.insert(0, Column { name: "schema_id".to_owned(), kind: ColumnType::Text });
-            Table::new(&mut self.union, columns)
+            FieldColumns::new(&mut self.schema_union, columns)
         });
-        let table = table.as_ref().ok_or_else(too_wide)?;
-        let is_beyond = |pair: (&ColumnType, &Cell)| match pair {
+        let field_columns = field_columns.as_ref().ok_or_else(too_many_columns_error)?;
+        let is_out_of_range = |pair: (&ColumnType, &Cell)| match pair {
             (ColumnType::TimestampMillis, Cell::Long(ms)) => ms.unsigned_abs() > MILLIS_MAX,
             _ => false,
         };
 
-        if table.kinds.iter().skip(1).zip(&row).any(is_beyond) {
+        if field_columns.kinds.iter().skip(1).zip(&row).any(is_out_of_range) {
             return Err(
                 "a time in the value is too far from 1970 for readers of these files".to_owned()
             );
         }
 
-        decoded.add(table, [Cell::Text(mark.to_string())].into_iter().chain(row));
-        decoded.replaces_value = *is_meant && schema.row_is_whole(payload);
+        decoded
+            .add_cells(field_columns, [Cell::Text(schema_id.to_string())].into_iter().chain(row));
+        // The raw value is dropped only if the columns surely hold all of it.
+        decoded.replaces_value = *is_certain_match && schema.row_is_whole(payload);
         Ok(())
     }
 }
 
-fn too_wide() -> String {
+fn too_many_columns_error() -> String {
     format!("the schemas of the topic have more than {COLUMNS_MAX} columns")
 }

@@ -61,35 +61,35 @@ impl Nest {
         }
     }
 
-    /// Builds a schema whose only field `f` has the type `it`, nested as `self` says.
-    fn schema(self, language: Language, it: &str) -> Arc<Schema> {
+    /// Builds a schema whose only field `f` has the type `type_text`, nested as `self` says.
+    fn schema(self, language: Language, type_text: &str) -> Arc<Schema> {
         let text = match language {
             Language::Avro => {
-                let record = |name, field, it: &str| {
-                    let fields = format!(r#"[{{"name":"{field}","type":{it}}}]"#);
+                let record = |name, field, field_type: &str| {
+                    let fields = format!(r#"[{{"name":"{field}","type":{field_type}}}]"#);
                     format!(r#"{{"type":"record","name":"{name}","fields":{fields}}}"#)
                 };
                 let field = match self {
-                    Nest::Optional if it != r#""null""# => {
-                        format!(r#"["null",{}]"#, it.trim_matches(['[', ']']))
+                    Nest::Optional if type_text != r#""null""# => {
+                        format!(r#"["null",{}]"#, type_text.trim_matches(['[', ']']))
                     }
-                    Nest::Plain | Nest::Optional => it.to_owned(),
-                    Nest::List => format!(r#"{{"type":"array","items":{it}}}"#),
-                    Nest::Map => format!(r#"{{"type":"map","values":{it}}}"#),
-                    Nest::Record => record("Inner", "g", it),
+                    Nest::Plain | Nest::Optional => type_text.to_owned(),
+                    Nest::List => format!(r#"{{"type":"array","items":{type_text}}}"#),
+                    Nest::Map => format!(r#"{{"type":"map","values":{type_text}}}"#),
+                    Nest::Record => record("Inner", "g", type_text),
                 };
                 record("Outer", "f", &field)
             }
             Language::Protobuf => {
                 let field = match self {
-                    Nest::Plain => format!("{it} f = 1;"),
-                    Nest::Optional => format!("oneof o {{ {it} f = 1; }}"),
-                    Nest::List => format!("repeated {it} f = 1;"),
-                    Nest::Map => format!("map<string, {it}> f = 1;"),
-                    Nest::Record => format!("message Inner {{ {it} g = 1; }} Inner f = 1;"),
+                    Nest::Plain => format!("{type_text} f = 1;"),
+                    Nest::Optional => format!("oneof o {{ {type_text} f = 1; }}"),
+                    Nest::List => format!("repeated {type_text} f = 1;"),
+                    Nest::Map => format!("map<string, {type_text}> f = 1;"),
+                    Nest::Record => format!("message Inner {{ {type_text} g = 1; }} Inner f = 1;"),
                 };
 
-                let file = match it.trim_start_matches("google.protobuf.") {
+                let file = match type_text.trim_start_matches("google.protobuf.") {
                     "Any" => "any",
                     "Duration" => "duration",
                     "FieldMask" => "field_mask",
@@ -103,11 +103,15 @@ impl Nest {
             }
             Language::Json => {
                 let field = match self {
-                    Nest::Plain => it.to_owned(),
-                    Nest::Optional => format!(r#"{{"anyOf":[{{"type":"null"}},{it}]}}"#),
-                    Nest::List => format!(r#"{{"type":"array","items":{it}}}"#),
-                    Nest::Map => format!(r#"{{"type":"object","additionalProperties":{it}}}"#),
-                    Nest::Record => format!(r#"{{"type":"object","properties":{{"g":{it}}}}}"#),
+                    Nest::Plain => type_text.to_owned(),
+                    Nest::Optional => format!(r#"{{"anyOf":[{{"type":"null"}},{type_text}]}}"#),
+                    Nest::List => format!(r#"{{"type":"array","items":{type_text}}}"#),
+                    Nest::Map => {
+                        format!(r#"{{"type":"object","additionalProperties":{type_text}}}"#)
+                    }
+                    Nest::Record => {
+                        format!(r#"{{"type":"object","properties":{{"g":{type_text}}}}}"#)
+                    }
                 };
                 format!(r#"{{"type":"object","properties":{{"f":{field}}}}}"#)
             }
@@ -128,13 +132,13 @@ fn meaning(json: &str) -> String {
         return format!("{:?}", BTreeMap::from_iter(all));
     }
     if let Ok(items) = serde_json::from_str::<Vec<&RawValue>>(json) {
-        return format!("{:?}", Vec::from_iter(items.iter().map(|it| meaning(it.get()))));
+        return format!("{:?}", Vec::from_iter(items.iter().map(|item| meaning(item.get()))));
     }
 
     // Decimals and 64-bit integers are strings in some places.
     let text = serde_json::from_str(json).unwrap_or_else(|_| json.to_owned());
     exact(&text).unwrap_or_else(|| match text.split_once('.') {
-        Some((before, after)) if after.starts_with(|it: char| it.is_ascii_digit()) => {
+        Some((before, after)) if after.starts_with(|first: char| first.is_ascii_digit()) => {
             let (fraction, unit) = after.split_at(after.trim_end_matches(['Z', 's']).len());
             let time = format!("{before}.{}", fraction.trim_end_matches('0'));
             format!("{}{unit}", time.trim_end_matches('.'))
@@ -146,13 +150,13 @@ fn meaning(json: &str) -> String {
 /// A number as its digits and its power of ten.
 fn exact(text: &str) -> Option<String> {
     let (number, power) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-    let (sign, number) = number.strip_prefix('-').map_or(("", number), |it| ("-", it));
+    let (sign, number) = number.strip_prefix('-').map_or(("", number), |digits| ("-", digits));
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let all = format!("{whole}{fraction}");
     let digits = all.trim_start_matches('0');
     let power = power.parse::<isize>().ok()?;
     let power = power.checked_add_unsigned(digits.len())?.checked_sub_unsigned(fraction.len())?;
-    (!all.is_empty() && all.bytes().all(|it| it.is_ascii_digit())).then(|| match digits {
+    (!all.is_empty() && all.bytes().all(|byte| byte.is_ascii_digit())).then(|| match digits {
         "" => "0".to_owned(),
         _ => format!("{sign}0.{}e{power}", digits.trim_end_matches('0')),
     })
@@ -163,21 +167,25 @@ fn json_of(field: &Field) -> String {
     let after = |since| date(1970, 1, 1).at(0, 0, 0, 0) + since;
     match field {
         Field::Null => "null".to_owned(),
-        Field::Float(it) if it.is_finite() => format!("{it:e}"),
-        Field::Double(it) if it.is_finite() => format!("{it:e}"),
-        Field::Float(it) => json!(it.to_string()).to_string(),
-        Field::Double(it) => json!(it.to_string()).to_string(),
-        Field::Str(it) => json!(it).to_string(),
-        Field::Bytes(it) => json!(BASE64_STANDARD.encode(it.data())).to_string(),
-        Field::Date(it) => {
-            format!(r#""{}""#, after(SignedDuration::from_hours(i64::from(*it) * 24)).date())
+        Field::Float(value) if value.is_finite() => format!("{value:e}"),
+        Field::Double(value) if value.is_finite() => format!("{value:e}"),
+        Field::Float(value) => json!(value.to_string()).to_string(),
+        Field::Double(value) => json!(value.to_string()).to_string(),
+        Field::Str(value) => json!(value).to_string(),
+        Field::Bytes(value) => json!(BASE64_STANDARD.encode(value.data())).to_string(),
+        Field::Date(value) => {
+            format!(r#""{}""#, after(SignedDuration::from_hours(i64::from(*value) * 24)).date())
         }
-        Field::TimestampMillis(it) => format!(r#""{}Z""#, after(SignedDuration::from_millis(*it))),
-        Field::TimestampMicros(it) => format!(r#""{}Z""#, after(SignedDuration::from_micros(*it))),
-        Field::Decimal(it) => {
-            let mut wide = [if it.data()[0] < 0x80 { 0 } else { 0xff }; 16];
-            wide[16 - it.data().len()..].copy_from_slice(it.data());
-            format!("{}e-{}", i128::from_be_bytes(wide), it.scale())
+        Field::TimestampMillis(value) => {
+            format!(r#""{}Z""#, after(SignedDuration::from_millis(*value)))
+        }
+        Field::TimestampMicros(value) => {
+            format!(r#""{}Z""#, after(SignedDuration::from_micros(*value)))
+        }
+        Field::Decimal(value) => {
+            let mut wide = [if value.data()[0] < 0x80 { 0 } else { 0xff }; 16];
+            wide[16 - value.data().len()..].copy_from_slice(value.data());
+            format!("{}e-{}", i128::from_be_bytes(wide), value.scale())
         }
         other => other.to_string(),
     }
@@ -191,20 +199,22 @@ impl Exported {
     fn has(&self, column: &str, wanted: &str) -> bool {
         let Some(cell) = self.0.get(column) else { return false };
         let inner = serde_json::from_str::<String>(cell).ok();
-        let inner = inner.filter(|it| serde_json::from_str::<&RawValue>(it).is_ok());
-        [Some(cell), inner.as_ref()].into_iter().flatten().any(|it| meaning(it) == meaning(wanted))
+        let inner = inner.filter(|text| serde_json::from_str::<&RawValue>(text).is_ok());
+        [Some(cell), inner.as_ref()]
+            .into_iter()
+            .flatten()
+            .any(|json| meaning(json) == meaning(wanted))
     }
 
     fn is_set(&self, column: &str) -> bool {
-        self.0.get(column).is_some_and(|it| it != "null")
+        self.0.get(column).is_some_and(|cell| cell != "null")
     }
 
     fn keeps(&self, bytes: &[u8]) -> bool {
         let spellings = [json!(BASE64_STANDARD.encode(bytes)), json!(str::from_utf8(bytes).ok())];
-        ["value", "value_base64"]
-            .into_iter()
-            .filter(|it| self.is_set(it))
-            .any(|column| spellings.iter().map(ToString::to_string).any(|it| it == self.0[column]))
+        ["value", "value_base64"].into_iter().filter(|name| self.is_set(name)).any(|column| {
+            spellings.iter().map(ToString::to_string).any(|spelling| spelling == self.0[column])
+        })
     }
 }
 
@@ -219,7 +229,7 @@ async fn export(format: Format, registry: &Registry, records: &[Vec<u8>]) -> Vec
 
     let mut sink = open(&sim, format, TOPIC).unwrap();
     sink.options.file_bytes = u64::MAX;
-    sink.take(0, &batch.build().unwrap(), &[], registry).await.unwrap();
+    sink.write_batches(0, &batch.build().unwrap(), &[], registry).await.unwrap();
     sink.finish().await.unwrap();
 
     let disk = sim.env().disk;
@@ -230,7 +240,7 @@ async fn export(format: Format, registry: &Registry, records: &[Vec<u8>]) -> Vec
                 SerializedFileReader::new(Bytes::from(bytes)).unwrap().get_row_iter(None).unwrap()
             {
                 let cells = row.unwrap().into_columns().into_iter();
-                rows.push(Exported(cells.map(|(name, it)| (name, json_of(&it))).collect()));
+                rows.push(Exported(cells.map(|(name, field)| (name, json_of(&field))).collect()));
             }
         } else if entry.name.ends_with(".ndjson") {
             rows.extend(str::from_utf8(&bytes).unwrap().lines().map(members).map(Exported));
@@ -243,7 +253,7 @@ async fn export(format: Format, registry: &Registry, records: &[Vec<u8>]) -> Vec
 
 fn write(schema: &Schema, json: &str) -> Result<Vec<u8>, Misfit> {
     let value = serde_json::from_str(json)
-        .map_err(|it| Misfit { path: String::new(), problem: it.to_string() })?;
+        .map_err(|error| Misfit { path: String::new(), problem: error.to_string() })?;
     schema.encode_parsed(&value, json, None)
 }
 
@@ -258,7 +268,8 @@ fn record_of(schema: &Schema, case: &Case) -> Result<Option<Vec<u8>>, String> {
         Err(misfit) if case.fits => return Err(format!("is refused: {misfit}")),
         Err(_) => return Ok(None),
     };
-    let decoded = schema.decode_to_text(&payload).map_err(|it| format!("is unreadable: {it}"))?;
+    let decoded =
+        schema.decode_to_text(&payload).map_err(|error| format!("is unreadable: {error}"))?;
     if meaning(decoded.get()) != meaning(&document(&case.read)) {
         return Err(format!("decodes to {decoded}"));
     }
@@ -321,7 +332,7 @@ async fn check(language: Language) {
                         is_refused || lacks_only_precision(row, schema.columns(0)[0].kind, read);
                     let has_value = row.has("f", read) || (is_excused && row.keeps(record));
                     if !has_value || !row.has("key_json", &document(read)) {
-                        let cells = ["f", "key_json"].map(|it| row.0.get(it));
+                        let cells = ["f", "key_json"].map(|column| row.0.get(column));
                         faults.push(format!("{name}: {read} is {cells:?} in {format:?}"));
                     }
                 }
@@ -351,7 +362,8 @@ async fn json_values_survive_or_are_refused() {
 
 #[tokio::test]
 async fn a_record_keeps_its_bytes_if_a_wider_column_rounds_it() {
-    let schemas = [r#""double""#, r#""long""#].map(|it| Nest::Plain.schema(Language::Avro, it));
+    let schemas =
+        [r#""double""#, r#""long""#].map(|type_name| Nest::Plain.schema(Language::Avro, type_name));
     let values =
         [(0, "0.5"), (1, "9007199254740992"), (1, "9007199254740993"), (1, "9223372036854775807")];
     let records = values.map(|(id, value): (u8, _)| {
@@ -372,9 +384,13 @@ async fn a_record_keeps_its_bytes_if_no_column_shows_a_part_of_it() {
         (Language::Protobuf, extended, [r#"{"f":1}"#, r#"{"f":1,"[e]":2}"#]),
     ] {
         let schema = Arc::new(Schema::parse(language, text, &[]).unwrap());
-        let records = values.map(|it| Mark::Id(0).before(&write(&schema, it).unwrap()));
+        let records = values.map(|value| Mark::Id(0).before(&write(&schema, value).unwrap()));
         let rows = export(Format::Ndjson, &Registry(vec![schema]), &records).await;
-        assert_eq!([0, 1].map(|it| rows[it].keeps(&records[it])), [false, true], "{language}");
+        assert_eq!(
+            [0, 1].map(|index| rows[index].keeps(&records[index])),
+            [false, true],
+            "{language}"
+        );
     }
 }
 

@@ -41,7 +41,7 @@ impl Schemas for Empty {
     }
 }
 
-pub(super) fn open(sim: &Sim, format: Format, topic: Uuid) -> Result<Sink, ExportError> {
+pub(super) fn open(sim: &Sim, format: Format, topic: Uuid) -> Result<FileSink, ExportError> {
     let options = Options {
         topic: "t".to_owned(),
         to: "/lake".into(),
@@ -57,12 +57,12 @@ pub(super) fn open(sim: &Sim, format: Format, topic: Uuid) -> Result<Sink, Expor
         skips_missing: false,
     };
 
-    let mut sink = Sink::open(&sim.env(), &options)?;
-    if sink.folder.is_new()? {
-        sink.folder.begin(&[Cursor::at(0, 0, topic)])?;
+    let mut sink = FileSink::open(&sim.env(), &options)?;
+    if sink.output_dir.is_new()? {
+        sink.output_dir.initialize(&[Cursor::new(0, 0, topic)])?;
     }
 
-    sink.grow(1, topic)?;
+    sink.add_partitions(1, topic)?;
     Ok(sink)
 }
 
@@ -78,9 +78,9 @@ fn batch(base: i64, values: impl Iterator<Item = Vec<u8>>) -> Bytes {
 async fn export(sim: &Sim, format: Format) -> Result<Progress, ExportError> {
     let mut sink = open(sim, format, TOPIC)?;
     let log = [0, 10, 20].map(|base| batch(base, (0..10).map(|_| b"value".to_vec()))).concat();
-    sink.take(0, &log, &[], &Empty::default()).await?;
-    sink.save(Duration::ZERO).await?;
-    sink.advance(0, 40, None);
+    sink.write_batches(0, &log, &[], &Empty::default()).await?;
+    sink.complete_due_files(Duration::ZERO).await?;
+    sink.advance_cursor(0, 40, None);
     sink.finish().await
 }
 
@@ -130,7 +130,7 @@ async fn survives_crashes(format: Format, lie: Option<Lie>) -> bool {
                 println!("change {nth}, {first:?}: {done:?}, {:?}", offsets(&sim));
                 return false;
             }
-            assert_eq!(open(&sim, format, TOPIC).unwrap().parts[0].cursor.next, 40);
+            assert_eq!(open(&sim, format, TOPIC).unwrap().partitions[0].cursor.next_offset, 40);
         }
     }
     true
@@ -196,7 +196,7 @@ async fn without_the_files_beyond_a_cut_the_export_continues_at_or_before_it() {
         let sim = Sim::new(0);
         let disk = sim.env().disk;
         export(&sim, format).await.unwrap();
-        let names = open(&sim, format, TOPIC).unwrap().mark_cut(0, cut).unwrap();
+        let names = open(&sim, format, TOPIC).unwrap().record_truncation(0, cut).unwrap();
         names.iter().for_each(|it| disk.remove_file(&dir.join(it)).unwrap());
 
         let kept = i64::try_from(offsets(&sim).unwrap().len()).unwrap();
@@ -206,7 +206,7 @@ async fn without_the_files_beyond_a_cut_the_export_continues_at_or_before_it() {
             disk.remove_file(&dir.join(&entry.name)).unwrap();
         }
 
-        let next = open(&sim, format, TOPIC).unwrap().parts[0].cursor.next;
+        let next = open(&sim, format, TOPIC).unwrap().partitions[0].cursor.next_offset;
         assert_eq!(next, if cut > 30 { cut } else { kept }, "{format:?}, cut at {cut}");
     }
 }
@@ -216,8 +216,8 @@ async fn a_registry_that_is_down_holds_the_cursor() {
     let mut sink = open(&Sim::new(0), PARQUET, TOPIC).unwrap();
     let log = batch(0, [b"plain".to_vec(), Mark::Id(1).before(b"x")].into_iter());
     let down = Empty { is_down: true, ..Empty::default() };
-    assert!(sink.take(0, &log, &[], &down).await.unwrap_err().is_retriable());
-    assert_eq!((sink.parts[0].cursor.next, sink.progress.records), (1, 1));
+    assert!(sink.write_batches(0, &log, &[], &down).await.unwrap_err().is_retriable());
+    assert_eq!((sink.partitions[0].cursor.next_offset, sink.progress.records), (1, 1));
 }
 
 #[tokio::test]
@@ -225,7 +225,7 @@ async fn binary_values_do_not_flood_the_registry() {
     let mut sink = open(&Sim::new(0), Format::Ndjson, TOPIC).unwrap();
     let registry = Empty::default();
     let ids = (0..300).chain([299]).chain(100..200).map(|it| Mark::Id(i32::MAX - it).before(b""));
-    sink.take(0, &batch(0, ids), &[], &registry).await.unwrap();
+    sink.write_batches(0, &batch(0, ids), &[], &registry).await.unwrap();
     assert_eq!((registry.asked.get(), sink.progress.undecoded), (101, 401));
 }
 
@@ -234,13 +234,15 @@ fn columns_get_distinct_names_and_only_widen() {
     let column = |name: &str, kind| Column { name: name.to_owned(), kind };
     let fields =
         ["ID", "id", "Key", "value_key", "partition"].map(|it| column(it, ColumnType::Int));
-    let names: Vec<_> = columns::renamed(fields.into()).into_iter().map(|it| it.name).collect();
+    let names: Vec<_> =
+        columns::resolve_name_collisions(fields.into()).into_iter().map(|it| it.name).collect();
     assert_eq!(names, ["ID_2", "id", "value_Key", "value_value_key", "value_partition"]);
 
-    let mut union = columns::Union::default();
+    let mut union = columns::SchemaUnion::default();
     let kinds =
         [ColumnType::Int, ColumnType::Long, ColumnType::Int, ColumnType::Boolean, ColumnType::Long];
-    let generations = kinds.map(|it| union.place(vec![column("a", it)]).unwrap().generation);
+    let generations =
+        kinds.map(|it| union.merge_columns(vec![column("a", it)]).unwrap().generation);
     assert_eq!(generations, [1, 2, 2, 3, 3]);
     assert_eq!(union.layout.columns, [column("a", ColumnType::Text)]);
 }
@@ -250,7 +252,7 @@ async fn a_file_that_has_landed_late_is_removed() {
     let sim = Sim::new(0);
     export(&sim, Format::Ndjson).await.unwrap();
     for next in [1, 25] {
-        let name = format!("{:020}.{}.ndjson", 0, Cursor::at(next, 5, TOPIC));
+        let name = format!("{:020}.{}.ndjson", 0, Cursor::new(next, 5, TOPIC));
         let late = sim.env().disk.open(&Path::new(DIR).join(name), env::disk::OpenMode::CreateNew);
         late.unwrap().write_all_at(&[std::io::IoSlice::new(b"{\"record_offset\":0}")], 0).unwrap();
     }

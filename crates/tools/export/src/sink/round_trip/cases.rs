@@ -128,7 +128,7 @@ fn protobuf_types() -> Vec<(String, Class)> {
     ];
 
     let each = |(names, class): (&'static str, Class)| {
-        names.split(' ').map(move |it| (it.replace('.', "google.protobuf."), class))
+        names.split(' ').map(move |name| (name.replace('.', "google.protobuf."), class))
     };
     groups.into_iter().flat_map(each).collect()
 }
@@ -214,7 +214,7 @@ impl Dice {
             Class::Bytes(size) => {
                 let len = self.pick(&[0, 1, 2, 3, 3, 3]);
                 let bytes = Vec::from_iter((0..len).map(|_| self.pick(&[0, b'a', 0x80, 0xff])));
-                case(quoted(&BASE64_STANDARD.encode(bytes)), size.is_none_or(|it| it == len))
+                case(quoted(&BASE64_STANDARD.encode(bytes)), size.is_none_or(|size| size == len))
             }
             Class::OneOf(all) => case(self.pick(all), true),
         }
