@@ -18,21 +18,21 @@ use wire::{DecodeError, Reader};
 use crate::error::ImportError;
 
 /// Name of the metadata log's directory within a log directory.
-pub(crate) const DIRECTORY: &str = "__cluster_metadata-0";
+pub(crate) const METADATA_LOG_DIR: &str = "__cluster_metadata-0";
 
 const FILE_BYTES_MAX: u64 = 1 << 31;
 const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
 
 /// Resource types of settings.
-const BROKER: i8 = 4;
-const TOPIC: i8 = 2;
+const BROKER_RESOURCE: i8 = 4;
+const TOPIC_RESOURCE: i8 = 2;
 
 /// In a partition change, means that the leader stays the same.
-const SAME_LEADER: i32 = -2;
+const NO_LEADER_CHANGE: i32 = -2;
 
 /// A cluster as Kafka's controller knew it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Kraft {
+pub(crate) struct KraftMetadata {
     pub topics: BTreeMap<Uuid, Topic>,
     /// Settings of topics, by topic name.
     pub topic_configs: BTreeMap<String, BTreeMap<String, String>>,
@@ -40,6 +40,7 @@ pub(crate) struct Kraft {
     pub broker_configs: BTreeMap<String, BTreeMap<String, String>>,
     pub next_producer_id: i64,
     /// Kinds of records that are not imported, with their counts.
+    #[deprecated = "RN:pub:8433292:others:unsupported_counts"]
     pub others: BTreeMap<&'static str, i64>,
 }
 
@@ -47,33 +48,34 @@ pub(crate) struct Kraft {
 pub(crate) struct Topic {
     pub name: String,
     /// Leader epoch of each partition.
+    #[deprecated = "RN:pub:9873123:partitions:leader_epochs"]
     pub partitions: BTreeMap<i32, i32>,
 }
 
-/// Reads the metadata log in `dir`.
-pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Kraft, ImportError> {
-    let mut kraft = Kraft::default();
+/// Replays Kafka's KRaft metadata log in `dir`: its newest snapshot, and then the segments after it.
+pub(crate) fn read_metadata_log(disk: &dyn Disk, dir: &Path) -> Result<KraftMetadata, ImportError> {
+    let mut kraft = KraftMetadata::default();
     let names: Vec<String> = disk.read_dir(dir)?.into_iter().map(|entry| entry.name).collect();
     let snapshot = names.iter().filter_map(|name| Some((snapshot_end(name)?, name))).max();
-    let mut from = Offset::ZERO;
+    let mut start_offset = Offset::ZERO;
     if let Some((end, name)) = snapshot {
         replay_file(disk, &dir.join(name), Offset::ZERO, &mut kraft)?;
-        from = end;
+        start_offset = end;
     }
 
     let mut segments: Vec<(Offset, PathBuf)> = names
         .iter()
         .filter_map(|name| match log::names::parse_segment_file(name) {
-            Some((base, log::names::LOG)) => Some((base, dir.join(name))),
+            Some((base_offset, log::names::LOG)) => Some((base_offset, dir.join(name))),
             _ => None,
         })
         .collect();
 
     segments.sort();
     match segments.first() {
-        Some((base, _)) if *base > from => {
+        Some((base_offset, _)) if *base_offset > start_offset => {
             return Err(ImportError::Failed(format!(
-                "{} begins at offset {base}, but its newest snapshot ends at {from}: records between \
+                "{} begins at offset {base_offset}, but its newest snapshot ends at {start_offset}: records between \
                  them are missing",
                 dir.display()
             )));
@@ -86,7 +88,7 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Kraft, ImportError> {
     }
 
     for (_, path) in segments {
-        replay_file(disk, &path, from, &mut kraft)?;
+        replay_file(disk, &path, start_offset, &mut kraft)?;
     }
     Ok(kraft)
 }
@@ -97,47 +99,50 @@ fn snapshot_end(name: &str) -> Option<Offset> {
     Some(Offset(end.parse().ok()?))
 }
 
-/// Applies the records of one snapshot or segment to `kraft`. Skips batches that end at or before `from`, and aborted transactions.
+/// Applies the records of one KRaft snapshot or segment to `kraft`. Skips batches that end at or before `start_offset`, and aborted metadata transactions.
 fn replay_file(
     disk: &dyn Disk,
     path: &Path,
-    from: Offset,
-    kraft: &mut Kraft,
+    start_offset: Offset,
+    kraft: &mut KraftMetadata,
 ) -> Result<(), ImportError> {
-    let damaged = |offset: Offset, what: &dyn std::fmt::Display| {
-        ImportError::Failed(format!("{} cannot be read at offset {offset}: {what}", path.display()))
+    let corrupt = |offset: Offset, reason: &dyn std::fmt::Display| {
+        ImportError::Failed(format!(
+            "{} cannot be read at offset {offset}: {reason}",
+            path.display()
+        ))
     };
     let bytes = disk.read(path, FILE_BYTES_MAX)?;
-    let mut at = Offset::ZERO;
+    let mut offset = Offset::ZERO;
 
     // Records of a transaction take effect when it ends.
-    let mut held: Option<Vec<Bytes>> = None;
+    let mut open_transaction: Option<Vec<Bytes>> = None;
     for batch in batches(&bytes) {
-        let batch = batch.map_err(|error| damaged(at, &error))?;
-        batch.check_crc().map_err(|error| damaged(at, &error))?;
-        at = batch.header.next_offset();
-        if at <= from || batch.header.attributes.is_control() {
+        let batch = batch.map_err(|error| corrupt(offset, &error))?;
+        batch.check_crc().map_err(|error| corrupt(offset, &error))?;
+        offset = batch.header.next_offset();
+        if offset <= start_offset || batch.header.attributes.is_control() {
             continue;
         }
 
-        let section = batch
+        let record_bytes = batch
             .uncompressed_records(DECOMPRESSED_BYTES_MAX)
-            .map_err(|error| damaged(at, &error))?;
-        for record in batch.records(&section) {
-            let record = record.map_err(|error| damaged(at, &error))?;
+            .map_err(|error| corrupt(offset, &error))?;
+        for record in batch.records(&record_bytes) {
+            let record = record.map_err(|error| corrupt(offset, &error))?;
             let Some(value) = record.value else { continue };
             let value = Bytes::copy_from_slice(value);
-            let key = api_key(&value).map_err(|error| damaged(at, &error))?;
-            match (key, &mut held) {
-                (key::BEGIN_TRANSACTION, _) => held = Some(Vec::new()),
-                (key::ABORT_TRANSACTION, _) => held = None,
+            let key = api_key(&value).map_err(|error| corrupt(offset, &error))?;
+            match (key, &mut open_transaction) {
+                (key::BEGIN_TRANSACTION, _) => open_transaction = Some(Vec::new()),
+                (key::ABORT_TRANSACTION, _) => open_transaction = None,
                 (key::END_TRANSACTION, _) => {
-                    for value in held.take().unwrap_or_default() {
-                        kraft.apply(&value).map_err(|error| damaged(at, &error))?;
+                    for value in open_transaction.take().unwrap_or_default() {
+                        kraft.apply(&value).map_err(|error| corrupt(offset, &error))?;
                     }
                 }
-                (_, Some(held)) => held.push(value),
-                (_, None) => kraft.apply(&value).map_err(|error| damaged(at, &error))?,
+                (_, Some(open_transaction)) => open_transaction.push(value),
+                (_, None) => kraft.apply(&value).map_err(|error| corrupt(offset, &error))?,
             }
         }
     }
@@ -170,30 +175,30 @@ fn api_key(value: &Bytes) -> Result<u32, DecodeError> {
     reader.uvarint()
 }
 
-impl Kraft {
-    /// Replays one record.
+impl KraftMetadata {
+    /// Replays one KRaft metadata record. Fails if a record that the import needs has a newer version than it can decode.
     pub(super) fn apply(&mut self, value: &Bytes) -> Result<(), String> {
         let mut reader = Reader::new(value);
-        let failed = |error: DecodeError| error.to_string();
-        let frame = reader.uvarint().map_err(failed)?;
-        let key = reader.uvarint().map_err(failed)?;
-        let version = reader.uvarint().map_err(failed)?;
-        let newest = match key {
+        let describe = |error: DecodeError| error.to_string();
+        let frame_version = reader.uvarint().map_err(describe)?;
+        let key = reader.uvarint().map_err(describe)?;
+        let version = reader.uvarint().map_err(describe)?;
+        let max_version = match key {
             key::PARTITION | key::PARTITION_CHANGE => 2,
             key::TOPIC | key::CONFIG | key::REMOVE_TOPIC | key::PRODUCER_IDS => 0,
             _ => u32::MAX,
         };
 
-        if frame > 1 || version > newest {
+        if frame_version > 1 || version > max_version {
             return Err(format!(
-                "a metadata record of kind {key} has version {version} in frame version {frame}, \
+                "a metadata record of kind {key} has version {version} in frame version {frame_version}, \
                  which is newer than what this version of walser reads"
             ));
         }
-        self.apply_fields(key, version, &mut reader).map_err(failed)
+        self.apply_fields(key, version, &mut reader).map_err(describe)
     }
 
-    /// Decodes the fields of a record with the API key `key`, and applies them. ACLs, credentials, tokens and quotas are only counted.
+    /// Decodes the fields of a KRaft metadata record with the API key `key`, and applies them. ACLs, credentials, tokens and quotas are only counted, for the report of what is not imported.
     fn apply_fields(
         &mut self,
         key: u32,
@@ -202,13 +207,13 @@ impl Kraft {
     ) -> Result<(), DecodeError> {
         match key {
             key::TOPIC => {
-                let name = text(reader)?.unwrap_or_default();
+                let name = read_compact_string(reader)?.unwrap_or_default();
                 let topic = Topic { name, partitions: BTreeMap::new() };
-                self.topics.insert(id(reader)?, topic);
+                self.topics.insert(read_uuid(reader)?, topic);
             }
             key::PARTITION => {
-                let number = i32::from_be_bytes(reader.array()?);
-                let topic = id(reader)?;
+                let partition_index = i32::from_be_bytes(reader.array()?);
+                let topic = read_uuid(reader)?;
                 for list in ["Replicas", "Isr", "RemovingReplicas", "AddingReplicas"] {
                     reader.enter(list);
                     skip_array(reader, 4)?;
@@ -217,17 +222,19 @@ impl Kraft {
                 let _leader = i32::from_be_bytes(reader.array()?);
                 let leader_epoch = i32::from_be_bytes(reader.array()?);
                 let _partition_epoch = i32::from_be_bytes(reader.array()?);
+                // Newer versions also list the log directory of each replica.
                 if version > 0 {
                     skip_array(reader, 16)?;
                 }
                 if let Some(topic) = self.topics.get_mut(&topic) {
-                    topic.partitions.insert(number, leader_epoch);
+                    topic.partitions.insert(partition_index, leader_epoch);
                 }
             }
             key::PARTITION_CHANGE => {
-                let number = i32::from_be_bytes(reader.array()?);
-                let topic = id(reader)?;
-                let mut leader = SAME_LEADER;
+                let partition_index = i32::from_be_bytes(reader.array()?);
+                let topic = read_uuid(reader)?;
+                let mut leader = NO_LEADER_CHANGE;
+                // The tagged field 1 is the new leader.
                 reader.tagged(|tag, reader| {
                     if tag == 1 {
                         leader = i32::from_be_bytes(reader.array()?);
@@ -236,26 +243,26 @@ impl Kraft {
                 })?;
 
                 let partitions = self.topics.get_mut(&topic).map(|topic| &mut topic.partitions);
-                if let Some(epoch) = partitions.and_then(|all| all.get_mut(&number))
-                    && leader != SAME_LEADER
+                if let Some(epoch) = partitions.and_then(|epochs| epochs.get_mut(&partition_index))
+                    && leader != NO_LEADER_CHANGE
                 {
                     *epoch += 1;
                 }
             }
             key::REMOVE_TOPIC => {
-                if let Some(topic) = self.topics.remove(&id(reader)?) {
+                if let Some(topic) = self.topics.remove(&read_uuid(reader)?) {
                     self.topic_configs.remove(&topic.name);
                 }
             }
             key::CONFIG => {
-                let [kind] = reader.array()?;
-                let resource = text(reader)?.unwrap_or_default();
-                let name = text(reader)?.unwrap_or_default();
-                let value = text(reader)?;
-                match i8::from_be_bytes([kind]) {
-                    TOPIC => set(&mut self.topic_configs, resource, name, value),
-                    BROKER => set(&mut self.broker_configs, resource, name, value),
-                    _ => self.count("settings of groups and client metrics", 1),
+                let [resource_type] = reader.array()?;
+                let resource = read_compact_string(reader)?.unwrap_or_default();
+                let name = read_compact_string(reader)?.unwrap_or_default();
+                let value = read_compact_string(reader)?;
+                match i8::from_be_bytes([resource_type]) {
+                    TOPIC_RESOURCE => set_config(&mut self.topic_configs, resource, name, value),
+                    BROKER_RESOURCE => set_config(&mut self.broker_configs, resource, name, value),
+                    _ => self.count_unsupported("settings of groups and client metrics", 1),
                 }
             }
             key::PRODUCER_IDS => {
@@ -263,21 +270,21 @@ impl Kraft {
                 let _broker_epoch = reader.array::<8>()?;
                 self.next_producer_id = i64::from_be_bytes(reader.array()?);
             }
-            key::ACCESS_CONTROL_ENTRY => self.count(ACLS, 1),
-            key::REMOVE_ACCESS_CONTROL_ENTRY => self.count(ACLS, -1),
-            key::SCRAM_CREDENTIAL => self.count(SCRAM, 1),
-            key::REMOVE_SCRAM_CREDENTIAL => self.count(SCRAM, -1),
-            key::DELEGATION_TOKEN => self.count(TOKENS, 1),
-            key::REMOVE_DELEGATION_TOKEN => self.count(TOKENS, -1),
-            key::CLIENT_QUOTA => self.count("client quotas", 1),
+            key::ACCESS_CONTROL_ENTRY => self.count_unsupported(ACLS, 1),
+            key::REMOVE_ACCESS_CONTROL_ENTRY => self.count_unsupported(ACLS, -1),
+            key::SCRAM_CREDENTIAL => self.count_unsupported(SCRAM, 1),
+            key::REMOVE_SCRAM_CREDENTIAL => self.count_unsupported(SCRAM, -1),
+            key::DELEGATION_TOKEN => self.count_unsupported(TOKENS, 1),
+            key::REMOVE_DELEGATION_TOKEN => self.count_unsupported(TOKENS, -1),
+            key::CLIENT_QUOTA => self.count_unsupported("client quotas", 1),
             _ => {}
         }
         Ok(())
     }
 
-    fn count(&mut self, what: &'static str, more: i64) {
-        let count = self.others.entry(what).or_default();
-        *count = (*count + more).max(0);
+    fn count_unsupported(&mut self, kind: &'static str, delta: i64) {
+        let count = self.others.entry(kind).or_default();
+        *count = (*count + delta).max(0);
     }
 }
 
@@ -286,25 +293,25 @@ pub(crate) const SCRAM: &str = "SCRAM credentials";
 const TOKENS: &str = "delegation tokens";
 
 /// Sets one setting of `resource`, or removes it if `value` is `None`.
-fn set(
+fn set_config(
     configs: &mut BTreeMap<String, BTreeMap<String, String>>,
     resource: String,
     name: String,
     value: Option<String>,
 ) {
-    let of_resource = configs.entry(resource).or_default();
+    let resource_configs = configs.entry(resource).or_default();
     match value {
-        Some(value) => of_resource.insert(name, value),
-        None => of_resource.remove(&name),
+        Some(value) => resource_configs.insert(name, value),
+        None => resource_configs.remove(&name),
     };
 }
 
-fn id(reader: &mut Reader<'_>) -> Result<Uuid, DecodeError> {
+fn read_uuid(reader: &mut Reader<'_>) -> Result<Uuid, DecodeError> {
     Ok(Uuid::from_bytes(reader.array()?))
 }
 
 /// A compact string; `None` is null.
-fn text(reader: &mut Reader<'_>) -> Result<Option<String>, DecodeError> {
+fn read_compact_string(reader: &mut Reader<'_>) -> Result<Option<String>, DecodeError> {
     let Some(len) = reader.uvarint()?.checked_sub(1) else { return Ok(None) };
     let len = reader.length(len)?;
     Ok(Some(reader.text(len)?.to_string()))

@@ -12,21 +12,22 @@ use log::{Epochs, names};
 use records::{LeaderEpoch, Offset};
 use uuid::Uuid;
 
-use super::kraft::{self, Kraft};
+use super::kraft::{self, KraftMetadata};
 use crate::error::ImportError;
 
 /// Kafka deletes this file when it starts and writes it after a clean shutdown.
-const CLEAN: &str = ".kafka_cleanshutdown";
-const META: &str = "meta.properties";
-const LOG_STARTS: &str = "log-start-offset-checkpoint";
+const CLEAN_SHUTDOWN_FILE: &str = ".kafka_cleanshutdown";
+const META_PROPERTIES_FILE: &str = "meta.properties";
+const LOG_START_CHECKPOINT_FILE: &str = "log-start-offset-checkpoint";
 const SMALL_FILE_MAX: u64 = 64 << 20;
 
 /// Topics with states that cannot be used here.
-const STATES: [(&str, &str); 2] =
+const SKIPPED_STATE_TOPICS: [(&str, &str); 2] =
     [("__transaction_state", "transactions"), ("__share_group_state", "share groups")];
 
 /// What the import will copy.
 #[derive(Debug)]
+#[deprecated = "RN:pub:7237943:Plan:ImportPlan"]
 pub struct Plan {
     /// The id of Kafka's cluster, which the new one keeps.
     pub cluster_id: String,
@@ -36,6 +37,7 @@ pub struct Plan {
     pub(crate) broker_configs: BTreeMap<String, String>,
     pub(crate) next_producer_id: i64,
     /// Descriptions of what is not imported.
+    #[deprecated = "RN:pub:9592982:left_out:not_imported"]
     pub left_out: Vec<String>,
     /// Whether Kafka had ACLs or SCRAM users.
     pub is_secured: bool,
@@ -50,7 +52,7 @@ pub struct Topic {
     pub name: String,
     /// Its own settings.
     pub configs: BTreeMap<String, String>,
-    pub(crate) resolved: TopicConfig,
+    pub(crate) resolved_config: TopicConfig,
     /// Sorted by partition number.
     pub partitions: Vec<Partition>,
 }
@@ -68,18 +70,20 @@ pub struct Partition {
     pub(crate) log_end: Offset,
     /// The number of its records.
     pub records: u64,
-    pub(crate) gaps: Vec<Gap>,
+    pub(crate) gaps: Vec<OffsetGap>,
 }
 
 /// Offsets missing between the last batch of a segment and the next segment. Kafka's cleaner leaves
 /// such gaps. Our logs hold a batch without records there, so that a truncated segment can be told
 /// from a compacted one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Gap {
+pub(crate) struct OffsetGap {
     /// Name of the segment's `.log` file.
     pub file: String,
     pub leader_epoch: LeaderEpoch,
+    #[deprecated = "RN:pub:2470966:first:start_offset"]
     pub first: Offset,
+    #[deprecated = "RN:pub:6936455:end:end_offset"]
     pub end: Offset,
 }
 
@@ -95,18 +99,18 @@ impl Plan {
         self.partitions().map(|partition| partition.bytes).sum()
     }
 
-    /// Reads every batch, and fails at the first one that is damaged or in an unsupported format. Calls `done` with the size of each
-    /// checked partition. Notes open transactions in `left_out`.
-    pub fn check(&mut self, disk: &dyn Disk, done: &dyn Fn(u64)) -> Result<(), ImportError> {
+    /// Reads every batch of the Kafka partitions to import, and fails at the first one that is corrupt or in an unsupported format. Calls `on_progress` with the size of each checked partition. Adds a warning to `not_imported` for each topic with open transactions.
+    pub fn check(&mut self, disk: &dyn Disk, on_progress: &dyn Fn(u64)) -> Result<(), ImportError> {
         for topic in &mut self.topics {
-            let mut open = 0;
+            let mut partitions_with_open_txn = 0;
             for partition in &mut topic.partitions {
-                open += usize::from(partition.check(disk)?);
-                done(partition.bytes);
+                let has_open_transaction = partition.check(disk)?;
+                partitions_with_open_txn += usize::from(has_open_transaction);
+                on_progress(partition.bytes);
             }
-            if open > 0 {
+            if partitions_with_open_txn > 0 {
                 self.left_out.push(format!(
-                    "topic {}: the outcome of open transactions in {open} partitions; they hold up \
+                    "topic {}: the outcome of open transactions in {partitions_with_open_txn} partitions; they hold up \
                      readers with read_committed until kafka-transactions.sh aborts them",
                     topic.name
                 ));
@@ -117,19 +121,20 @@ impl Plan {
 }
 
 impl Partition {
-    /// Checks every batch of the partition, and fills in `log_end`, `records` and `gaps`. Returns whether a transaction is still open at
-    /// the end.
+    /// Checks the CRC and the offset of every batch in a Kafka partition directory. Records the log end offset, the number of records, and the offset gaps that compaction has left between segments.
+    ///
+    /// Returns whether a transaction is still open at the end.
     fn check(&mut self, disk: &dyn Disk) -> Result<bool, ImportError> {
-        let mut open = BTreeSet::new();
+        let mut open_transactions = BTreeSet::new();
         let epochs = disk.read(&self.dir.join(names::EPOCHS), SMALL_FILE_MAX);
         let epochs = epochs.ok().and_then(|file| Epochs::decode(&file));
         let mut last_epoch = LeaderEpoch::NONE;
-        let mut before: Option<&String> = None;
+        let mut previous_segment: Option<&String> = None;
         for name in &self.files {
-            let Some((base, names::LOG)) = names::parse_segment_file(name) else { continue };
+            let Some((base_offset, names::LOG)) = names::parse_segment_file(name) else { continue };
             let path = self.dir.join(name);
-            if let Some(file) = before.replace(name) {
-                if base < self.log_end {
+            if let Some(file) = previous_segment.replace(name) {
+                if base_offset < self.log_end {
                     return Err(ImportError::Failed(format!(
                         "{} begins before offset {}, where the segment before it ends; nothing was \
                          imported",
@@ -137,15 +142,20 @@ impl Partition {
                         self.log_end
                     )));
                 }
-                if base > self.log_end {
-                    let first = self.log_end;
-                    let known = epochs.as_ref().and_then(|epochs| epochs.of(first));
-                    let leader_epoch = known.unwrap_or(last_epoch);
-                    self.gaps.push(Gap { file: file.clone(), leader_epoch, first, end: base });
+                if base_offset > self.log_end {
+                    let gap_start = self.log_end;
+                    let cached_epoch = epochs.as_ref().and_then(|epochs| epochs.of(gap_start));
+                    let leader_epoch = cached_epoch.unwrap_or(last_epoch);
+                    self.gaps.push(OffsetGap {
+                        file: file.clone(),
+                        leader_epoch,
+                        first: gap_start,
+                        end: base_offset,
+                    });
                 }
             }
 
-            self.log_end = base;
+            self.log_end = base_offset;
             let entries: Dump = log::dump::open(disk, &path)
                 .map_err(|error| ImportError::Failed(error.to_string()))?;
             for entry in entries {
@@ -167,10 +177,10 @@ impl Partition {
                         last_epoch = header.leader_epoch;
                         let attributes = header.attributes;
                         if attributes.is_control() {
-                            open.remove(&header.producer_id);
+                            open_transactions.remove(&header.producer_id);
                         } else {
                             self.records += u64::try_from(header.record_count).unwrap_or(0);
-                            open.extend(
+                            open_transactions.extend(
                                 attributes.is_transactional().then_some(header.producer_id),
                             );
                         }
@@ -184,40 +194,42 @@ impl Partition {
                 }
             }
         }
-        Ok(!open.is_empty())
+        Ok(!open_transactions.is_empty())
     }
 }
 
-/// Reads Kafka's metadata, and finds each of its partitions in the log directories `from`. Fails if a partition is missing, or if the
-/// directories are of different clusters.
+/// Plans an import: reads Kafka's KRaft metadata, and finds each of its partitions in the broker's `log_dirs`. Fails if a partition is missing, or if the directories are of different clusters.
+#[deprecated = "RN:pub:713651:plan:plan_import"]
 pub fn plan(
     disk: &dyn Disk,
-    from: &[PathBuf],
-    metadata: Option<&Path>,
+    log_dirs: &[PathBuf],
+    metadata_dir: Option<&Path>,
 ) -> Result<Plan, ImportError> {
     let mut cluster_id = None;
     let mut log_starts = BTreeMap::new();
-    for dir in from {
-        let found = check_dir(disk, dir)?;
-        if cluster_id.get_or_insert(found.clone()) != &found {
+    for dir in log_dirs {
+        let dir_cluster_id = check_dir(disk, dir)?;
+        let first_cluster_id = cluster_id.get_or_insert(dir_cluster_id.clone());
+        if first_cluster_id != &dir_cluster_id {
             return Err(ImportError::Usage(format!(
-                "{} belongs to another cluster, {found}",
+                "{} belongs to another cluster, {dir_cluster_id}",
                 dir.display()
             )));
         }
         log_starts.extend(read_log_starts(disk, dir));
     }
 
-    let dirs = metadata.into_iter().chain(from.iter().map(PathBuf::as_path));
-    let metadata = dirs.map(|dir| dir.join(kraft::DIRECTORY)).find(|dir| disk.exists(dir));
-    let Some(metadata) = metadata else {
+    let dirs = metadata_dir.into_iter().chain(log_dirs.iter().map(PathBuf::as_path));
+    let metadata_dir =
+        dirs.map(|dir| dir.join(kraft::METADATA_LOG_DIR)).find(|dir| disk.exists(dir));
+    let Some(metadata_dir) = metadata_dir else {
         return Err(ImportError::NotFound(format!(
             "none of the directories holds {}; give the broker's metadata.log.dir with --metadata",
-            kraft::DIRECTORY
+            kraft::METADATA_LOG_DIR
         )));
     };
 
-    let kraft = kraft::read(disk, &metadata)?;
+    let kraft = kraft::read_metadata_log(disk, &metadata_dir)?;
     let mut plan = Plan {
         cluster_id: cluster_id.unwrap_or_default(),
         topics: Vec::new(),
@@ -229,31 +241,33 @@ pub fn plan(
 
     let mut missing = Vec::new();
     for (id, topic) in &kraft.topics {
-        if let Some((name, whose)) = STATES.iter().find(|(name, _)| *name == topic.name) {
-            plan.left_out.push(format!("the states of {whose} in topic {name}"));
+        if let Some((name, owner)) =
+            SKIPPED_STATE_TOPICS.iter().find(|(name, _)| *name == topic.name)
+        {
+            plan.left_out.push(format!("the states of {owner} in topic {name}"));
             continue;
         }
 
         let mut partitions = Vec::new();
-        for (number, leader_epoch) in &topic.partitions {
-            let name = names::partition_dir(&topic.name, *number);
-            match from.iter().map(|dir| dir.join(&name)).find(|dir| disk.exists(dir)) {
+        for (partition_index, leader_epoch) in &topic.partitions {
+            let name = names::partition_dir(&topic.name, *partition_index);
+            match log_dirs.iter().map(|dir| dir.join(&name)).find(|dir| disk.exists(dir)) {
                 Some(dir) => {
-                    let log_start = log_starts.get(&(topic.name.clone(), *number));
+                    let log_start = log_starts.get(&(topic.name.clone(), *partition_index));
                     let log_start = log_start.copied().unwrap_or(Offset::ZERO);
-                    partitions.push(partition(disk, dir, *id, *leader_epoch, log_start)?);
+                    partitions.push(plan_partition(disk, dir, *id, *leader_epoch, log_start)?);
                 }
                 None => missing.push(name),
             }
         }
 
         let configs = kraft.topic_configs.get(&topic.name);
-        let (configs, resolved) = topic_configs(&topic.name, configs, &mut plan.left_out);
+        let (configs, resolved) = supported_topic_configs(&topic.name, configs, &mut plan.left_out);
         plan.topics.push(Topic {
             id: *id,
             name: topic.name.clone(),
             configs,
-            resolved,
+            resolved_config: resolved,
             partitions,
         });
     }
@@ -274,46 +288,49 @@ pub fn plan(
 
 /// Checks that `dir` is a log directory of a Kafka broker that has shut down cleanly. Returns its cluster id.
 fn check_dir(disk: &dyn Disk, dir: &Path) -> Result<String, ImportError> {
-    let shown = dir.display();
-    let Ok(meta) = disk.read(&dir.join(META), SMALL_FILE_MAX) else {
+    let dir_name = dir.display();
+    let Ok(meta) = disk.read(&dir.join(META_PROPERTIES_FILE), SMALL_FILE_MAX) else {
         return Err(ImportError::NotFound(format!(
-            "{shown} has no {META}: it is not a directory of a Kafka broker's log.dirs"
+            "{dir_name} has no {META_PROPERTIES_FILE}: it is not a directory of a Kafka broker's log.dirs"
         )));
     };
 
     let meta = String::from_utf8_lossy(&meta).into_owned();
-    let value = |key: &str| meta.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
-    if value("walser.version").is_some() {
+    let property =
+        |key: &str| meta.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
+    if property("walser.version").is_some() {
         return Err(ImportError::Usage(format!(
-            "{shown} is already a data directory of walser: 'walser start --data-dir {shown}'"
+            "{dir_name} is already a data directory of walser: 'walser start --data-dir {dir_name}'"
         )));
     }
 
-    let Some(cluster) = value("cluster.id") else {
-        return Err(ImportError::Failed(format!("{shown}/{META} names no cluster.id")));
+    let Some(cluster_id) = property("cluster.id") else {
+        return Err(ImportError::Failed(format!(
+            "{dir_name}/{META_PROPERTIES_FILE} names no cluster.id"
+        )));
     };
 
-    if !disk.exists(&dir.join(CLEAN)) {
+    if !disk.exists(&dir.join(CLEAN_SHUTDOWN_FILE)) {
         return Err(ImportError::Failed(format!(
-            "{shown} is in use, or the broker crashed: it contains no {CLEAN}. Stop the broker \
+            "{dir_name} is in use, or the broker crashed: it contains no {CLEAN_SHUTDOWN_FILE}. Stop the broker \
              with SIGTERM and wait for its end; after a crash, start it once more before that"
         )));
     }
-    Ok(cluster.trim().to_owned())
+    Ok(cluster_id.trim().to_owned())
 }
 
-/// Lists the files to copy from the directory of one partition. Fails unless the directory belongs to the topic with the id `topic`.
-fn partition(
+/// Lists the files to copy from the directory of one Kafka partition. Fails unless the directory belongs to the topic `topic_id`.
+fn plan_partition(
     disk: &dyn Disk,
     dir: PathBuf,
-    topic: Uuid,
+    topic_id: Uuid,
     leader_epoch: i32,
     log_start: Offset,
 ) -> Result<Partition, ImportError> {
     let metadata_file = disk.read(&dir.join(names::PARTITION_METADATA), SMALL_FILE_MAX)?;
     let metadata_file = String::from_utf8_lossy(&metadata_file).into_owned();
     let id = metadata_file.lines().find_map(|line| line.strip_prefix("topic_id:"));
-    if id.and_then(|id| names::parse_id(id.trim())) != Some(topic) {
+    if id.and_then(|id| names::parse_id(id.trim())) != Some(topic_id) {
         return Err(ImportError::Failed(format!(
             "{} belongs to another topic than the one that the metadata has under this name",
             dir.display()
@@ -339,11 +356,11 @@ fn partition(
     }
 
     // Kafka stores a log start offset only if it lies inside a segment.
-    let mut bases = files.iter().filter_map(|name| match names::parse_segment_file(name) {
+    let mut base_offsets = files.iter().filter_map(|name| match names::parse_segment_file(name) {
         Some((base, names::LOG)) => Some(base),
         _ => None,
     });
-    let log_start = log_start.max(bases.next().unwrap_or(Offset::ZERO));
+    let log_start = log_start.max(base_offsets.next().unwrap_or(Offset::ZERO));
     let log_end = log_start;
     let records = 0;
     let gaps = Vec::new();
@@ -353,67 +370,67 @@ fn partition(
 /// Reads Kafka's `log-start-offset-checkpoint`: a version, a count, then topic, partition and
 /// offset.
 fn read_log_starts(disk: &dyn Disk, dir: &Path) -> BTreeMap<(String, i32), Offset> {
-    let bytes = disk.read(&dir.join(LOG_STARTS), SMALL_FILE_MAX).unwrap_or_default();
-    let entry = |line: &str| {
+    let bytes = disk.read(&dir.join(LOG_START_CHECKPOINT_FILE), SMALL_FILE_MAX).unwrap_or_default();
+    let parse_line = |line: &str| {
         let mut words = line.split(' ');
         let topic = words.next()?.to_owned();
         Some(((topic, words.next()?.parse().ok()?), Offset(words.next()?.parse().ok()?)))
     };
-    String::from_utf8_lossy(&bytes).lines().skip(2).filter_map(entry).collect()
+    String::from_utf8_lossy(&bytes).lines().skip(2).filter_map(parse_line).collect()
 }
 
-/// Returns those settings of a topic that Walser supports on one node, as text and typed. Adds a description of each other one to
-/// `left_out`.
-fn topic_configs(
+/// Returns those settings of a Kafka topic that Walser supports on one node, as text and typed. Adds a description of each other one to `not_imported`.
+fn supported_topic_configs(
     topic: &str,
     configs: Option<&BTreeMap<String, String>>,
-    left_out: &mut Vec<String>,
+    not_imported: &mut Vec<String>,
 ) -> (BTreeMap<String, String>, TopicConfig) {
     let broker = BrokerConfig::default();
-    let mut kept = BTreeMap::new();
+    let mut supported = BTreeMap::new();
     for (key, value) in configs.into_iter().flatten() {
+        // The imported cluster has one node, which could not satisfy a higher value.
         let needs_replicas = key == "min.insync.replicas" && value != "1";
-        let checked = validate_topic_override(key, value).ok().filter(|_| !needs_replicas);
-        let is_kept = checked.is_some_and(|checked| {
-            let before = kept.insert(key.clone(), checked);
-            let is_consistent = TopicConfig::resolve(&broker, &kept).is_ok();
+        let valid_value = validate_topic_override(key, value).ok().filter(|_| !needs_replicas);
+        let is_supported = valid_value.is_some_and(|valid_value| {
+            let previous = supported.insert(key.clone(), valid_value);
+            let is_consistent = TopicConfig::resolve(&broker, &supported).is_ok();
             if !is_consistent {
-                match before {
-                    Some(before) => kept.insert(key.clone(), before),
-                    None => kept.remove(key),
+                match previous {
+                    Some(previous) => supported.insert(key.clone(), previous),
+                    None => supported.remove(key),
                 };
             }
             is_consistent
         });
-        if !is_kept {
-            left_out.push(format!("topic {topic}: {key}={value}"));
+        if !is_supported {
+            not_imported.push(format!("topic {topic}: {key}={value}"));
         }
     }
 
     let resolved =
-        TopicConfig::resolve(&broker, &kept).unwrap_or_else(|_| broker.topic_defaults.clone());
-    (kept, resolved)
+        TopicConfig::resolve(&broker, &supported).unwrap_or_else(|_| broker.topic_defaults.clone());
+    (supported, resolved)
 }
 
-/// Copies the supported settings for all brokers into `plan`. Lists the other broker settings, and the kinds of metadata that are not
-/// imported, in `plan.left_out`.
-fn plan_other_metadata(kraft: &Kraft, plan: &mut Plan) {
+/// Copies the supported cluster-wide broker settings from Kafka's metadata into `plan`. Lists the other broker settings, and the kinds of metadata that are not imported, in `plan.not_imported`.
+fn plan_other_metadata(kraft: &KraftMetadata, plan: &mut Plan) {
     for (node, configs) in &kraft.broker_configs {
         for (key, value) in configs {
+            // The imported cluster has one node, which could not satisfy a higher value.
             let needs_replicas = key == "min.insync.replicas" && value != "1";
             match validate_broker_override(key, value) {
                 Ok(value) if node.is_empty() && !needs_replicas => {
                     plan.broker_configs.insert(key.clone(), value);
                 }
                 _ => {
-                    let whose = if node.is_empty() { "all brokers" } else { node.as_str() };
-                    plan.left_out.push(format!("setting of {whose}: {key}={value}"));
+                    let scope = if node.is_empty() { "all brokers" } else { node.as_str() };
+                    plan.left_out.push(format!("setting of {scope}: {key}={value}"));
                 }
             }
         }
     }
-    for (what, count) in kraft.others.iter().filter(|(_, count)| **count > 0) {
-        plan.left_out.push(format!("{count} {what}"));
-        plan.is_secured |= [super::kraft::ACLS, super::kraft::SCRAM].contains(what);
+    for (kind, count) in kraft.others.iter().filter(|(_, count)| **count > 0) {
+        plan.left_out.push(format!("{count} {kind}"));
+        plan.is_secured |= [super::kraft::ACLS, super::kraft::SCRAM].contains(kind);
     }
 }

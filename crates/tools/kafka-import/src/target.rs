@@ -15,49 +15,48 @@ use records::{
     recompress_section,
 };
 
-use super::source::{Gap, Plan, Topic};
+use super::source::{OffsetGap, Plan, Topic};
 use crate::error::ImportError;
 
-/// Copies the planned partitions into the new log directory `dir`, and checks the copies. Calls `done` with the size of each partition
-/// twice: after its copy and after its check.
+/// Copies the planned Kafka partitions into the new log directory `dir`, and checks the copies. Calls `on_progress` with the size of each partition twice: after its copy and after its check.
+#[deprecated = "RN:pub:3083292:copy:copy_partitions"]
 pub fn copy(
     disk: &dyn Disk,
     dir: &LogDir,
     plan: &Plan,
-    done: &dyn Fn(u64),
+    on_progress: &dyn Fn(u64),
 ) -> Result<(), ImportError> {
-    let building = dir.path();
+    let target_root = dir.path();
     for partition in plan.topics.iter().flat_map(|topic| &topic.partitions) {
         let Some(name) = partition.dir.file_name() else { continue };
-        let dir = building.join(name);
+        let dir = target_root.join(name);
         disk.create_private_dir(&dir)?;
         for file in &partition.files {
             disk.copy(&partition.dir.join(file), &dir.join(file))?;
         }
         for gap in &partition.gaps {
-            fill(disk, &dir, gap)?;
+            fill_offset_gap(disk, &dir, gap)?;
         }
-        done(partition.bytes);
+        on_progress(partition.bytes);
     }
 
-    disk.sync_all(building)?;
-    plan.topics.iter().try_for_each(|topic| open_all(dir, topic, done))
+    disk.sync_all(target_root)?;
+    plan.topics.iter().try_for_each(|topic| verify_copied_logs(dir, topic, on_progress))
 }
 
-/// Appends batches without records for the offsets that are missing at the end of a segment, as our
-/// own cleaner leaves them.
-fn fill(disk: &dyn Disk, dir: &Path, gap: &Gap) -> Result<(), ImportError> {
+/// Appends empty batches for the offsets that Kafka's cleaner has removed at the end of a segment. Walser's logs need them to tell a compacted segment from a truncated one.
+fn fill_offset_gap(disk: &dyn Disk, dir: &Path, gap: &OffsetGap) -> Result<(), ImportError> {
     let file = disk.open(&dir.join(&gap.file), OpenMode::Write)?;
-    let mut first = gap.first;
-    while first < gap.end {
+    let mut next_offset = gap.first;
+    while next_offset < gap.end {
         let header = BatchHeader {
-            base_offset: first,
+            base_offset: next_offset,
             batch_length: 0,
             leader_epoch: gap.leader_epoch,
             magic: 2,
             crc: 0,
             attributes: Attributes::default(),
-            last_offset_delta: i32::try_from(gap.end - first - 1).unwrap_or(i32::MAX),
+            last_offset_delta: i32::try_from(gap.end - next_offset - 1).unwrap_or(i32::MAX),
             base_timestamp: Timestamp::NONE,
             max_timestamp: Timestamp::NONE,
             producer_id: None,
@@ -70,20 +69,30 @@ fn fill(disk: &dyn Disk, dir: &Path, gap: &Gap) -> Result<(), ImportError> {
         let batch = recompress_section(&Batch { header, bytes: &[] }, Codec::None, None, &[])
             .map_err(|error| ImportError::Failed(error.to_string()))?;
         file.write_all_at(&[IoSlice::new(&batch)], file.len()?)?;
-        first = header.next_offset();
+        next_offset = header.next_offset();
     }
     Ok(())
 }
 
-/// Opens each log and checks every batch of the copy.
-fn open_all(dir: &LogDir, topic: &Topic, done: &dyn Fn(u64)) -> Result<(), ImportError> {
-    let failed = |error: &dyn std::fmt::Display| ImportError::Failed(error.to_string());
-    for (number, partition) in (0..).zip(&topic.partitions) {
+/// Opens the copy of each partition of `topic` as a log, checks every batch and the log end offset, and closes it cleanly. Calls `on_progress` with the size of each.
+fn verify_copied_logs(
+    dir: &LogDir,
+    topic: &Topic,
+    on_progress: &dyn Fn(u64),
+) -> Result<(), ImportError> {
+    let import_error = |error: &dyn std::fmt::Display| ImportError::Failed(error.to_string());
+    for (partition_index, partition) in (0..).zip(&topic.partitions) {
         let range = (partition.log_start.min(partition.log_end), partition.log_end);
         let log = dir
-            .adopt_log(&topic.name, number, topic.id, topic.resolved.log.clone(), range)
-            .map_err(|error| failed(&error))?;
-        log.scrub(&FullSpeed).map_err(|error| failed(&error))?;
+            .adopt_log(
+                &topic.name,
+                partition_index,
+                topic.id,
+                topic.resolved_config.log.clone(),
+                range,
+            )
+            .map_err(|error| import_error(&error))?;
+        log.scrub(&FullSpeed).map_err(|error| import_error(&error))?;
 
         if let Some(damage) = log.damages().first() {
             return Err(ImportError::Failed(format!(
@@ -103,19 +112,20 @@ fn open_all(dir: &LogDir, topic: &Topic, done: &dyn Fn(u64)) -> Result<(), Impor
             )));
         }
 
-        log.close().map_err(|error| failed(&error))?;
-        done(partition.bytes);
+        log.close().map_err(|error| import_error(&error))?;
+        on_progress(partition.bytes);
     }
     Ok(())
 }
 
 /// The metadata operations that give the new cluster its topics and settings.
 #[must_use]
+#[deprecated = "RN:pub:4687131:operations:metadata_operations"]
 pub fn operations(node: NodeId, plan: &Plan) -> Vec<Operation> {
     let adopt = |topic: &Topic| {
         // The new epoch must exceed that of the last Kafka leader, which is in the records.
         let epochs =
-            topic.partitions.iter().map(|found| LeaderEpoch(found.leader_epoch.max(0) + 1));
+            topic.partitions.iter().map(|partition| LeaderEpoch(partition.leader_epoch.max(0) + 1));
         let adopted = AdoptedTopic {
             id: TopicId(topic.id),
             name: topic.name.clone(),
@@ -136,7 +146,7 @@ pub fn operations(node: NodeId, plan: &Plan) -> Vec<Operation> {
             vec![ConfigAlteration { resource: ConfigResource::ClusterDefault, change }];
         Operation::AlterConfigs { alterations }
     });
-    let secured =
+    let mark_secured =
         plan.is_secured.then(|| Operation::ChangePolicy(vec![access::Change::MarkSecured]));
-    plan.topics.iter().map(adopt).chain(settings).chain(secured).collect()
+    plan.topics.iter().map(adopt).chain(settings).chain(mark_secured).collect()
 }

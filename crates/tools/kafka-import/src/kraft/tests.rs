@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::Kraft;
+use super::KraftMetadata;
 
 const ID: Uuid = Uuid::from_u128(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
 
@@ -48,8 +48,8 @@ fn config(name: &str, value: Option<&str>) -> Bytes {
     )
 }
 
-fn replayed(records: &[Bytes]) -> Kraft {
-    let mut kraft = Kraft::default();
+fn replayed(records: &[Bytes]) -> KraftMetadata {
+    let mut kraft = KraftMetadata::default();
     for record in records {
         kraft.apply(record).unwrap();
     }
@@ -81,12 +81,12 @@ fn a_topic_has_its_partitions_and_settings_until_it_is_removed() {
 
     let mut gone = kraft;
     gone.apply(&record(9, 0, &[ID.as_bytes(), &[0]])).unwrap();
-    assert_eq!(gone, Kraft::default());
+    assert_eq!(gone, KraftMetadata::default());
 }
 
 #[test]
 fn what_is_newer_or_cut_short_is_refused_and_what_does_not_matter_is_counted() {
-    let mut kraft = Kraft::default();
+    let mut kraft = KraftMetadata::default();
     let newer = record(3, 3, &[&[0; 60]]);
     assert!(kraft.apply(&newer).unwrap_err().contains("newer"));
 
