@@ -18,7 +18,7 @@ use crate::error::OutboxError;
 const DEFAULT_PORT: &str = "5432";
 
 /// The environment variables that supply the settings that a URL lacks.
-const VARIABLES: [(&str, &str); 7] = [
+const ENV_VARIABLES: [(&str, &str); 7] = [
     ("channel_binding", "PGCHANNELBINDING"),
     ("dbname", "PGDATABASE"),
     ("host", "PGHOST"),
@@ -30,6 +30,7 @@ const VARIABLES: [(&str, &str); 7] = [
 
 /// Where a database is, and how to log in.
 #[derive(Clone)]
+#[deprecated = "RN:pub:7240480:Address:DatabaseAddress"]
 pub struct Address {
     pub(crate) config: Config,
     /// Each as `HOST:PORT`. The first one that can write is used.
@@ -45,42 +46,43 @@ fn invalid(reason: impl Into<String>) -> OutboxError {
 }
 
 impl Address {
-    /// Reads a URL as libpq, JDBC or a framework writes it. `variable` looks a name up in the environment.
+    /// Parses a PostgreSQL URL as libpq, JDBC or a framework writes it. Settings that it lacks come from libpq's environment variables, through `get_env`.
     ///
-    /// Other users can see a command line, so a URL that `is_public` must have no password.
+    /// Other users can see a command line, so a URL from there must have no password.
     pub fn parse(
         url: &str,
-        is_public: bool,
-        variable: impl Fn(&str) -> Option<String>,
+        is_from_command_line: bool,
+        get_env: impl Fn(&str) -> Option<String>,
     ) -> Result<Address, OutboxError> {
-        let mut settings = url::read(url).map_err(invalid)?;
-        if is_public && settings.contains_key("password") {
+        let mut settings = url::parse_url(url).map_err(invalid)?;
+        if is_from_command_line && settings.contains_key("password") {
             return Err(invalid(
                 "other users can see a password on the command line; \
                  set PGPASSWORD, or put the whole URL into WALSER_OUTBOX_URL",
             ));
         }
-        for (name, variable_name) in VARIABLES {
+        for (name, variable_name) in ENV_VARIABLES {
             if !settings.contains_key(name) {
-                settings.extend(variable(variable_name).map(|value| (name, value)));
+                settings.extend(get_env(variable_name).map(|value| (name, value)));
             }
         }
 
-        let hosts = hosts(&settings, variable("PGPORT").as_deref())?;
+        let hosts = hosts_and_ports(&settings, get_env("PGPORT").as_deref())?;
         let is_local = hosts.iter().all(|(host, _)| is_loopback(host));
-        let server = |(host, port): (&str, u16)| {
+        let format_server = |(host, port): (&str, u16)| {
             if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
         };
         Ok(Address {
-            config: config(&settings)?,
-            servers: hosts.into_iter().map(server).collect(),
-            tls: tls(&settings, is_local)?,
-            schema: schema(&settings),
+            config: driver_config(&settings)?,
+            servers: hosts.into_iter().map(format_server).collect(),
+            tls: tls_settings(&settings, is_local)?,
+            schema: schema_name(&settings),
         })
     }
 }
 
-fn config(settings: &Settings) -> Result<Config, OutboxError> {
+/// Builds the PostgreSQL driver's configuration from the settings of a URL.
+fn driver_config(settings: &Settings) -> Result<Config, OutboxError> {
     let get = |name| settings.get(name).map(String::as_str);
     let mut config = Config::new();
     config.application_name(get("application_name").unwrap_or("walser-outbox"));
@@ -109,21 +111,21 @@ fn config(settings: &Settings) -> Result<Config, OutboxError> {
 
 /// The database schema from the option `schema`, or else from JDBC's `currentSchema`. That is a search path, in which unquoted names
 /// are folded to lower case.
-fn schema(settings: &Settings) -> Option<String> {
-    let of_path = settings
+fn schema_name(settings: &Settings) -> Option<String> {
+    let from_search_path = settings
         .get("currentSchema")
         .and_then(|path| path.split(',').find(|name| !name.contains("$user")))
         .map(|name| match name.trim().strip_prefix('"') {
             Some(quoted) => quoted.trim_end_matches('"').to_owned(),
             None => name.trim().to_ascii_lowercase(),
         });
-    settings.get("schema").cloned().or(of_path)
+    settings.get("schema").cloned().or(from_search_path)
 }
 
-/// Each host with its port. The option `port` has one for all hosts, or one for each.
-fn hosts<'a>(
+/// Returns each PostgreSQL host with its port. The option `port` has one port for all hosts, or one for each. It takes precedence over `HOST:PORT`, and that over `env_port`.
+fn hosts_and_ports<'a>(
     settings: &'a Settings,
-    usual_port: Option<&str>,
+    env_port: Option<&str>,
 ) -> Result<Vec<(&'a str, u16)>, OutboxError> {
     let items = Vec::from_iter(settings.get("host").map_or("", String::as_str).split(','));
     let ports = Vec::from_iter(settings.get("port").into_iter().flat_map(|ports| ports.split(',')));
@@ -140,16 +142,21 @@ fn hosts<'a>(
         if item.starts_with('/') {
             return Err(invalid("Unix sockets are not supported; name a host such as localhost"));
         }
-        let (host, own_port) = match item.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+        let (host, inline_port) = match item.strip_prefix('[').and_then(|rest| rest.split_once(']'))
+        {
             Some((host, rest)) => (host, rest.trim_start_matches(':')),
             None => {
                 item.split_once(':').filter(|(_, port)| !port.contains(':')).unwrap_or((item, ""))
             }
         };
 
-        let given = [ports.get(index).or(ports.first()).copied(), Some(own_port), usual_port];
-        let port =
-            given.into_iter().flatten().find(|port| !port.is_empty()).unwrap_or(DEFAULT_PORT);
+        let port_candidates =
+            [ports.get(index).or(ports.first()).copied(), Some(inline_port), env_port];
+        let port = port_candidates
+            .into_iter()
+            .flatten()
+            .find(|port| !port.is_empty())
+            .unwrap_or(DEFAULT_PORT);
         let port = port
             .parse()
             .map_err(|_| invalid("a port in the URL or in PGPORT is not a number up to 65535"))?;
@@ -159,25 +166,24 @@ fn hosts<'a>(
 }
 
 fn is_loopback(host: &str) -> bool {
-    host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|it: IpAddr| it.is_loopback())
+    host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
-/// The TLS settings for `sslmode`, or `None` for plaintext. Unlike in libpq, every mode with TLS checks the certificate, and none falls
-/// back to plaintext.
-fn tls(settings: &Settings, is_local: bool) -> Result<Option<TlsSettings>, OutboxError> {
+/// The TLS settings for PostgreSQL's `sslmode`, or `None` for plaintext. Unlike in libpq, every mode with TLS checks the certificate, and none falls back to plaintext. `is_local` says that all hosts are loopback addresses.
+fn tls_settings(settings: &Settings, is_local: bool) -> Result<Option<TlsSettings>, OutboxError> {
     let get = |name| settings.get(name).map(String::as_str);
-    let authority = get("sslrootcert");
-    let file = authority.filter(|it| *it != "system").map(PathBuf::from);
-    let needs_tls = !is_local || authority.is_some() || get("channel_binding") == Some("require");
+    let root_cert = get("sslrootcert");
+    let ca_file = root_cert.filter(|path| *path != "system").map(PathBuf::from);
+    let needs_tls = !is_local || root_cert.is_some() || get("channel_binding") == Some("require");
 
     let ignores_host = match get("sslmode") {
         Some("disable") => return Ok(None),
         None | Some("allow" | "prefer") if !needs_tls => return Ok(None),
         None | Some("allow" | "prefer" | "verify-full") => false,
-        // Anybody can get a certificate from a public authority.
-        Some("require" | "verify-ca") => file.is_some() && get("sslaccept") != Some("strict"),
+        // The host name may only be ignored with a private CA, since anybody can get a certificate from a public one.
+        Some("require" | "verify-ca") => ca_file.is_some() && get("sslaccept") != Some("strict"),
         Some(_) => return Err(invalid("sslmode is disable, require, verify-ca or verify-full")),
     };
-    let trust = file.map(|path| Store::File(path, Secret::default()));
+    let trust = ca_file.map(|path| Store::File(path, Secret::default()));
     Ok(Some(TlsSettings { trust, ignores_host, ..TlsSettings::default() }))
 }

@@ -19,7 +19,7 @@ use tokio_postgres::{Client, Row};
 use crate::address::Address;
 use crate::error::OutboxError;
 use crate::limits::DATABASE_WAIT;
-use crate::schema::{QUEUE, RelayTables, Table};
+use crate::schema::{QUEUE_SUFFIX, RelayTables, Table};
 
 /// The first version of PostgreSQL that can end an idle session.
 const VERSION_MIN: i32 = 14;
@@ -28,18 +28,18 @@ const VERSION_MIN: i32 = 14;
 pub(crate) const SEARCH_PATH: &str = "search_path = pg_catalog, pg_temp";
 
 /// How often a relay compares its session with that of a second connection, and how long it waits for that connection.
-const PROBES: usize = 4;
+const SESSION_PROBES: usize = 4;
 const PROBE_WAIT: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// An outbox in a database. Dropping it closes the connection at once.
 pub struct Database {
     pub(crate) client: Client,
     pub(crate) table: Table,
-    task: AbortHandle,
+    connection_task: AbortHandle,
 }
 
 impl Database {
-    /// Connects to all servers of the address at once, and returns the first connection that can write.
+    /// Connects to all PostgreSQL servers of the address at once, and returns the first connection that can write. If none can, a rejection takes precedence over unreachable servers as the error.
     #[env::boxed]
     pub async fn connect(
         env: &Env,
@@ -47,44 +47,50 @@ impl Database {
         table: &Table,
     ) -> Result<Database, OutboxError> {
         let attempt = |server| async move {
-            (server, in_time(Database::at(env, address, server, table)).await)
+            (
+                server,
+                with_database_timeout(Database::connect_to_server(env, address, server, table))
+                    .await,
+            )
         };
         let mut attempts: FuturesUnordered<_> =
             address.servers.iter().map(String::as_str).map(attempt).collect();
 
         let mut reasons = Vec::new();
-        let mut refusal = None;
+        let mut rejection = None;
         while let Some((server, outcome)) = attempts.next().await {
             match outcome {
                 Ok(database) => return Ok(database),
                 Err(OutboxError::Unreachable(reason)) => {
                     reasons.push(format!("{server}: {reason}"));
                 }
-                Err(error) => refusal = Some(error),
+                Err(error) => rejection = Some(error),
             }
         }
-        Err(refusal.unwrap_or_else(|| OutboxError::Unreachable(reasons.join("; "))))
+        Err(rejection.unwrap_or_else(|| OutboxError::Unreachable(reasons.join("; "))))
     }
 
-    /// Finds the relay's tables, in their own schema or beside the outbox.
-    pub(crate) async fn relay_tables(&self) -> Result<RelayTables, OutboxError> {
-        let Table { outbox, name, schema, own_schema } = &self.table;
+    /// Finds the tables that the relay keeps for an outbox: its queue and its batch state. They are in the relay's schema, or in that of the outbox.
+    pub(crate) async fn find_relay_tables(&self) -> Result<RelayTables, OutboxError> {
+        let Table { outbox, name, schema, relay_schema } = &self.table;
         let sql = "SELECT nspname::text, relowner IN (SELECT relowner FROM pg_class WHERE oid = to_regclass($1))
             FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
             WHERE relname = $2::text::name AND nspname::text IN ($3, $4) ORDER BY pg_class.oid";
-        let queue_name = format!("{name}{QUEUE}");
-        let found =
-            in_time(self.client.query(sql, &[outbox, &queue_name, schema, own_schema])).await?;
+        let queue_name = format!("{name}{QUEUE_SUFFIX}");
+        let candidates = with_database_timeout(
+            self.client.query(sql, &[outbox, &queue_name, schema, relay_schema]),
+        )
+        .await?;
 
         // Another role may have created a table with that name in the other schema, and even the outbox while that was dropped.
         let has_same_owner = |row: &Row| row.try_get(1).unwrap_or(false);
-        let chosen = match &found[..] {
+        let queue_row = match &candidates[..] {
             [] => return Err(OutboxError::NotSetUp(format!("{outbox} has no queue"))),
             [only] => only,
             [older, newer] if has_same_owner(older) && !has_same_owner(newer) => older,
             _ => return Err(OutboxError::NotSetUp(format!("{outbox} has two queues"))),
         };
-        Ok(self.table.relay_tables(chosen.try_get(0)?))
+        Ok(self.table.relay_tables(queue_row.try_get(0)?))
     }
 
     /// Runs `work` in a transaction, and leaves nothing in the session. A pooler gives that session to other programs afterwards.
@@ -95,29 +101,31 @@ impl Database {
         self.client.batch_execute(&format!("BEGIN; SET LOCAL {SEARCH_PATH}")).await?;
         let outcome = work.await;
 
-        let ended =
+        let end_result =
             self.client.batch_execute(if outcome.is_ok() { "COMMIT" } else { "ROLLBACK" }).await;
-        outcome.and_then(|value| Ok(ended.map(|()| value)?))
+        outcome.and_then(|value| Ok(end_result.map(|()| value)?))
     }
 
-    /// Fails if a pooler shares the server's session with other clients, or changes it between transactions.
-    pub(crate) async fn require_own_session(
+    /// Fails if a connection pooler shares the PostgreSQL session with other clients, or changes it between transactions. The relay's advisory lock needs one session to itself.
+    pub(crate) async fn require_dedicated_session(
         &self,
         env: &Env,
         address: &Address,
     ) -> Result<(), OutboxError> {
-        let session = in_time(self.session()).await?;
+        let session = with_database_timeout(self.session_id()).await?;
         // A role or a pool may allow only one connection.
         let connecting =
             env::clock::timeout(PROBE_WAIT, Database::connect(env, address, &self.table));
-        let other = connecting.await.and_then(Result::ok);
+        let second_connection = connecting.await.and_then(Result::ok);
 
-        for _ in 0..PROBES {
-            let is_shared = match &other {
-                Some(other) => in_time(other.session()).await? == session,
+        for _ in 0..SESSION_PROBES {
+            let is_shared = match &second_connection {
+                Some(second_connection) => {
+                    with_database_timeout(second_connection.session_id()).await? == session
+                }
                 None => false,
             };
-            if is_shared || in_time(self.session()).await? != session {
+            if is_shared || with_database_timeout(self.session_id()).await? != session {
                 return Err(OutboxError::Invalid("the URL leads to a pooler in transaction mode, and the relay needs a session of its own; \
                      connect it to PostgreSQL directly, or through a pool in session mode".to_owned()));
             }
@@ -126,14 +134,14 @@ impl Database {
     }
 
     /// Returns an identifier of the server process behind this connection.
-    async fn session(&self) -> Result<String, OutboxError> {
+    async fn session_id(&self) -> Result<String, OutboxError> {
         let sql = "SELECT concat(pg_backend_pid(), ' ', pg_postmaster_start_time())";
         self.transaction(async { Ok(self.client.query_typed_one(sql, &[]).await?.try_get(0)?) })
             .await
     }
 
     /// Connects to one server, and checks its version, its encoding and that it is not read-only.
-    async fn at(
+    async fn connect_to_server(
         env: &Env,
         address: &Address,
         server: &str,
@@ -148,10 +156,10 @@ impl Database {
         let stream = stream.map_err(|error| OutboxError::Unreachable(error.to_string()))?;
         let host =
             server.rsplit_once(':').map_or(server, |(host, _)| host).trim_matches(['[', ']']);
-        let handshake = Handshake { connector, host: host.to_owned() };
+        let handshake = TlsHandshake { connector, host: host.to_owned() };
         let (client, connection) = config.connect_raw(stream, handshake).await?;
         let task = env::spawn(async { connection.await.ok() }).abort_handle();
-        let database = Database { client, table: table.clone(), task };
+        let database = Database { client, table: table.clone(), connection_task: task };
         let sql = "SELECT current_setting('server_version_num')::int / 10000, current_setting('server_encoding'),
             current_setting('transaction_read_only')";
         let row = database
@@ -173,40 +181,41 @@ impl Database {
 
 impl Drop for Database {
     fn drop(&mut self) {
-        self.task.abort();
+        self.connection_task.abort();
     }
 }
 
 /// Runs a database request, and fails with `Unreachable` if it takes longer than [`DATABASE_WAIT`].
-pub(crate) async fn in_time<T, E: Into<OutboxError>>(
+pub(crate) async fn with_database_timeout<T, E: Into<OutboxError>>(
     work: impl Future<Output = Result<T, E>>,
 ) -> Result<T, OutboxError> {
-    let silent = || OutboxError::Unreachable(format!("no answer in {} s", DATABASE_WAIT.as_secs()));
-    env::clock::timeout(DATABASE_WAIT, work).await.ok_or_else(silent)?.map_err(Into::into)
+    let timeout_error =
+        || OutboxError::Unreachable(format!("no answer in {} s", DATABASE_WAIT.as_secs()));
+    env::clock::timeout(DATABASE_WAIT, work).await.ok_or_else(timeout_error)?.map_err(Into::into)
 }
 
-struct Handshake {
+struct TlsHandshake {
     /// The driver asks for a handshake only if there is one.
     connector: Option<Connector>,
     host: String,
 }
 
-impl TlsConnect<Stream> for Handshake {
-    type Stream = Secured;
+impl TlsConnect<Stream> for TlsHandshake {
+    type Stream = PostgresTlsStream;
     type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<Secured>>;
+    type Future = BoxFuture<'static, io::Result<PostgresTlsStream>>;
 
     fn connect(self, stream: Stream) -> Self::Future {
         Box::pin(async move {
             let connector = self.connector.ok_or(io::ErrorKind::Unsupported)?;
-            connector.secure(stream, self.host).await.map(Secured)
+            connector.secure(stream, self.host).await.map(PostgresTlsStream)
         })
     }
 }
 
-struct Secured(security::Secured);
+struct PostgresTlsStream(security::Secured);
 
-impl TlsStream for Secured {
+impl TlsStream for PostgresTlsStream {
     fn channel_binding(&self) -> ChannelBinding {
         self.0
             .channel_binding()
@@ -214,7 +223,7 @@ impl TlsStream for Secured {
     }
 }
 
-impl AsyncRead for Secured {
+impl AsyncRead for PostgresTlsStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -224,7 +233,7 @@ impl AsyncRead for Secured {
     }
 }
 
-impl AsyncWrite for Secured {
+impl AsyncWrite for PostgresTlsStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

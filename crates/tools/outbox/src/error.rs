@@ -7,7 +7,7 @@ use client::ClientError;
 use thiserror::Error;
 use tokio_postgres::error::SqlState;
 
-/// Why a command or a round has failed.
+/// Why a command or the relay has failed.
 #[derive(Debug, Error)]
 pub enum OutboxError {
     /// The URL, a name or an option cannot be used.
@@ -16,7 +16,7 @@ pub enum OutboxError {
     /// No connection could be opened, or it broke.
     #[error("cannot reach PostgreSQL: {0}")]
     Unreachable(String),
-    /// PostgreSQL refuses the credentials, or the role lacks a privilege.
+    /// PostgreSQL rejects the credentials, or the role lacks a privilege.
     #[error("PostgreSQL does not allow it: {0}")]
     Denied(String),
     /// The tables of the relay are missing.
@@ -25,11 +25,13 @@ pub enum OutboxError {
     /// The database, the schema or a row is missing.
     #[error("{0}")]
     NotFound(String),
-    /// PostgreSQL refuses a statement.
+    /// PostgreSQL rejects a statement.
     #[error("PostgreSQL says: {0}")]
+    #[deprecated = "RN:pub:5890241:Refused:StatementFailed"]
     Refused(String),
-    /// Another relay or a command has changed the queue during a round.
+    /// Another relay or a command has changed the queue while this relay was publishing.
     #[error("another program has changed the queue")]
+    #[deprecated = "RN:pub:8704753:Overtaken:Fenced"]
     Overtaken,
     /// The broker fails.
     #[error(transparent)]
@@ -41,8 +43,8 @@ impl OutboxError {
     pub(crate) fn is_retriable(&self) -> bool {
         match self {
             OutboxError::Unreachable(_) | OutboxError::Overtaken => true,
-            OutboxError::Broker(it) => {
-                it.is_retriable() || matches!(it, ClientError::Resolve { .. })
+            OutboxError::Broker(error) => {
+                error.is_retriable() || matches!(error, ClientError::Resolve { .. })
             }
             OutboxError::Invalid(_)
             | OutboxError::Denied(_)
@@ -54,12 +56,13 @@ impl OutboxError {
 }
 
 impl From<tokio_postgres::Error> for OutboxError {
+    /// Classifies a driver error by its cause or its SQLSTATE, so that the relay knows whether to retry, and adds advice for the operator.
     fn from(error: tokio_postgres::Error) -> OutboxError {
         let Some(db_error) = error.as_db_error() else {
             let cause = error.source();
-            let text = cause.map_or_else(|| error.to_string(), |it| format!("{error}: {it}"));
-            let broken = cause.and_then(|it| it.downcast_ref::<io::Error>());
-            return match broken.map(io::Error::kind) {
+            let text = cause.map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"));
+            let io_error = cause.and_then(|cause| cause.downcast_ref::<io::Error>());
+            return match io_error.map(io::Error::kind) {
                 // That error has its own advice.
                 Some(io::ErrorKind::InvalidData) if text.contains("subjectAltName") => {
                     OutboxError::Invalid(text)
@@ -87,10 +90,11 @@ impl From<tokio_postgres::Error> for OutboxError {
             _ if *code == SqlState::LOCK_NOT_AVAILABLE => OutboxError::Refused(
                 "an open transaction holds the table; nothing was changed".to_owned(),
             ),
+            // The SQLSTATE classes for an unknown database or schema, and for failed authentication.
             Some("3D" | "3F") => OutboxError::NotFound(text),
             Some("28") => OutboxError::Denied(text),
             // PgBouncer gives all its errors this code.
-            _ if *code == SqlState::PROTOCOL_VIOLATION => from_pooler(text),
+            _ if *code == SqlState::PROTOCOL_VIOLATION => classify_pooler_error(text),
             // The connection, the resources, or a start or stop of the server.
             Some("08" | "53" | "57") => OutboxError::Unreachable(text),
             _ => OutboxError::Refused(text),
@@ -99,7 +103,7 @@ impl From<tokio_postgres::Error> for OutboxError {
 }
 
 /// Classifies an error of PgBouncer by its text.
-fn from_pooler(text: String) -> OutboxError {
+fn classify_pooler_error(text: String) -> OutboxError {
     let has_any = |phrases: &[&str]| phrases.iter().any(|phrase| text.contains(phrase));
     if has_any(&[
         "authentication failed",
@@ -126,14 +130,14 @@ mod tests {
             "password authentication failed",
             "no such database: shop",
         ] {
-            assert!(!from_pooler(text.to_owned()).is_retriable(), "{text}");
+            assert!(!classify_pooler_error(text.to_owned()).is_retriable(), "{text}");
         }
         for text in [
             "query_wait_timeout",
             "server conn crashed?",
             "no more connections allowed (max_client_conn)",
         ] {
-            assert!(from_pooler(text.to_owned()).is_retriable(), "{text}");
+            assert!(classify_pooler_error(text.to_owned()).is_retriable(), "{text}");
         }
     }
 }

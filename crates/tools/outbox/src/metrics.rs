@@ -22,36 +22,37 @@ use crate::options::Options;
 use crate::status::Status;
 
 #[derive(Default)]
-pub(crate) struct Counters {
+pub(crate) struct RelayCounters {
     pub is_active: Cell<bool>,
     pub published: Cell<usize>,
+    #[deprecated = "RN:pub:3840181:refused:rejected"]
     pub refused: Cell<usize>,
     pub database_errors: Cell<usize>,
     pub broker_errors: Cell<usize>,
 }
 
-pub(crate) fn add(counter: &Cell<usize>, count: usize) {
+pub(crate) fn increment(counter: &Cell<usize>, count: usize) {
     counter.set(counter.get().wrapping_add(count));
 }
 
 /// Serves `/metrics` over HTTP. Returns at once if the relay has no address for its metrics.
-pub(crate) async fn serve(
+pub(crate) async fn serve_metrics(
     env: &Env,
     options: &Options,
-    counters: &Counters,
+    counters: &RelayCounters,
 ) -> Result<(), OutboxError> {
     let Some(address) = options.metrics else { return Ok(()) };
     let mut listener = env.net.listen(address).await.map_err(|error| {
         OutboxError::Invalid(format!("cannot serve the metrics on {address}: {error}"))
     })?;
-    let answer = |request: Request<_>| async move {
+    let handle_request = |request: Request<_>| async move {
         let mut response = Response::new(Full::<Bytes>::default());
         if request.uri().path() == "/metrics" {
             let status = async {
                 Database::connect(env, &options.address, &options.table).await?.status().await
             };
             let status = timeout(SCRAPE_WAIT / 2, status).await.and_then(Result::ok);
-            *response.body_mut() = text(counters, status).into();
+            *response.body_mut() = format_metrics(counters, status).into();
             response
                 .headers_mut()
                 .insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; version=0.0.4"));
@@ -63,26 +64,27 @@ pub(crate) async fn serve(
 
     loop {
         let Ok((stream, _)) = listener.accept().await else {
+            // Accepting fails, for example, while the process has no file descriptors left.
             sleep(PAUSES.1).await;
             continue;
         };
         let serving = http1::Builder::new()
             .keep_alive(false)
-            .serve_connection(TokioIo::new(stream), service_fn(answer));
+            .serve_connection(TokioIo::new(stream), service_fn(handle_request));
         timeout(SCRAPE_WAIT, serving).await;
     }
 }
 
-/// Formats the metrics for Prometheus. Those of the queue are left out without a `status`.
-fn text(counters: &Counters, status: Option<Status>) -> String {
+/// Formats the outbox relay's metrics for Prometheus. Those of its queue table are left out without a `status`.
+fn format_metrics(counters: &RelayCounters, status: Option<Status>) -> String {
     let line = |name: &str, help: &str, value: &dyn std::fmt::Display| {
         let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
         let name = format!("walser_outbox_{name}");
         format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
     };
 
-    let Counters { is_active, published, refused, database_errors, broker_errors } = counters;
-    let of_relay = [
+    let RelayCounters { is_active, published, refused, database_errors, broker_errors } = counters;
+    let relay_lines = [
         line(
             "active",
             "1 if this relay works, and 0 if it stands by or has failed.",
@@ -99,18 +101,22 @@ fn text(counters: &Counters, status: Option<Status>) -> String {
         ),
     ];
 
-    let of_queue = status.map(|it| {
+    let queue_lines = status.map(|status| {
         [
-            line("trigger", "1 if new rows reach the queue.", &u8::from(it.has_trigger)),
+            line("trigger", "1 if new rows reach the queue.", &u8::from(status.has_trigger)),
             line(
                 "lag_seconds",
                 "The age of the oldest row that waits for the relay.",
-                &it.lag_seconds,
+                &status.lag_seconds,
             ),
-            line("waiting_rows", "Rows that wait for the relay.", &it.waiting),
-            line("refused_rows", "Rows that are set aside.", &it.refused),
-            line("blocked_rows", "Rows that wait behind a refused row of their key.", &it.blocked),
+            line("waiting_rows", "Rows that wait for the relay.", &status.waiting),
+            line("refused_rows", "Rows that are set aside.", &status.refused),
+            line(
+                "blocked_rows",
+                "Rows that wait behind a refused row of their key.",
+                &status.blocked,
+            ),
         ]
     });
-    of_relay.into_iter().chain(of_queue.into_iter().flatten()).collect()
+    relay_lines.into_iter().chain(queue_lines.into_iter().flatten()).collect()
 }

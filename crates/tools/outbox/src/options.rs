@@ -24,7 +24,9 @@ pub struct Options {
     /// What the names of all topics begin with.
     pub topic_prefix: String,
     /// The pause after a poll that has found the queue empty.
+    #[deprecated = "RN:pub:9479929:poll:poll_interval"]
     pub poll: Duration,
     /// Where to serve the metrics.
+    #[deprecated = "RN:pub:3113576:metrics:metrics_address"]
     pub metrics: Option<SocketAddr>,
 }

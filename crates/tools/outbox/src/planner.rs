@@ -1,4 +1,4 @@
-//! Decides which rows form the batches of a round, and what the broker's answers mean for them. No I/O.
+//! Decides which rows form the batches of a round, and what the broker's responses mean for them. No I/O.
 //!
 //! Invariants: a round has at most one batch for a partition. No row is sent while an older row of its key is not stored,
 //! unless both are in one batch. A sequence number gets other rows only if its first batch was surely not stored.
@@ -15,18 +15,18 @@ use uuid::Uuid;
 use crate::limits::{ROUND_BYTES_MAX, ROUND_ROWS_MAX, ROW_BYTES_MAX};
 
 /// The suffix of the error of a row that may be stored already, so that a retry could duplicate it.
-pub(crate) const DOUBT: &str = "an earlier attempt may have stored it";
+pub(crate) const MAYBE_STORED_SUFFIX: &str = "an earlier attempt may have stored it";
 /// The suffix of the error of a row that the relay retries by itself, because only its topic is at fault.
-pub(crate) const RETRIED: &str = "the relay tries again by itself";
-/// The suffix of the error of a row whose topic exists but refuses records, so that the row cannot have a wrong topic name. Such a row
-/// counts as waiting, and not as refused.
-pub(crate) const WAITS: &str = "the row waits, and the relay tries again by itself";
+pub(crate) const AUTO_RETRY_SUFFIX: &str = "the relay tries again by itself";
+/// The suffix of the error of a row whose topic exists but rejects records, so that the row cannot have a wrong topic name. Such a row counts as waiting, and not as refused.
+pub(crate) const WAITING_SUFFIX: &str = "the row waits, and the relay tries again by itself";
 /// So many consecutive rows without a key share a partition.
-const KEYLESS_RUN: i64 = 100;
+const KEYLESS_ROWS_PER_PARTITION: i64 = 100;
 
 /// A row of the queue.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Row {
+pub(crate) struct QueuedRow {
+    #[deprecated = "RN:pub:425458:number:row_number"]
     pub number: i64,
     /// When the row was created, as the time since 1970.
     pub created: Duration,
@@ -34,17 +34,19 @@ pub(crate) struct Row {
     /// The topic's name without the relay's prefix.
     pub topic: String,
     pub key: Option<Vec<u8>>,
+    #[deprecated = "RN:pub:8692085:kind:event_type"]
     pub kind: Option<String>,
     pub payload: Option<Vec<u8>>,
     /// About the size of its record.
     pub bytes: i64,
-    /// An older row of its topic and key is held.
+    /// An older row of its topic and key is on hold, after the broker has rejected it.
+    #[deprecated = "RN:pub:3478569:follows_held:is_blocked"]
     pub follows_held: bool,
 }
 
 /// All that is needed to send the same batch again. The database stores it as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Batch {
+pub(crate) struct PlannedBatch {
     pub topic: Arc<str>,
     /// Another cluster may give the same producer id to another producer.
     pub topic_id: Option<Uuid>,
@@ -58,30 +60,42 @@ pub(crate) struct Batch {
     pub newest: Duration,
 }
 
+/// Whether a batch may have reached the broker before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Attempt {
+    First,
+    /// An earlier attempt, perhaps of another relay, had an unknown outcome.
+    Resend,
+}
+
 /// What has become of a batch.
 #[derive(Clone, Debug)]
-pub(crate) enum Outcome {
+pub(crate) enum SendOutcome {
     Stored,
     /// The broker does not know its producer or its topic any more.
-    Outdated,
-    /// The broker has refused the whole batch, for a reason that applies to every row.
-    AllRefused(String),
-    /// The broker has refused some rows. `blamed` has their indexes in the batch, and is empty if it does not say which.
-    Refused {
+    StaleProducer,
+    /// The broker has rejected the whole batch, for a reason that applies to every row.
+    AllRejected(String),
+    /// The broker has rejected some rows. `record_errors` has their indexes in the batch, and is empty if it does not say which.
+    RecordsRejected {
         reason: String,
-        blamed: Vec<(usize, String)>,
+        record_errors: Vec<(usize, String)>,
     },
 }
 
 /// The changes to the queue at the end of a round. Other rows go into the next one.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Verdicts {
+pub(crate) struct QueueUpdate {
+    #[deprecated = "RN:pub:715386:stored:published_rows"]
     pub stored: Vec<i64>,
-    /// The rows to hold, by number. A refused row has its reason. A row that only follows a refused one of its key has none.
+    /// The rows to put on hold, by number. A rejected row has its reason. A row that only follows a rejected one of its key has none.
+    #[deprecated = "RN:pub:5064936:held:rows_on_hold"]
     pub held: Vec<(i64, Option<String>)>,
-    /// The batches without a clear answer. They stay in the database's list.
-    pub open: Vec<Batch>,
-    /// The topics that have refused some rows. The next rounds leave them out, so that they cannot fill every round.
+    /// The batches whose outcome is unknown. They stay in the database's list.
+    #[deprecated = "RN:pub:5800457:open:unresolved_batches"]
+    pub open: Vec<PlannedBatch>,
+    /// The topics that have rejected some rows. The next rounds leave them out, so that they cannot fill every round.
+    #[deprecated = "RN:pub:6150596:troubled:rejecting_topics"]
     pub troubled: Vec<Arc<str>>,
 }
 
@@ -94,25 +108,25 @@ type PartitionKey = (Arc<str>, i32);
 struct Bisection {
     rows_max: usize,
     /// The last row of that batch. Beyond it, batches grow again.
-    until: i64,
+    last_row_number: i64,
 }
 
 /// What a relay remembers between rounds.
 #[derive(Default)]
-pub(crate) struct Planner {
+pub(crate) struct BatchPlanner {
     producer: Option<(ProducerId, ProducerEpoch)>,
     sequences: HashMap<(PartitionKey, Option<Uuid>), i32>,
-    searches: HashMap<PartitionKey, Bisection>,
+    bisections: HashMap<PartitionKey, Bisection>,
 }
 
-impl Batch {
-    pub(crate) fn place(&self) -> PartitionKey {
+impl PlannedBatch {
+    pub(crate) fn topic_partition(&self) -> PartitionKey {
         (self.topic.clone(), self.partition)
     }
 
     /// Whether a log with this last sequence number may have the batch. The numbers have 31 bits, and wrap.
-    pub(crate) fn is_reached_by(&self, last: i32) -> bool {
-        last.wrapping_sub(self.sequence) & i32::MAX <= i32::MAX / 2
+    pub(crate) fn is_covered_by_sequence(&self, last_sequence: i32) -> bool {
+        last_sequence.wrapping_sub(self.sequence) & i32::MAX <= i32::MAX / 2
     }
 
     pub(crate) fn next_sequence(&self) -> i32 {
@@ -120,63 +134,77 @@ impl Batch {
     }
 }
 
-impl Planner {
+impl BatchPlanner {
     /// The producer for the next round. `None` if it needs a new one.
     pub(crate) fn producer(&self) -> Option<(ProducerId, ProducerEpoch)> {
         self.producer
     }
 
-    /// Groups `rows` into the batches of a round. Also returns the rows that are held without asking the broker. `topics` must have the
-    /// topic of every row.
+    /// Groups the outbox `rows` into at most one batch for each partition, with the idempotent producer's next sequence numbers. `topics` must have the topic of every row.
+    ///
+    /// Also returns the rows to put on hold without sending them: those that are too large, have no usable topic, or follow a row of their key that is on hold.
     pub(crate) fn plan(
         &mut self,
         producer: (ProducerId, ProducerEpoch),
-        rows: &[Row],
+        rows: &[QueuedRow],
         topics: &HashMap<&str, TopicLookup>,
-    ) -> (Vec<Batch>, Verdicts) {
-        if self.producer.replace(producer) != Some(producer) {
+    ) -> (Vec<PlannedBatch>, QueueUpdate) {
+        let previous_producer = self.producer.replace(producer);
+        if previous_producer != Some(producer) {
             self.sequences.clear();
         }
 
-        let mut verdicts = Verdicts::default();
-        let mut held_keys = HashSet::new();
-        let mut batches = BTreeMap::<PartitionKey, (Batch, i64)>::new();
+        let mut update = QueueUpdate::default();
+        let mut blocked_keys = HashSet::new();
+        let mut batches = BTreeMap::<PartitionKey, (PlannedBatch, i64)>::new();
         for row in rows {
             let key = row.key.as_deref().map(|key| (&*row.topic, key));
+            // An error puts the row on hold. It has no reason if the row only follows another one on hold.
             let topic = match &topics[&*row.topic] {
-                _ if row.follows_held || key.is_some_and(|it| held_keys.contains(&it)) => Err(None),
+                _ if row.follows_held || key.is_some_and(|key| blocked_keys.contains(&key)) => {
+                    Err(None)
+                }
                 _ if row.bytes > ROW_BYTES_MAX => {
                     Err(Some(format!("the row has more than {} MiB", ROW_BYTES_MAX >> 20)))
                 }
-                found => found.as_ref().map_err(|reason| Some(reason.clone())),
+                lookup => lookup.as_ref().map_err(|reason| Some(reason.clone())),
             };
 
             let topic = match topic {
                 Ok(topic) => topic,
                 Err(reason) => {
-                    verdicts.held.push((row.number, reason));
-                    held_keys.extend(key);
+                    update.held.push((row.number, reason));
+                    blocked_keys.extend(key);
                     continue;
                 }
             };
 
-            let run = (row.number / KEYLESS_RUN).to_be_bytes();
-            let hashed = row.key.as_deref().unwrap_or(&run);
-            let place = (topic.name.clone(), partition_for_key(hashed, topic.partitions.len()));
-            let rows_max = self.searches.get(&place).map_or(ROUND_ROWS_MAX, |it| it.rows_max);
-            let (batch, bytes) = batches.entry(place).or_insert_with_key(|place| {
-                let batch = Batch {
-                    topic: place.0.clone(),
-                    topic_id: topic.id,
-                    partition: place.1,
-                    producer: producer.0.0,
-                    epoch: producer.1.0,
-                    sequence: self.sequences.get(&(place.clone(), topic.id)).copied().unwrap_or(0),
-                    rows: Vec::new(),
-                    newest: Duration::ZERO,
-                };
-                (batch, 0)
-            });
+            let keyless_key = (row.number / KEYLESS_ROWS_PER_PARTITION).to_be_bytes();
+            let partition_key = row.key.as_deref().unwrap_or(&keyless_key);
+            let topic_partition =
+                (topic.name.clone(), partition_for_key(partition_key, topic.partitions.len()));
+            let rows_max = self
+                .bisections
+                .get(&topic_partition)
+                .map_or(ROUND_ROWS_MAX, |bisection| bisection.rows_max);
+            let (batch, bytes) =
+                batches.entry(topic_partition).or_insert_with_key(|topic_partition| {
+                    let batch = PlannedBatch {
+                        topic: topic_partition.0.clone(),
+                        topic_id: topic.id,
+                        partition: topic_partition.1,
+                        producer: producer.0.0,
+                        epoch: producer.1.0,
+                        sequence: self
+                            .sequences
+                            .get(&(topic_partition.clone(), topic.id))
+                            .copied()
+                            .unwrap_or(0),
+                        rows: Vec::new(),
+                        newest: Duration::ZERO,
+                    };
+                    (batch, 0)
+                });
 
             // Rows that are left out count too, so that no later one overtakes them.
             *bytes += row.bytes;
@@ -185,50 +213,57 @@ impl Planner {
                 batch.newest = batch.newest.max(row.created);
             }
         }
-        (batches.into_values().map(|it| it.0).collect(), verdicts)
+        (batches.into_values().map(|(batch, _)| batch).collect(), update)
     }
 
-    /// Turns the outcome of a batch into `verdicts` for its rows, and updates the producer's state. `was_repeated` says that an earlier
-    /// attempt had no clear answer.
-    pub(crate) fn learn(
+    /// Records in `update` which outbox rows of a sent batch are published and which go on hold, and advances the producer's sequence number. If the broker rejects a batch without naming a record, halves the partition's batch size to isolate the bad row.
+    pub(crate) fn record_outcome(
         &mut self,
-        batch: &Batch,
-        outcome: Outcome,
-        was_repeated: bool,
-        verdicts: &mut Verdicts,
+        batch: &PlannedBatch,
+        outcome: SendOutcome,
+        attempt: Attempt,
+        update: &mut QueueUpdate,
     ) {
-        let place = batch.place();
-        let last = batch.rows.last().copied().unwrap_or(0);
+        let topic_partition = batch.topic_partition();
+        let last_row_number = batch.rows.last().copied().unwrap_or(0);
         // The earlier attempt may still arrive, and the broker would then take the next batch for its duplicate. So use a new producer
         // id.
-        if was_repeated && !matches!(outcome, Outcome::Stored) {
+        if attempt == Attempt::Resend && !matches!(outcome, SendOutcome::Stored) {
             self.producer = None;
         }
 
         match outcome {
-            Outcome::Stored => {
-                verdicts.stored.extend(&batch.rows);
-                self.sequences.insert((place.clone(), batch.topic_id), batch.next_sequence());
-                if let Some(search) = self.searches.get_mut(&place).filter(|it| last >= it.until) {
-                    search.rows_max = ROUND_ROWS_MAX.min(2 * search.rows_max);
+            SendOutcome::Stored => {
+                update.stored.extend(&batch.rows);
+                self.sequences
+                    .insert((topic_partition.clone(), batch.topic_id), batch.next_sequence());
+                if let Some(active_bisection) = self
+                    .bisections
+                    .get_mut(&topic_partition)
+                    .filter(|bisection| last_row_number >= bisection.last_row_number)
+                {
+                    active_bisection.rows_max = ROUND_ROWS_MAX.min(2 * active_bisection.rows_max);
                 }
             }
-            Outcome::Outdated => self.producer = None,
-            Outcome::AllRefused(reason) => {
-                verdicts.held.extend(batch.rows.iter().map(|it| (*it, Some(reason.clone()))));
+            SendOutcome::StaleProducer => self.producer = None,
+            SendOutcome::AllRejected(reason) => {
+                update.held.extend(
+                    batch.rows.iter().map(|row_number| (*row_number, Some(reason.clone()))),
+                );
             }
-            Outcome::Refused { reason, blamed } => {
-                verdicts.troubled.push(batch.topic.clone());
-                let before = verdicts.held.len();
-                let row =
+            SendOutcome::RecordsRejected { reason, record_errors } => {
+                update.troubled.push(batch.topic.clone());
+                let on_hold_before = update.held.len();
+                let hold_entry =
                     |(index, reason): (usize, _)| Some((*batch.rows.get(index)?, Some(reason)));
-                verdicts.held.extend(blamed.into_iter().filter_map(row));
-                if verdicts.held.len() == before {
+                update.held.extend(record_errors.into_iter().filter_map(hold_entry));
+                if update.held.len() == on_hold_before {
                     if batch.rows.len() == 1 {
-                        verdicts.held.push((last, Some(reason)));
+                        update.held.push((last_row_number, Some(reason)));
                     }
                     let rows_max = batch.rows.len().div_ceil(2);
-                    self.searches.insert(place, Bisection { rows_max, until: last });
+                    self.bisections
+                        .insert(topic_partition, Bisection { rows_max, last_row_number });
                 }
             }
         }

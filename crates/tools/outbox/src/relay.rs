@@ -14,28 +14,30 @@ use env::Env;
 use env::clock::{Deadline, sleep};
 use futures_util::future::join_all;
 
-use crate::database::{Database, in_time};
+use crate::database::{Database, with_database_timeout};
 use crate::error::OutboxError;
 use crate::limits::{HEARTBEAT, PAUSES, RETRY_PAUSE, STANDBY_PAUSE, STOP_WAIT, WARNING_PAUSE};
-use crate::metrics::{self, Counters, add};
+use crate::metrics::{self, RelayCounters, increment};
 use crate::options::Options;
-use crate::planner::{Batch, Planner, RETRIED, Row, Verdicts, WAITS};
-use crate::queue::Queue;
+use crate::planner::{
+    AUTO_RETRY_SUFFIX, Attempt, BatchPlanner, PlannedBatch, QueueUpdate, QueuedRow, WAITING_SUFFIX,
+};
+use crate::queue::OutboxQueue;
 use crate::schema::RelayTables;
-use crate::sending::{Sender, find};
+use crate::sending::{BatchSender, find_row};
 
 struct Relay<'a> {
     env: &'a Env,
     options: &'a Options,
-    counters: Counters,
+    counters: RelayCounters,
     is_stopping: Cell<bool>,
     /// Whether the database and the broker have both accepted the relay once. From then on it retries every error.
     has_started: Cell<bool>,
     /// The failures since the last round that went well.
-    failures: Cell<u32>,
+    consecutive_failures: Cell<u32>,
 }
 
-/// Runs the relay until `stop` resolves. Fails only at the start, and only with an error that an operator has to fix.
+/// Runs the outbox relay, which publishes the table's rows to the broker, until `stop` resolves. Fails only at the start, and only with an error that an operator has to fix.
 #[env::boxed(?Send)]
 pub async fn run(
     env: &Env,
@@ -48,7 +50,7 @@ pub async fn run(
         counters: Default::default(),
         is_stopping: Default::default(),
         has_started: Default::default(),
-        failures: Default::default(),
+        consecutive_failures: Default::default(),
     };
     let stopping = async {
         stop.await;
@@ -56,18 +58,18 @@ pub async fn run(
         sleep(STOP_WAIT).await;
     };
     tokio::select! {
-        outcome = Box::pin(relay.persist()) => outcome,
-        Err(error) = Box::pin(metrics::serve(env, options, &relay.counters)) => Err(error),
+        outcome = Box::pin(relay.run_with_retries()) => outcome,
+        Err(error) = Box::pin(metrics::serve_metrics(env, options, &relay.counters)) => Err(error),
         () = stopping => Ok(()),
     }
 }
 
 impl Relay<'_> {
     /// Runs one session after the other, with a growing pause after failures. Fails only on a permanent error before the first start.
-    async fn persist(&self) -> Result<(), OutboxError> {
+    async fn run_with_retries(&self) -> Result<(), OutboxError> {
         let mut last_error = String::new();
         while !self.is_stopping.get() {
-            let outcome = Box::pin(self.session()).await;
+            let outcome = Box::pin(self.run_session()).await;
             self.counters.is_active.set(false);
             let Err(error) = outcome else { break };
             if !self.has_started.get() && !error.is_retriable() {
@@ -78,9 +80,11 @@ impl Relay<'_> {
                 OutboxError::Broker(_) => &self.counters.broker_errors,
                 _ => &self.counters.database_errors,
             };
-            add(errors, 1);
+            increment(errors, 1);
 
-            let earlier_failures = self.failures.replace(self.failures.get().saturating_add(1));
+            let earlier_failures = self
+                .consecutive_failures
+                .replace(self.consecutive_failures.get().saturating_add(1));
             let text = error.to_string();
             if earlier_failures == 0 || text != last_error {
                 tracing::warn!(error = text, "the relay cannot publish, and tries again");
@@ -92,11 +96,11 @@ impl Relay<'_> {
         Ok(())
     }
 
-    /// Connects to the database and the broker, stands by until it has the lock, and then publishes until it stops or fails.
-    async fn session(&self) -> Result<(), OutboxError> {
+    /// Connects to the database and the broker, stands by until it has the advisory lock of the active relay, and then publishes the outbox until it stops or fails.
+    async fn run_session(&self) -> Result<(), OutboxError> {
         let Options { address, table, broker_env, bootstrap, client, .. } = self.options;
         let database = Database::connect(self.env, address, table).await?;
-        database.require_own_session(self.env, address).await?;
+        database.require_dedicated_session(self.env, address).await?;
         let tables = database.prepare_relay().await?;
         let working = async {
             let cluster = Cluster::connect(broker_env, bootstrap, client.clone()).await?;
@@ -114,7 +118,8 @@ impl Relay<'_> {
             self.counters.is_active.set(true);
             tracing::info!(table = table.outbox, "the relay is publishing");
             loop {
-                match self.work(&database, &tables, &cluster).await {
+                match self.publish_loop(&database, &tables, &cluster).await {
+                    // A command or another relay has changed the queue, so take it over again.
                     Err(OutboxError::Overtaken) => {}
                     outcome => return outcome,
                 }
@@ -123,68 +128,74 @@ impl Relay<'_> {
 
         tokio::select! {
             outcome = working => outcome,
-            Err(error) = watch(&database, &tables) => Err(error),
+            Err(error) = heartbeat(&database, &tables) => Err(error),
         }
     }
 
-    /// Takes over the queue, resends the batches that the previous relay may have sent, and then publishes round after round.
-    async fn work(
+    /// Takes over the outbox's queue table, and resends the batches that the previous relay may have sent. Then loops until the relay stops: reads rows, stores their batches in the database, sends them, and deletes the rows.
+    async fn publish_loop(
         &self,
         database: &Database,
         tables: &RelayTables,
         cluster: &Cluster,
     ) -> Result<(), OutboxError> {
-        let (queue, mut inherited) = Queue::take_over(database, tables).await?;
-        let sender = Sender::new(cluster, &self.options.topic_prefix);
-        let mut rounds = Publisher {
+        let (queue, mut inherited_batches) = OutboxQueue::take_over(database, tables).await?;
+        let sender = BatchSender::new(cluster, &self.options.topic_prefix);
+        let mut publisher = Publisher {
             queue,
             sender,
-            planner: Planner::default(),
+            planner: BatchPlanner::default(),
             counters: &self.counters,
-            retries_at: Some(Deadline::after(Duration::ZERO)),
-            last_wait: String::new(),
+            next_retry: Some(Deadline::after(Duration::ZERO)),
+            last_wait_reason: String::new(),
         };
 
-        if !inherited.is_empty() {
-            let rows = rounds.queue.rows_of(&inherited).await?;
+        if !inherited_batches.is_empty() {
+            let rows = publisher.queue.read_batch_rows(&inherited_batches).await?;
             // An operator may have deleted some of the rows.
-            inherited.retain_mut(|batch| {
-                batch.rows.retain(|number| {
-                    find(&rows, *number).is_some_and(|row| row.created <= batch.newest)
+            inherited_batches.retain_mut(|batch| {
+                batch.rows.retain(|row_number| {
+                    find_row(&rows, *row_number).is_some_and(|row| row.created <= batch.newest)
                 });
                 !batch.rows.is_empty()
             });
-            let is_repeated = true;
-            rounds.finish(inherited, &rows, is_repeated, Verdicts::default()).await?;
+            publisher
+                .send_batches(inherited_batches, &rows, Attempt::Resend, QueueUpdate::default())
+                .await?;
         }
 
-        let mut troubled = Vec::<Arc<str>>::new();
+        // Topics that have just rejected rows are left out of the next read, so that they cannot starve the others.
+        let mut rejecting_topics = Vec::<Arc<str>>::new();
         while !self.is_stopping.get() {
-            rounds.retry_topics().await?;
+            publisher.retry_topics().await?;
 
-            let earlier = std::mem::take(&mut troubled);
-            let left_out = Vec::from_iter(
-                earlier.iter().filter_map(|it| it.strip_prefix(&self.options.topic_prefix)),
+            let earlier_rejecting = std::mem::take(&mut rejecting_topics);
+            let excluded_topics = Vec::from_iter(
+                earlier_rejecting
+                    .iter()
+                    .filter_map(|topic| topic.strip_prefix(&self.options.topic_prefix)),
             );
-            let rows = rounds.queue.read(&left_out).await?;
+            let rows = publisher.queue.read_pending(&excluded_topics).await?;
             if !rows.is_empty() {
-                let topics =
-                    rounds.sender.topics(rows.iter().map(|row| &*row.topic).collect()).await?;
-                let producer = match rounds.planner.producer() {
+                let topics = publisher
+                    .sender
+                    .resolve_topics(rows.iter().map(|row| &*row.topic).collect())
+                    .await?;
+                let producer = match publisher.planner.producer() {
                     Some(producer) => producer,
                     None => cluster.new_producer().await?,
                 };
-                let (batches, verdicts) = rounds.planner.plan(producer, &rows, &topics);
-                rounds.queue.begin(&batches).await?;
-                let is_repeated = false;
-                troubled = rounds.finish(batches, &rows, is_repeated, verdicts).await?.troubled;
-                if !troubled.is_empty() {
-                    troubled.extend(earlier);
+                let (batches, update) = publisher.planner.plan(producer, &rows, &topics);
+                publisher.queue.save_batches(&batches).await?;
+                rejecting_topics =
+                    publisher.send_batches(batches, &rows, Attempt::First, update).await?.troubled;
+                if !rejecting_topics.is_empty() {
+                    rejecting_topics.extend(earlier_rejecting);
                 }
-            } else if left_out.is_empty() {
+            } else if excluded_topics.is_empty() {
                 sleep(self.options.poll).await;
             }
-            self.failures.set(0);
+            self.consecutive_failures.set(0);
         }
         Ok(())
     }
@@ -192,74 +203,78 @@ impl Relay<'_> {
 
 /// The state of the active relay between its rounds.
 struct Publisher<'a> {
-    queue: Queue<'a>,
-    sender: Sender<'a>,
-    planner: Planner,
-    counters: &'a Counters,
+    queue: OutboxQueue<'a>,
+    sender: BatchSender<'a>,
+    planner: BatchPlanner,
+    counters: &'a RelayCounters,
     /// When to try the rows again that wait for their topics. `None` if there are none.
-    retries_at: Option<Deadline>,
+    next_retry: Option<Deadline>,
     /// The reason of such rows that was logged last.
-    last_wait: String,
+    last_wait_reason: String,
 }
 
 impl Publisher<'_> {
-    /// Tries one row of each topic that was missing or has refused all rows, if that is due.
+    /// If a retry is due, takes one outbox row off hold for each topic that was missing or rejected all records, and that can be looked up now.
     async fn retry_topics(&mut self) -> Result<(), OutboxError> {
-        if !self.retries_at.is_some_and(Deadline::has_passed) {
+        if !self.next_retry.is_some_and(Deadline::has_passed) {
             return Ok(());
         }
 
-        let began = Deadline::after(Duration::ZERO);
-        let oldest = self.queue.oldest_retried().await?;
-        // That query reads all held rows, and must not keep the database busy.
-        let pause = RETRY_PAUSE.max(began.elapsed() * 20);
+        let query_start = Deadline::after(Duration::ZERO);
+        let oldest_rows = self.queue.oldest_retriable_rows().await?;
+        // That query reads all rows on hold, and must not keep the database busy.
+        let pause = RETRY_PAUSE.max(query_start.elapsed() * 20);
 
-        let topics = self.sender.topics(oldest.keys().map(String::as_str).collect()).await?;
-        let usable = oldest
+        let topics =
+            self.sender.resolve_topics(oldest_rows.keys().map(String::as_str).collect()).await?;
+        let usable = oldest_rows
             .iter()
             .filter(|(topic, _)| topics.get(topic.as_str()).is_some_and(Result::is_ok));
-        let numbers = Vec::from_iter(usable.map(|(_, number)| *number));
-        if !numbers.is_empty() {
-            self.queue.retry(&numbers).await?;
+        let row_numbers = Vec::from_iter(usable.map(|(_, row_number)| *row_number));
+        if !row_numbers.is_empty() {
+            self.queue.release_rows(&row_numbers).await?;
         }
-        self.retries_at = (!oldest.is_empty()).then(|| Deadline::after(pause));
+        self.next_retry = (!oldest_rows.is_empty()).then(|| Deadline::after(pause));
         Ok(())
     }
 
-    /// Sends the batches of a round concurrently, and records in the queue what has become of their rows. `is_repeated` says that an
-    /// earlier relay may have sent them.
-    async fn finish(
+    /// Sends batches of outbox rows concurrently, and records in the queue table which rows are published and which go on hold. Logs the latter, and schedules a retry if their topic is at fault.
+    ///
+    /// Returns the update that it has applied, or the error of a batch whose outcome is unknown.
+    async fn send_batches(
         &mut self,
-        batches: Vec<Batch>,
-        rows: &[Row],
-        is_repeated: bool,
-        mut verdicts: Verdicts,
-    ) -> Result<Verdicts, OutboxError> {
+        batches: Vec<PlannedBatch>,
+        rows: &[QueuedRow],
+        attempt: Attempt,
+        mut update: QueueUpdate,
+    ) -> Result<QueueUpdate, OutboxError> {
         let outcomes =
-            join_all(batches.iter().map(|it| self.sender.send(it, rows, is_repeated))).await;
+            join_all(batches.iter().map(|batch| self.sender.send(batch, rows, attempt))).await;
         let mut failure = None;
         for (batch, outcome) in batches.into_iter().zip(outcomes) {
             match outcome {
-                Ok((outcome, was_repeated)) => {
-                    self.planner.learn(&batch, outcome, was_repeated, &mut verdicts);
+                Ok((outcome, last_attempt)) => {
+                    self.planner.record_outcome(&batch, outcome, last_attempt, &mut update);
                 }
                 Err(error) => {
-                    verdicts.open.push(batch);
+                    update.open.push(batch);
                     failure = Some(error);
                 }
             }
         }
-        self.queue.end(&verdicts).await?;
+        self.queue.apply_update(&update).await?;
 
-        let reasons = verdicts.held.iter().filter_map(|(_, reason)| reason.as_deref());
-        if reasons.clone().any(|reason| reason.ends_with(RETRIED)) {
-            self.retries_at.get_or_insert_with(|| Deadline::after(RETRY_PAUSE));
+        let reasons = update.held.iter().filter_map(|(_, reason)| reason.as_deref());
+        if reasons.clone().any(|reason| reason.ends_with(AUTO_RETRY_SUFFIX)) {
+            self.next_retry.get_or_insert_with(|| Deadline::after(RETRY_PAUSE));
         }
-        let (waits, reasons): (Vec<&str>, Vec<&str>) =
-            reasons.partition(|reason| reason.ends_with(WAITS));
-        if let Some(reason) = waits.iter().min().filter(|reason| **reason != self.last_wait) {
+        let (wait_reasons, reasons): (Vec<&str>, Vec<&str>) =
+            reasons.partition(|reason| reason.ends_with(WAITING_SUFFIX));
+        if let Some(reason) =
+            wait_reasons.iter().min().filter(|reason| **reason != self.last_wait_reason)
+        {
             tracing::warn!(reason, "rows wait for their topic; 'walser outbox status' lists them");
-            (*reason).clone_into(&mut self.last_wait);
+            (*reason).clone_into(&mut self.last_wait_reason);
         }
         if let Some(first_reason) = reasons.first() {
             tracing::warn!(
@@ -268,20 +283,20 @@ impl Publisher<'_> {
                 "rows are set aside; 'walser outbox status' lists them"
             );
         }
-        add(&self.counters.published, verdicts.stored.len());
-        add(&self.counters.refused, reasons.len());
-        failure.map_or(Ok(verdicts), |it| Err(it.into()))
+        increment(&self.counters.published, update.stored.len());
+        increment(&self.counters.refused, reasons.len());
+        failure.map_or(Ok(update), |error| Err(error.into()))
     }
 }
 
-/// Keeps the session alive, and warns while the outbox has no trigger. Fails if new rows may go to another queue.
-async fn watch(database: &Database, tables: &RelayTables) -> Result<Infallible, OutboxError> {
+/// Queries the database at intervals, which keeps the relay's session alive. Warns while the outbox lacks the trigger that copies new rows to the queue table. Fails if another queue table has replaced the relay's.
+async fn heartbeat(database: &Database, tables: &RelayTables) -> Result<Infallible, OutboxError> {
     let mut quiet_until = Deadline::after(Duration::ZERO);
     loop {
-        if database.relay_tables().await?.queue != tables.queue {
+        if database.find_relay_tables().await?.queue != tables.queue {
             return Err(OutboxError::Overtaken);
         }
-        if !in_time(database.has_trigger()).await? && quiet_until.has_passed() {
+        if !with_database_timeout(database.has_trigger()).await? && quiet_until.has_passed() {
             quiet_until = Deadline::after(WARNING_PAUSE);
             tracing::warn!(
                 table = database.table.outbox,

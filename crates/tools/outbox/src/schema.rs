@@ -6,14 +6,15 @@ use crate::error::OutboxError;
 use crate::limits::NAME_BYTES_MAX;
 
 /// The suffixes that turn the outbox's name into the names of the relay's objects.
-pub(crate) const QUEUE: &str = "_walser";
-pub(crate) const ROUND: &str = "_walser_round";
+pub(crate) const QUEUE_SUFFIX: &str = "_walser";
+pub(crate) const STATE_TABLE_SUFFIX: &str = "_walser_round";
 pub(crate) const ADD_FUNCTION: &str = "_walser_add";
 pub(crate) const GUARD_FUNCTION: &str = "_walser_guard";
 pub(crate) const HELD_INDEX: &str = "_walser_held";
 
 /// An outbox.
 #[derive(Clone, Debug)]
+#[deprecated = "RN:pub:8110900:Table:OutboxTable"]
 pub struct Table {
     /// The quoted name of the table into which programs insert, with its schema.
     pub outbox: String,
@@ -21,7 +22,7 @@ pub struct Table {
     /// The schema of the outbox. Release 0.4 has the relay's tables there, and so does an owner who may create no schema.
     pub(crate) schema: String,
     /// The schema of the relay's tables, which migration tools do not look at.
-    pub(crate) own_schema: String,
+    pub(crate) relay_schema: String,
 }
 
 /// The quoted names of the relay's tables in one database.
@@ -30,10 +31,10 @@ pub(crate) struct RelayTables {
     /// The rows that are not published yet.
     pub(crate) queue: String,
     /// One row, with the batches that are under way.
-    pub(crate) round: String,
+    pub(crate) state: String,
 }
 
-/// Refuses a name that PostgreSQL would cut, or that could end one of the dollar quotes, which all begin with `$walser`.
+/// Rejects a name that PostgreSQL would truncate, or that could end one of the dollar quotes in the setup SQL, which all begin with `$walser`.
 pub(crate) fn check_name(name: &str, bytes_max: usize) -> Result<(), OutboxError> {
     if name.is_empty() || name.len() > bytes_max || name.contains('\0') || name.contains("$walser")
     {
@@ -45,12 +46,12 @@ pub(crate) fn check_name(name: &str, bytes_max: usize) -> Result<(), OutboxError
 }
 
 /// Quotes an SQL identifier.
-pub(crate) fn quoted(name: &str) -> String {
+pub(crate) fn quote_identifier(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 /// Quotes an SQL string literal, so that it is right with any value of `standard_conforming_strings`.
-pub(crate) fn literal(text: &str) -> String {
+pub(crate) fn quote_literal(text: &str) -> String {
     let prefix = if text.contains('\\') { "E" } else { "" };
     format!("{prefix}'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
 }
@@ -64,29 +65,34 @@ impl Table {
             ));
         }
         check_name(schema, NAME_BYTES_MAX)?;
-        check_name(table, NAME_BYTES_MAX - ROUND.len())?;
+        check_name(table, NAME_BYTES_MAX - STATE_TABLE_SUFFIX.len())?;
 
-        let whole = if schema == "public" { table.to_owned() } else { format!("{schema}_{table}") };
-        let mut own_schema = format!("walser_{whole}");
-        if own_schema.len() > NAME_BYTES_MAX {
-            own_schema = format!("walser_{:08x}", murmur2(whole.as_bytes()));
+        let base_name =
+            if schema == "public" { table.to_owned() } else { format!("{schema}_{table}") };
+        let mut relay_schema = format!("walser_{base_name}");
+        if relay_schema.len() > NAME_BYTES_MAX {
+            relay_schema = format!("walser_{:08x}", murmur2(base_name.as_bytes()));
         }
         Ok(Table {
-            outbox: format!("{}.{}", quoted(schema), quoted(table)),
+            outbox: format!("{}.{}", quote_identifier(schema), quote_identifier(table)),
             name: table.to_owned(),
             schema: schema.to_owned(),
-            own_schema,
+            relay_schema,
         })
     }
 
     /// The quoted name of one of the relay's objects, without a schema.
-    pub(crate) fn object(&self, suffix: &str) -> String {
-        quoted(&format!("{}{suffix}", self.name))
+    pub(crate) fn object_name(&self, suffix: &str) -> String {
+        quote_identifier(&format!("{}{suffix}", self.name))
     }
 
     pub(crate) fn relay_tables(&self, schema: &str) -> RelayTables {
-        let whole = |suffix| format!("{}.{}", quoted(schema), self.object(suffix));
-        RelayTables { queue: whole(QUEUE), round: whole(ROUND) }
+        let qualified_name =
+            |suffix| format!("{}.{}", quote_identifier(schema), self.object_name(suffix));
+        RelayTables {
+            queue: qualified_name(QUEUE_SUFFIX),
+            state: qualified_name(STATE_TABLE_SUFFIX),
+        }
     }
 }
 
@@ -101,7 +107,7 @@ mod tests {
             table.relay_tables(&table.schema).queue,
             r#""My Shop"."a""; DROP TABLE b; --_walser""#
         );
-        assert_eq!(literal(r"a'\"), r"E'a''\\'");
+        assert_eq!(quote_literal(r"a'\"), r"E'a''\\'");
         for name in ["", "public.outbox", "a$walser$b", "a\0", &"x".repeat(51)] {
             assert!(Table::new("public", name).is_err(), "{name}");
         }
@@ -111,7 +117,7 @@ mod tests {
     #[test]
     fn the_name_of_the_own_schema_stays() {
         let long = "x".repeat(50);
-        let own = |schema, table| Table::new(schema, table).unwrap().own_schema;
+        let own = |schema, table| Table::new(schema, table).unwrap().relay_schema;
         assert_eq!(own("public", "outbox"), "walser_outbox");
         assert_eq!(own("shop", "events"), "walser_shop_events");
         assert_eq!(own("public", &long), format!("walser_{long}"));

@@ -11,161 +11,180 @@ use records::{BatchBuilder, Codec, ProducerEpoch, ProducerId, Timestamp};
 use wire::{ApiKey, ErrorCode};
 
 use crate::limits::{BROKER_WAIT, MISSING_TOPICS_MAX, NEW_TOPIC_WAIT, PAUSES, TOPIC_BYTES_MAX};
-use crate::planner::{Batch, DOUBT, Outcome, RETRIED, Row, TopicLookup, WAITS};
+use crate::planner::{
+    AUTO_RETRY_SUFFIX, Attempt, MAYBE_STORED_SUFFIX, PlannedBatch, QueuedRow, SendOutcome,
+    TopicLookup, WAITING_SUFFIX,
+};
 
 /// Looks up topics and sends batches for the active relay.
-pub(crate) struct Sender<'a> {
+pub(crate) struct BatchSender<'a> {
     cluster: &'a Cluster,
     topic_prefix: &'a str,
     /// The cluster has not created these. Asking it again would hold up each round for seconds.
-    missing: HashSet<String>,
+    missing_topics: HashSet<String>,
 }
 
-/// Whether the broker has permanently refused a request about one topic. Retrying that for ever would block all other topics.
-fn is_refusal(error: &ClientError) -> bool {
+/// Whether the broker has permanently rejected a request about one topic. Retrying that for ever would block all other topics.
+fn is_permanent_rejection(error: &ClientError) -> bool {
     let ClientError::Broker { api, code, .. } = error else { return false };
     [ApiKey::Metadata.name(), ApiKey::Produce.name()].contains(api)
         && !code.is_retriable()
         && *code != ErrorCode::UnknownServerError
 }
 
-fn refuses_records(error: &ClientError) -> bool {
+fn is_record_error(error: &ClientError) -> bool {
     matches!(
         error.code(),
         Some(ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge | ErrorCode::InvalidRecord)
     )
 }
 
-/// The error text for all rows of a refused topic. Its suffix says whether the relay retries: always, unless the topic's name is
-/// invalid.
-fn reason_of_topic(error: &ClientError) -> String {
+/// The error text for all rows of a topic that the broker rejects. Its suffix says whether the relay retries: always, unless the topic's name is invalid.
+fn topic_error_text(error: &ClientError) -> String {
     match error.code() {
         Some(ErrorCode::InvalidTopicException) => error.to_string(),
-        _ if is_unknown(error) => format!("{error}; {RETRIED}"),
-        _ => format!("{error}; {WAITS}"),
+        _ if is_unknown_topic(error) => format!("{error}; {AUTO_RETRY_SUFFIX}"),
+        _ => format!("{error}; {WAITING_SUFFIX}"),
     }
 }
 
-fn is_unknown(error: &ClientError) -> bool {
+fn is_unknown_topic(error: &ClientError) -> bool {
     matches!(error, ClientError::UnknownTopic { .. } | ClientError::UnknownPartition { .. })
 }
 
-impl<'a> Sender<'a> {
-    pub(crate) fn new(cluster: &'a Cluster, topic_prefix: &'a str) -> Sender<'a> {
-        Sender { cluster, topic_prefix, missing: HashSet::new() }
+impl<'a> BatchSender<'a> {
+    pub(crate) fn new(cluster: &'a Cluster, topic_prefix: &'a str) -> BatchSender<'a> {
+        BatchSender { cluster, topic_prefix, missing_topics: HashSet::new() }
     }
 
-    /// Looks topics up by their names without the prefix.
-    pub(crate) async fn topics<'n>(
+    /// Looks up or creates topics, by their names without the relay's prefix. Remembers those that stay missing, because trying to create them again would delay every batch.
+    pub(crate) async fn resolve_topics<'n>(
         &mut self,
         names: HashSet<&'n str>,
     ) -> Result<HashMap<&'n str, TopicLookup>, ClientError> {
-        let found = join_all(names.iter().map(|it| self.topic(it))).await;
-        let topics: HashMap<_, _> =
-            names.iter().copied().zip(found.into_iter().collect::<Result<Vec<_>, _>>()?).collect();
+        let lookups = join_all(names.iter().map(|name| self.resolve_topic(name))).await;
+        let topics: HashMap<_, _> = names
+            .iter()
+            .copied()
+            .zip(lookups.into_iter().collect::<Result<Vec<_>, _>>()?)
+            .collect();
 
-        let is_missing = |reason: &String| reason.ends_with(RETRIED) && !reason.ends_with(WAITS);
+        // The suffix for a topic that exists but rejects records also ends with the suffix for a retry.
+        let is_missing = |reason: &String| {
+            reason.ends_with(AUTO_RETRY_SUFFIX) && !reason.ends_with(WAITING_SUFFIX)
+        };
         let missing = topics.iter().filter(|(_, lookup)| lookup.as_ref().is_err_and(is_missing));
-        let room = MISSING_TOPICS_MAX - self.missing.len();
-        self.missing.extend(missing.take(room).map(|(name, _)| (*name).to_owned()));
+        let free_slots = MISSING_TOPICS_MAX - self.missing_topics.len();
+        self.missing_topics.extend(missing.take(free_slots).map(|(name, _)| (*name).to_owned()));
         Ok(topics)
     }
 
-    /// Looks up the topic `PREFIX + suffix`, and creates it unless that has failed before. The inner error is the reason to hold its
-    /// rows.
-    async fn topic(&self, suffix: &str) -> Result<TopicLookup, ClientError> {
+    /// Looks up the topic whose name is the relay's prefix and `suffix`, and creates it unless that has failed before. The inner error is the reason to put its outbox rows on hold.
+    async fn resolve_topic(&self, suffix: &str) -> Result<TopicLookup, ClientError> {
         let name = format!("{}{suffix}", self.topic_prefix);
-        let found = match name.len() {
+        let result = match name.len() {
             _ if suffix.is_empty() => return Ok(Err("the row names no topic".to_owned())),
-            0..=TOPIC_BYTES_MAX if self.missing.contains(suffix) => self.cluster.topic(&name).await,
+            0..=TOPIC_BYTES_MAX if self.missing_topics.contains(suffix) => {
+                self.cluster.topic(&name).await
+            }
             0..=TOPIC_BYTES_MAX => self.cluster.topic_or_create(&name).await,
             _ => return Ok(Err(format!("a topic's name has at most {TOPIC_BYTES_MAX} bytes"))),
         };
-        match found {
-            Err(error) if is_unknown(&error) || is_refusal(&error) => {
-                Ok(Err(reason_of_topic(&error)))
+        match result {
+            Err(error) if is_unknown_topic(&error) || is_permanent_rejection(&error) => {
+                Ok(Err(topic_error_text(&error)))
             }
-            found => found.map(Ok),
+            result => result.map(Ok),
         }
     }
 
-    /// Sends a batch, retries transient failures, and classifies the result. Also returns whether an earlier attempt had no clear
-    /// answer. `is_repeated` is true from the start for a batch that was inherited from another relay.
+    /// Produces a batch of outbox rows, retries transient failures, and classifies the result. Also returns whether the last attempt was a resend, so that an earlier one may have stored the batch. An error means that the outcome is unknown.
     pub(crate) async fn send(
         &self,
-        batch: &Batch,
-        rows: &[Row],
-        mut is_repeated: bool,
-    ) -> Result<(Outcome, bool), ClientError> {
+        batch: &PlannedBatch,
+        rows: &[QueuedRow],
+        mut attempt: Attempt,
+    ) -> Result<(SendOutcome, Attempt), ClientError> {
         let env = self.cluster.env();
-        let place = TopicPartition::new(batch.topic.clone(), batch.partition);
-        let records = encode(batch, rows, Timestamp(env.clock.wall_ms()))?;
+        let topic_partition = TopicPartition::new(batch.topic.clone(), batch.partition);
+        let records = encode_batch(batch, rows, Timestamp(env.clock.wall_ms()))?;
         let mut backoff = Backoff::new(env, PAUSES.0, PAUSES.1 / 4, BROKER_WAIT);
-        let mut unknown_until = None;
-        let AppendError { error, blamed } = loop {
-            let Err(failure) =
-                self.cluster.append(&place, batch.topic_id, records.clone(), Acks::All).await
+        let mut unknown_topic_deadline = None;
+        let AppendError { error, blamed: record_errors } = loop {
+            let Err(failure) = self
+                .cluster
+                .append(&topic_partition, batch.topic_id, records.clone(), Acks::All)
+                .await
             else {
-                return Ok((Outcome::Stored, is_repeated));
+                return Ok((SendOutcome::Stored, attempt));
             };
 
-            self.cluster.forget_topic(&place.topic);
-            let may_appear = is_unknown(&failure.error)
-                && !unknown_until
-                    .get_or_insert_with(|| Deadline::after(NEW_TOPIC_WAIT))
-                    .has_passed();
+            self.cluster.forget_topic(&topic_partition.topic);
+            // A node may not know a new topic yet.
+            let may_appear = if is_unknown_topic(&failure.error) {
+                let deadline =
+                    unknown_topic_deadline.get_or_insert_with(|| Deadline::after(NEW_TOPIC_WAIT));
+                !deadline.has_passed()
+            } else {
+                false
+            };
             if !(failure.error.is_retriable() || may_appear) || !backoff.wait().await {
                 break failure;
             }
-            is_repeated = true;
+            attempt = Attempt::Resend;
         };
 
         let reason = error.to_string();
-        let is_forgotten = is_unknown(&error) || error.code() == Some(ErrorCode::UnknownProducerId);
-        let is_blamed_by_policy =
-            error.code() == Some(ErrorCode::PolicyViolation) && !blamed.is_empty();
-        let outcome = if is_forgotten {
-            Outcome::Outdated
-        } else if !is_refusal(&error) {
+        let is_stale =
+            is_unknown_topic(&error) || error.code() == Some(ErrorCode::UnknownProducerId);
+        let violates_policy =
+            error.code() == Some(ErrorCode::PolicyViolation) && !record_errors.is_empty();
+        let outcome = if is_stale {
+            SendOutcome::StaleProducer
+        } else if !is_permanent_rejection(&error) {
             return Err(error);
-        } else if is_repeated && self.may_be_stored(batch, &place).await? {
-            Outcome::AllRefused(format!("{reason}; {DOUBT}"))
+        } else if attempt == Attempt::Resend && self.may_be_stored(batch, &topic_partition).await? {
+            SendOutcome::AllRejected(format!("{reason}; {MAYBE_STORED_SUFFIX}"))
         } else if error.is_identity_lost() {
-            Outcome::Outdated
-        } else if refuses_records(&error) || is_blamed_by_policy {
-            Outcome::Refused { reason, blamed }
+            SendOutcome::StaleProducer
+        } else if is_record_error(&error) || violates_policy {
+            SendOutcome::RecordsRejected { reason, record_errors }
         } else {
-            Outcome::AllRefused(reason_of_topic(&error))
+            SendOutcome::AllRejected(topic_error_text(&error))
         };
-        Ok((outcome, is_repeated))
+        Ok((outcome, attempt))
     }
 
-    /// Whether an earlier attempt may have stored a batch that is now refused. The refusal does not rule that out: a broker checks
-    /// permissions and records before it looks for a duplicate, and its ACLs or settings may have changed.
+    /// Whether an earlier attempt may have stored a batch that the broker now rejects. The rejection does not rule that out: a broker checks permissions and records before it looks for a duplicate, and its ACLs or settings may have changed. True if the broker does not tell.
     async fn may_be_stored(
         &self,
-        batch: &Batch,
-        place: &TopicPartition,
+        batch: &PlannedBatch,
+        topic_partition: &TopicPartition,
     ) -> Result<bool, ClientError> {
-        match self.cluster.last_sequence(place, ProducerId(batch.producer)).await {
-            Ok(last) => Ok(last.is_some_and(|it| batch.is_reached_by(it))),
+        match self.cluster.last_sequence(topic_partition, ProducerId(batch.producer)).await {
+            Ok(last_stored) => Ok(last_stored
+                .is_some_and(|last_sequence| batch.is_covered_by_sequence(last_sequence))),
             Err(error) if error.is_retriable() => Err(error),
             Err(_) => Ok(true),
         }
     }
 }
 
-/// Builds the record batch for `batch`. `rows` are sorted by number, and include those of the batch.
-fn encode(batch: &Batch, rows: &[Row], now: Timestamp) -> Result<Bytes, ClientError> {
+/// Builds the Kafka record batch for the outbox rows of `batch`. `rows` are sorted by number, and include those of the batch.
+fn encode_batch(
+    batch: &PlannedBatch,
+    rows: &[QueuedRow],
+    now: Timestamp,
+) -> Result<Bytes, ClientError> {
     let mut builder = BatchBuilder::new(Codec::None).producer(
         ProducerId(batch.producer),
         ProducerEpoch(batch.epoch),
         batch.sequence,
     );
-    for row in batch.rows.iter().filter_map(|number| find(rows, *number)) {
+    for row in batch.rows.iter().filter_map(|row_number| find_row(rows, *row_number)) {
         // Debezium's consumers read `id`, and Walser's other protocols `message-id`.
-        let named = [("id", &row.id), ("message-id", &row.id), ("type", &row.kind)];
-        let headers = named
+        let header_values = [("id", &row.id), ("message-id", &row.id), ("type", &row.kind)];
+        let headers = header_values
             .iter()
             .filter_map(|(name, value)| Some((*name, Some(value.as_ref()?.as_bytes()))));
         builder.push(now, row.key.as_deref(), row.payload.as_deref(), &Vec::from_iter(headers));
@@ -178,6 +197,6 @@ fn encode(batch: &Batch, rows: &[Row], now: Timestamp) -> Result<Bytes, ClientEr
 }
 
 /// The row with this number among `rows`, which are in order.
-pub(crate) fn find(rows: &[Row], number: i64) -> Option<&Row> {
-    rows.get(rows.binary_search_by_key(&number, |it| it.number).ok()?)
+pub(crate) fn find_row(rows: &[QueuedRow], number: i64) -> Option<&QueuedRow> {
+    rows.get(rows.binary_search_by_key(&number, |row| row.number).ok()?)
 }

@@ -4,12 +4,13 @@ use crate::database::Database;
 use crate::error::OutboxError;
 use crate::limits::NAME_BYTES_MAX;
 use crate::schema::{
-    ADD_FUNCTION, GUARD_FUNCTION, HELD_INDEX, QUEUE, ROUND, Table, check_name, literal, quoted,
+    ADD_FUNCTION, GUARD_FUNCTION, HELD_INDEX, QUEUE_SUFFIX, STATE_TABLE_SUFFIX, Table, check_name,
+    quote_identifier, quote_literal,
 };
 
 /// The comments on the queue, by which a later run knows what the trigger does.
-const KEEPS: &str = "The trigger keeps the rows of the outbox.";
-const DELETES: &str = "The trigger deletes the rows of the outbox.";
+const KEEPS_ROWS_COMMENT: &str = "The trigger keeps the rows of the outbox.";
+const DELETES_ROWS_COMMENT: &str = "The trigger deletes the rows of the outbox.";
 
 /// The names of the columns of an outbox.
 #[derive(Clone, Debug)]
@@ -34,6 +35,7 @@ pub struct Setup {
     /// Whether rows stay in the outbox after their commit.
     pub keeps_rows: bool,
     /// Whether the rows that it has now are published too.
+    #[deprecated = "RN:pub:3116230:takes_existing:publishes_existing"]
     pub takes_existing: bool,
 }
 
@@ -47,7 +49,8 @@ pub struct InstalledOutbox {
 }
 
 impl Table {
-    /// The statement that makes what is missing, and replaces the trigger.
+    /// Builds the SQL that installs an outbox: it creates the missing tables, and replaces the trigger that copies new rows to the relay's queue table.
+    #[deprecated = "RN:pub:8474505:sql:setup_sql"]
     pub fn sql(&self, setup: &Setup) -> Result<String, OutboxError> {
         let Columns { id, topic, key, kind, payload } = &setup.columns;
         let kind = Some(kind).filter(|kind| !kind.is_empty());
@@ -56,49 +59,49 @@ impl Table {
         );
         names.iter().try_for_each(|name| check_name(name, NAME_BYTES_MAX))?;
 
-        let of_new = |name: &str| format!("NEW.{}", quoted(name));
+        let of_new = |name: &str| format!("NEW.{}", quote_identifier(name));
         let kind_definition =
-            kind.map(|kind| format!("\n        {} varchar(255) NOT NULL,", quoted(kind)));
+            kind.map(|kind| format!("\n        {} varchar(255) NOT NULL,", quote_identifier(kind)));
         let deletion = format!(
             include_str!("setup/deletion.sql"),
             outbox = self.outbox,
-            outbox_text = literal(&self.outbox),
-            id = quoted(id),
-            id_text = literal(&quoted(id)),
+            outbox_text = quote_literal(&self.outbox),
+            id = quote_identifier(id),
+            id_text = quote_literal(&quote_identifier(id)),
         );
 
         Ok(format!(
             include_str!("setup/outbox.sql"),
             outbox = self.outbox,
-            outbox_text = literal(&self.outbox),
-            schema_text = literal(&quoted(&self.schema)),
-            own_schema_text = literal(&quoted(&self.own_schema)),
-            queue_text = literal(&self.object(QUEUE)),
-            round_text = literal(&self.object(ROUND)),
-            add_text = literal(&self.object(ADD_FUNCTION)),
-            guard_text = literal(&self.object(GUARD_FUNCTION)),
-            index_text = literal(&self.object(HELD_INDEX)),
-            id = quoted(id),
-            topic = quoted(topic),
-            key = quoted(key),
-            payload = quoted(payload),
+            outbox_text = quote_literal(&self.outbox),
+            schema_text = quote_literal(&quote_identifier(&self.schema)),
+            own_schema_text = quote_literal(&quote_identifier(&self.relay_schema)),
+            queue_text = quote_literal(&self.object_name(QUEUE_SUFFIX)),
+            round_text = quote_literal(&self.object_name(STATE_TABLE_SUFFIX)),
+            add_text = quote_literal(&self.object_name(ADD_FUNCTION)),
+            guard_text = quote_literal(&self.object_name(GUARD_FUNCTION)),
+            index_text = quote_literal(&self.object_name(HELD_INDEX)),
+            id = quote_identifier(id),
+            topic = quote_identifier(topic),
+            key = quote_identifier(key),
+            payload = quote_identifier(payload),
             kind_definition = kind_definition.unwrap_or_default(),
-            id_text = literal(id),
-            topic_text = literal(topic),
-            key_text = literal(key),
-            kind_text = literal(&setup.columns.kind),
-            payload_text = literal(payload),
-            new_id = literal(&of_new(id)),
-            new_topic = literal(&of_new(topic)),
-            new_key = literal(&of_new(key)),
-            new_kind = literal(&kind.map_or("NULL".to_owned(), |kind| of_new(kind))),
-            new_payload = literal(&of_new(payload)),
+            id_text = quote_literal(id),
+            topic_text = quote_literal(topic),
+            key_text = quote_literal(key),
+            kind_text = quote_literal(&setup.columns.kind),
+            payload_text = quote_literal(payload),
+            new_id = quote_literal(&of_new(id)),
+            new_topic = quote_literal(&of_new(topic)),
+            new_key = quote_literal(&of_new(key)),
+            new_kind = quote_literal(&kind.map_or("NULL".to_owned(), |kind| of_new(kind))),
+            new_payload = quote_literal(&of_new(payload)),
             new_columns = Vec::from_iter(names.iter().map(|name| of_new(name))).join(", "),
             deletion = deletion.trim_end(),
             keeps_rows = setup.keeps_rows,
             takes_existing = setup.takes_existing,
-            keeps_comment = KEEPS,
-            comment = if setup.keeps_rows { KEEPS } else { DELETES },
+            keeps_comment = KEEPS_ROWS_COMMENT,
+            comment = if setup.keeps_rows { KEEPS_ROWS_COMMENT } else { DELETES_ROWS_COMMENT },
         ))
     }
 }
@@ -110,13 +113,13 @@ impl Database {
         let sql =
             format!("BEGIN ISOLATION LEVEL READ COMMITTED;\n{}COMMIT", self.table.sql(setup)?);
         self.client.batch_execute(&sql).await?;
-        self.transaction(self.inspect(setup)).await
+        self.transaction(self.inspect_setup(setup)).await
     }
 
     /// Collects warnings about an outbox that was just set up.
-    async fn inspect(&self, setup: &Setup) -> Result<InstalledOutbox, OutboxError> {
-        let Table { outbox, own_schema, .. } = &self.table;
-        let queue = self.relay_tables().await?.queue;
+    async fn inspect_setup(&self, setup: &Setup) -> Result<InstalledOutbox, OutboxError> {
+        let Table { outbox, relay_schema, .. } = &self.table;
+        let queue = self.find_relay_tables().await?.queue;
         let sql = format!(
             "SELECT EXISTS (SELECT FROM {outbox}), EXISTS (SELECT FROM pg_class WHERE relname = 'alembic_version'),
             EXISTS (SELECT FROM pg_trigger JOIN pg_proc ON pg_proc.oid = tgfoid
@@ -144,11 +147,11 @@ impl Database {
         if has_large_objects {
             notes.push("a large object outlasts its row, because other rows may use it; run vacuumlo now and then".to_owned());
         }
-        if queue != self.table.relay_tables(own_schema).queue {
+        if queue != self.table.relay_tables(relay_schema).queue {
             notes.push(format!(
                 "the relay's tables are beside the outbox, where migration tools see them, because this role may create no schema; \
                  have the schema {} made for the table's owner, and run init again",
-                quoted(own_schema)
+                quote_identifier(relay_schema)
             ));
         }
         Ok(InstalledOutbox { queue, notes })

@@ -3,7 +3,7 @@
 use crate::database::Database;
 use crate::error::OutboxError;
 use crate::limits::COUNTED_ROWS_MAX;
-use crate::planner::{DOUBT, WAITS};
+use crate::planner::{MAYBE_STORED_SUFFIX, WAITING_SUFFIX};
 use crate::queue::LOCK_CLASS;
 use crate::schema::RelayTables;
 
@@ -26,6 +26,7 @@ pub struct Status {
 
 /// A row that is held with an error: it was refused, or waits for its topic.
 #[derive(Clone, Debug)]
+#[deprecated = "RN:pub:989498:Refused:RejectedRow"]
 pub struct Refused {
     /// Its number in the queue.
     pub number: i64,
@@ -34,8 +35,7 @@ pub struct Refused {
 }
 
 impl Database {
-    /// Whether the trigger fires in all sessions and partitions, no table inherits from the outbox, and the trigger's
-    /// function knows the columns by their present names.
+    /// Whether the trigger that copies new outbox rows to the relay's queue table works: it fires in all sessions and partitions, no table inherits from the outbox, and the trigger's function knows the columns by their present names.
     pub(crate) async fn has_trigger(&self) -> Result<bool, OutboxError> {
         // `pg_partition_tree` would lock each partition.
         let sql = r#"WITH RECURSIVE tree (relid) AS (
@@ -56,10 +56,9 @@ impl Database {
         self.transaction(self.count_rows()).await
     }
 
-    /// Counts the waiting, refused and blocked rows, up to a limit, and measures the age of the oldest waiting one. Also checks for a
-    /// relay's lock and for the trigger.
+    /// Counts the rows in the outbox's queue table, up to a limit: those that wait to be published, those that the broker has rejected, and those blocked behind a rejected row of their key. Measures the age of the oldest waiting one. Also checks for an active relay's lock and for the trigger.
     async fn count_rows(&self) -> Result<Status, OutboxError> {
-        let RelayTables { queue, round } = self.relay_tables().await?;
+        let RelayTables { queue, state: state_table } = self.find_relay_tables().await?;
         let sql = format!(
             "SELECT (SELECT count(*) FROM (SELECT FROM {queue} WHERE NOT is_held LIMIT {COUNTED_ROWS_MAX}) waiting)
                 + count(*) FILTER (WHERE waits),
@@ -72,12 +71,12 @@ impl Database {
                 WHERE locktype = 'advisory' AND classid = {LOCK_CLASS} AND objid = to_regclass($1)
             ) FROM (
                 SELECT error, created,
-                    coalesce(error LIKE '%{WAITS}', bool_or(error LIKE '%{WAITS}') OVER (PARTITION BY topic), false) AS waits
+                    coalesce(error LIKE '%{WAITING_SUFFIX}', bool_or(error LIKE '%{WAITING_SUFFIX}') OVER (PARTITION BY topic), false) AS waits
                 FROM (SELECT topic, error, created FROM {queue} WHERE is_held ORDER BY number LIMIT {COUNTED_ROWS_MAX}) oldest
             ) held"
         );
 
-        let row = self.client.query_one(&sql, &[&round]).await?;
+        let row = self.client.query_one(&sql, &[&state_table]).await?;
         Ok(Status {
             waiting: row.try_get(0)?,
             refused: row.try_get(1)?,
@@ -88,62 +87,63 @@ impl Database {
         })
     }
 
-    /// The oldest rows that have an error.
+    /// Lists the oldest `count` rows of the outbox's queue table that are on hold with an error.
     #[env::boxed]
+    #[deprecated = "RN:pub:1027890:refused:list_rejected"]
     pub async fn refused(&self, count: i64) -> Result<Vec<Refused>, OutboxError> {
-        let refused = |row: &tokio_postgres::Row| {
+        let parse_row = |row: &tokio_postgres::Row| {
             let texts = [row.try_get(1)?, row.try_get(2)?, row.try_get(3)?, row.try_get(4)?];
             Ok(Refused { number: row.try_get(0)?, texts })
         };
         self.transaction(async {
-            let queue = self.relay_tables().await?.queue;
+            let queue = self.find_relay_tables().await?.queue;
             let sql = format!(
                 "SELECT number, id, topic, key, error FROM {queue} WHERE is_held AND error IS NOT NULL ORDER BY number LIMIT $1"
             );
-            self.client.query(&sql, &[&count]).await?.iter().map(refused).collect()
+            self.client.query(&sql, &[&count]).await?.iter().map(parse_row).collect()
         })
         .await
     }
 
-    /// Fences the active relay, so that it drops the rows that it has read, in which some keys still count as held. Returns the name of
-    /// the queue table.
-    async fn overtake_relay(&self) -> Result<String, OutboxError> {
-        let RelayTables { queue, round } = self.relay_tables().await?;
-        self.client.batch_execute(&format!("UPDATE {round} SET version = version + 1")).await?;
+    /// Fences the active relay, so that it drops the rows that it has read, in which some keys still count as on hold. Returns the name of the queue table.
+    async fn fence_relay(&self) -> Result<String, OutboxError> {
+        let RelayTables { queue, state: state_table } = self.find_relay_tables().await?;
+        self.client
+            .batch_execute(&format!("UPDATE {state_table} SET version = version + 1"))
+            .await?;
         Ok(queue)
     }
 
-    /// Releases the held rows for another attempt, and returns their number. Rows that the broker may have stored already stay held,
-    /// unless `takes_doubted` is set.
+    /// Takes the outbox's rejected and blocked rows off hold for another attempt, and returns their count. Rows that the broker may have stored already stay on hold, unless `include_maybe_stored` is set.
     #[env::boxed]
-    pub async fn retry(&self, takes_doubted: bool) -> Result<u64, OutboxError> {
+    pub async fn retry(&self, include_maybe_stored: bool) -> Result<u64, OutboxError> {
         self.transaction(async {
-            let queue = self.overtake_relay().await?;
+            let queue = self.fence_relay().await?;
             let sql = format!(
-                "UPDATE {queue} SET is_held = false, error = NULL WHERE is_held AND ($1 OR coalesce(error, '') NOT LIKE '%{DOUBT}')"
+                "UPDATE {queue} SET is_held = false, error = NULL WHERE is_held AND ($1 OR coalesce(error, '') NOT LIKE '%{MAYBE_STORED_SUFFIX}')"
             );
-            Ok(self.client.execute(&sql, &[&takes_doubted]).await?)
+            Ok(self.client.execute(&sql, &[&include_maybe_stored]).await?)
         })
         .await
     }
 
-    /// Deletes rows that have an error, and gives the rows behind them back to the relay. It deletes all of them or none.
+    /// Deletes rejected rows from the outbox's queue table, and releases the rows that were blocked behind them. It deletes all of `row_numbers` or none.
     #[env::boxed]
-    pub async fn discard(&self, numbers: &[i64]) -> Result<(), OutboxError> {
+    pub async fn discard(&self, row_numbers: &[i64]) -> Result<(), OutboxError> {
         self.transaction(async {
-            let queue = self.overtake_relay().await?;
+            let queue = self.fence_relay().await?;
             let sql = format!(
                 "DELETE FROM {queue} WHERE is_held AND error IS NOT NULL AND number = ANY($1) RETURNING number"
             );
-            let deleted = self.client.query(&sql, &[&numbers]).await?;
-            let deleted = deleted.into_iter().map(|it| it.try_get(0)).collect::<Result<Vec<i64>, _>>()?;
-            if let Some(number) = numbers.iter().find(|it| !deleted.contains(it)) {
+            let deleted = self.client.query(&sql, &[&row_numbers]).await?;
+            let deleted = deleted.into_iter().map(|row| row.try_get(0)).collect::<Result<Vec<i64>, _>>()?;
+            if let Some(number) = row_numbers.iter().find(|number| !deleted.contains(number)) {
                 return Err(OutboxError::NotFound(format!(
                     "{number} is not the number of a refused row; nothing was changed"
                 )));
             }
 
-            // The relay holds again those that follow another refused row.
+            // The relay puts those on hold again that follow another rejected row.
             let sql = format!("UPDATE {queue} SET is_held = false WHERE is_held AND error IS NULL");
             Ok(self.client.batch_execute(&sql).await?)
         })

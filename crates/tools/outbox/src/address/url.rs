@@ -26,7 +26,7 @@ const OPTIONS: [(&str, &[&str]); 13] = [
 
 /// Options about pools, timeouts, caches and the choice of a host. The relay has its own, and always checks the certificate.
 #[rustfmt::skip]
-const IGNORED: &[&str] = &[
+const IGNORED_OPTIONS: &[&str] = &[
     // libpq
     "client_encoding", "connect_timeout", "fallback_application_name", "keepalives", "keepalives_count", "keepalives_idle",
     "keepalives_interval", "keepalives_retries", "load_balance_hosts", "sslcompression", "sslnegotiation", "sslsni",
@@ -49,29 +49,38 @@ const IGNORED: &[&str] = &[
 /// The settings by their names in [`OPTIONS`]. `host` has all hosts with commas between, each perhaps with its port.
 pub(super) type Settings = BTreeMap<&'static str, String>;
 
-/// Parses a database URL into settings. No error quotes a value, because that may be a password.
-pub(super) fn read(pasted: &str) -> Result<Settings, String> {
-    let rest = without_scheme(pasted).ok_or("give a URL such as postgres://USER@HOST/DATABASE")?;
+/// Whether an error may name an unknown option of a URL.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OptionNames {
+    Show,
+    /// An unknown option can be the rest of a password.
+    Hide,
+}
+
+/// Parses a PostgreSQL URL into libpq's settings. No error quotes a value, because that may be a password.
+pub(super) fn parse_url(url: &str) -> Result<Settings, String> {
+    let rest = strip_scheme(url).ok_or("give a URL such as postgres://USER@HOST/DATABASE")?;
     let (location, query) = rest.split_once('?').unwrap_or((rest, ""));
-    let (login, location) = location.rsplit_once('@').unwrap_or(("", location));
+    let (user_info, location) = location.rsplit_once('@').unwrap_or(("", location));
     let options = Vec::from_iter(query.split('&').filter(|option| !option.is_empty()));
 
-    let may_have_at = |option: &str| option.starts_with("user=") || option.starts_with("password=");
-    if login.contains(['@', '/'])
-        || options.iter().any(|option| option.contains('@') && !may_have_at(option))
+    let may_contain_at_sign =
+        |option: &str| option.starts_with("user=") || option.starts_with("password=");
+    if user_info.contains(['@', '/'])
+        || options.iter().any(|option| option.contains('@') && !may_contain_at_sign(option))
     {
         return Err("the URL is ambiguous; write @ as %40, / as %2F and ? as %3F".to_owned());
     }
 
-    let (user, password) = login.split_once(':').unwrap_or((login, ""));
+    let (user, password) = user_info.split_once(':').unwrap_or((user_info, ""));
     let (hosts, database) = location.split_once('/').unwrap_or((location, ""));
     let parts = [("user", user), ("password", password), ("host", hosts), ("dbname", database)];
-    let mut settings = Settings::from_iter(parts.map(|(name, value)| (name, decoded(value))));
+    let mut settings =
+        Settings::from_iter(parts.map(|(name, value)| (name, percent_decode(value))));
 
-    // An unknown option can be the rest of a password.
-    let is_secret = query.contains("password=");
+    let names = if query.contains("password=") { OptionNames::Hide } else { OptionNames::Show };
     settings.extend(
-        read_options(&options, is_secret)
+        read_options(&options, names)
             .map_err(|reason| format!("the URL cannot be read: {reason}"))?,
     );
     settings.retain(|_, value| !value.is_empty());
@@ -80,31 +89,32 @@ pub(super) fn read(pasted: &str) -> Result<Settings, String> {
 
 /// Returns what follows `SCHEME://`, or `None` if the scheme is not PostgreSQL's. Also strips the quotes and the `NAME=` around a URL
 /// that was pasted from a file of variables or a command.
-fn without_scheme(pasted: &str) -> Option<&str> {
-    let (before, rest) = pasted.trim().trim_end_matches(['"', '\'']).split_once("://")?;
-    let scheme = before.rsplit([' ', '=', '"', '\'', ':']).next()?;
+fn strip_scheme(url: &str) -> Option<&str> {
+    let (prefix, rest) = url.trim().trim_end_matches(['"', '\'']).split_once("://")?;
+    let scheme = prefix.rsplit([' ', '=', '"', '\'', ':']).next()?;
     // SQLAlchemy adds its driver, as in `postgresql+psycopg`.
     let scheme = scheme.split('+').next()?.to_lowercase().replace('_', "-");
     SCHEMES.contains(&scheme.as_str()).then_some(rest)
 }
 
-fn decoded(text: &str) -> String {
+fn percent_decode(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
-/// Maps the `name=value` options of a URL's query to settings. With `is_secret`, errors do not name an unknown option.
-fn read_options(options: &[&str], is_secret: bool) -> Result<Settings, String> {
+/// Maps the `name=value` options in the query of a PostgreSQL URL to libpq's settings. Accepts the aliases of JDBC, Prisma and asyncpg, ignores their tuning options, and rejects all others.
+fn read_options(options: &[&str], names: OptionNames) -> Result<Settings, String> {
     let mut settings = Settings::new();
     for option in options {
         let (name, value) = option.split_once('=').unwrap_or((option, "true"));
         // SQLAlchemy and JDBC write a space as a plus, and libpq keeps a plus.
         let has_pluses = name == "options" && value.starts_with("-c+");
-        let value = decoded(&if has_pluses { value.replace('+', " ") } else { value.to_owned() });
-        let known = OPTIONS
+        let value =
+            percent_decode(&if has_pluses { value.replace('+', " ") } else { value.to_owned() });
+        let known_option = OPTIONS
             .iter()
             .find(|(canonical, aliases)| *canonical == name || aliases.contains(&name));
 
-        match (known, name) {
+        match (known_option, name) {
             (Some(("host", _)), _) => {
                 let hosts = settings.entry("host").or_default();
                 *hosts = if hosts.is_empty() { value } else { format!("{hosts},{value}") };
@@ -125,8 +135,10 @@ fn read_options(options: &[&str], is_secret: bool) -> Result<Settings, String> {
                     "{name} is for a client certificate, and the relay authenticates with a password"
                 ));
             }
-            (None, _) if IGNORED.contains(&name) => {}
-            (None, _) if is_secret => return Err("an option is unknown".to_owned()),
+            (None, _) if IGNORED_OPTIONS.contains(&name) => {}
+            (None, _) if names == OptionNames::Hide => {
+                return Err("an option is unknown".to_owned());
+            }
             (None, _) => return Err(format!("unknown option `{name}`")),
         }
     }

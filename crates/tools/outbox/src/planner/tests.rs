@@ -18,8 +18,14 @@ fn topics(partitions: i32) -> HashMap<&'static str, TopicLookup> {
     HashMap::from([("t", Ok(Arc::new(topic))), ("gone", Err("no such topic".to_owned()))])
 }
 
-fn row(number: i64, key: &str, bytes: i64) -> Row {
-    Row { number, topic: "t".to_owned(), key: Some(key.into()), bytes, ..Row::default() }
+fn row(number: i64, key: &str, bytes: i64) -> QueuedRow {
+    QueuedRow {
+        number,
+        topic: "t".to_owned(),
+        key: Some(key.into()),
+        bytes,
+        ..QueuedRow::default()
+    }
 }
 
 const PRODUCER: (ProducerId, ProducerEpoch) = (ProducerId(7), ProducerEpoch(0));
@@ -27,10 +33,11 @@ const PRODUCER: (ProducerId, ProducerEpoch) = (ProducerId(7), ProducerEpoch(0));
 #[test]
 fn a_refused_row_holds_up_only_its_key_and_every_key_keeps_its_order() {
     for (partitions, blames) in [(1, false), (3, false), (3, true)] {
-        let all: Vec<Row> = (0..2_000).map(|it| row(it, &(it % 50).to_string(), 100)).collect();
+        let all: Vec<QueuedRow> =
+            (0..2_000).map(|it| row(it, &(it % 50).to_string(), 100)).collect();
         let is_bad = |number: &i64| [333, 1_201].contains(number);
         let mut queue = all.clone();
-        let mut planner = Planner::default();
+        let mut planner = BatchPlanner::default();
         let mut rounds = 0;
         let mut logs = HashMap::<i32, Vec<i64>>::new();
         let mut held = Vec::new();
@@ -42,14 +49,17 @@ fn a_refused_row_holds_up_only_its_key_and_every_key_keeps_its_order() {
                 let outcome = match batch.rows.iter().position(is_bad) {
                     Some(index) => {
                         let blamed = Vec::from_iter(blames.then(|| (index, "bad".to_owned())));
-                        Outcome::Refused { reason: "bad".to_owned(), blamed }
+                        SendOutcome::RecordsRejected {
+                            reason: "bad".to_owned(),
+                            record_errors: blamed,
+                        }
                     }
                     None => {
                         log.extend(&batch.rows);
-                        Outcome::Stored
+                        SendOutcome::Stored
                     }
                 };
-                planner.learn(batch, outcome, false, &mut verdicts);
+                planner.record_outcome(batch, outcome, Attempt::First, &mut verdicts);
             }
 
             held.extend(verdicts.held);
@@ -79,15 +89,15 @@ fn a_refused_row_holds_up_only_its_key_and_every_key_keeps_its_order() {
 #[test]
 fn a_small_row_does_not_overtake_one_that_does_not_fit() {
     let rows = [row(1, "a", 100), row(2, "a", ROUND_BYTES_MAX), row(3, "a", 100)];
-    let plan = |rows| Planner::default().plan(PRODUCER, rows, &topics(1)).0.remove(0).rows;
+    let plan = |rows| BatchPlanner::default().plan(PRODUCER, rows, &topics(1)).0.remove(0).rows;
     assert_eq!((plan(&rows), plan(&rows[1..])), (vec![1], vec![2]));
 }
 
 #[test]
 fn rows_that_cannot_be_sent_are_held_with_their_followers() {
-    let gone = Row { topic: "gone".to_owned(), ..row(3, "b", 1) };
+    let gone = QueuedRow { topic: "gone".to_owned(), ..row(3, "b", 1) };
     let rows = [row(1, "a", ROW_BYTES_MAX + 1), row(2, "a", 1), gone, row(4, "b", 1)];
-    let (batches, verdicts) = Planner::default().plan(PRODUCER, &rows, &topics(1));
+    let (batches, verdicts) = BatchPlanner::default().plan(PRODUCER, &rows, &topics(1));
     let reasons: Vec<_> = verdicts.held.iter().map(|it| (it.0, it.1.as_deref())).collect();
     assert_eq!(
         reasons,
@@ -98,13 +108,15 @@ fn rows_that_cannot_be_sent_are_held_with_their_followers() {
 
 #[test]
 fn a_sequence_number_that_may_be_used_is_never_given_to_other_rows() {
-    let refused = || Outcome::AllRefused("denied".to_owned());
-    for (outcome, was_repeated, is_kept) in
-        [(refused(), false, true), (refused(), true, false), (Outcome::Outdated, false, false)]
-    {
-        let mut planner = Planner::default();
+    let refused = || SendOutcome::AllRejected("denied".to_owned());
+    for (outcome, attempt, is_kept) in [
+        (refused(), Attempt::First, true),
+        (refused(), Attempt::Resend, false),
+        (SendOutcome::StaleProducer, Attempt::First, false),
+    ] {
+        let mut planner = BatchPlanner::default();
         let (batches, mut verdicts) = planner.plan(PRODUCER, &[row(1, "a", 1)], &topics(1));
-        planner.learn(&batches[0], outcome, was_repeated, &mut verdicts);
+        planner.record_outcome(&batches[0], outcome, attempt, &mut verdicts);
         assert_eq!(planner.producer().is_some(), is_kept);
     }
 }
@@ -112,13 +124,13 @@ fn a_sequence_number_that_may_be_used_is_never_given_to_other_rows() {
 #[test]
 fn the_stored_form_of_a_round_stays_readable() {
     let text = r#"{"topic":"t","topic_id":null,"partition":0,"producer":7,"epoch":0,"sequence":0,"rows":[1],"newest":{"secs":0,"nanos":0}}"#;
-    let (batches, _) = Planner::default().plan(PRODUCER, &[row(1, "a", 1)], &topics(1));
-    assert_eq!(serde_json::from_str::<Batch>(text).unwrap(), batches[0]);
+    let (batches, _) = BatchPlanner::default().plan(PRODUCER, &[row(1, "a", 1)], &topics(1));
+    assert_eq!(serde_json::from_str::<PlannedBatch>(text).unwrap(), batches[0]);
 }
 
 #[test]
 fn a_log_that_has_lost_its_end_does_not_have_a_later_batch() {
-    let batch = Planner::default().plan(PRODUCER, &[row(1, "a", 1)], &topics(1)).0.remove(0);
+    let batch = BatchPlanner::default().plan(PRODUCER, &[row(1, "a", 1)], &topics(1)).0.remove(0);
     let cases = [
         (100, 79, false),
         (100, 99, false),
@@ -128,7 +140,7 @@ fn a_log_that_has_lost_its_end_does_not_have_a_later_batch() {
     ];
     for (sequence, last, expected) in cases {
         assert_eq!(
-            Batch { sequence, ..batch.clone() }.is_reached_by(last),
+            PlannedBatch { sequence, ..batch.clone() }.is_covered_by_sequence(last),
             expected,
             "{sequence} {last}"
         );
