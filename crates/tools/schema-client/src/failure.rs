@@ -10,7 +10,7 @@ pub enum RegistryFailureKind {
     Failed,
     /// The caller has given something invalid.
     Usage,
-    /// The registry does not answer.
+    /// The registry does not respond.
     Unreachable,
     /// It does not allow the call.
     Denied,
@@ -22,25 +22,28 @@ pub enum RegistryFailureKind {
 
 /// A failure, with one or more whole messages.
 #[derive(Clone, Debug)]
+#[deprecated = "RN:pub:6473946:Failure:RegistryClientError"]
 pub struct Failure {
     /// Its kind.
+    #[deprecated = "RN:pub:1336060:meaning:kind"]
     pub meaning: RegistryFailureKind,
     /// The messages. That of [`RegistryFailureKind::Broker`] is not among them.
+    #[deprecated = "RN:pub:3159879:lines:messages"]
     pub lines: Vec<String>,
 }
 
 impl Failure {
     /// With one message.
-    pub fn new(meaning: RegistryFailureKind, line: impl Into<String>) -> Failure {
-        Failure { meaning, lines: vec![line.into()] }
+    pub fn new(kind: RegistryFailureKind, message: impl Into<String>) -> Failure {
+        Failure { meaning: kind, lines: vec![message.into()] }
     }
 
-    pub(crate) fn failed(line: impl Into<String>) -> Failure {
-        Failure::new(RegistryFailureKind::Failed, line)
+    pub(crate) fn failed(message: impl Into<String>) -> Failure {
+        Failure::new(RegistryFailureKind::Failed, message)
     }
 
-    pub(crate) fn usage(line: impl Into<String>) -> Failure {
-        Failure::new(RegistryFailureKind::Usage, line)
+    pub(crate) fn usage(message: impl Into<String>) -> Failure {
+        Failure::new(RegistryFailureKind::Usage, message)
     }
 
     pub(crate) fn is_unreachable(&self) -> bool {
@@ -70,15 +73,15 @@ impl From<ClientError> for Failure {
 
 /// Whether the registry says that a subject, version, schema or setting does not exist. A plain 404 does not count: it comes from a
 /// wrong URL.
-pub(crate) fn is_missing(refusal: &Refusal) -> bool {
+pub(crate) fn is_missing(error: &Refusal) -> bool {
     [Code::NO_SUBJECT, Code::NO_VERSION, Code::NO_SCHEMA, Code::NO_LEVEL, Code::NO_MODE]
-        .contains(&refusal.error_code)
+        .contains(&error.error_code)
 }
 
 impl From<Refusal> for Failure {
-    fn from(refusal: Refusal) -> Failure {
-        let meaning = match refusal.error_code {
-            _ if is_missing(&refusal) => RegistryFailureKind::NotFound,
+    fn from(error: Refusal) -> Failure {
+        let kind = match error.error_code {
+            _ if is_missing(&error) => RegistryFailureKind::NotFound,
             Code::SUBJECT_DELETED | Code::VERSION_DELETED => RegistryFailureKind::NotFound,
             Code::BAD_SCHEMA
             | Code::BAD_VERSION
@@ -89,6 +92,6 @@ impl From<Refusal> for Failure {
             code if matches!(code.status(), 401 | 403) => RegistryFailureKind::Denied,
             _ => RegistryFailureKind::Failed,
         };
-        Failure::new(meaning, refusal.message)
+        Failure::new(kind, error.message)
     }
 }

@@ -16,95 +16,103 @@ use crate::server::Server;
 /// The texts of all versions are in memory.
 const TEXT_BYTES_MAX: usize = 1 << 30;
 
-/// Reads all subjects except those in `skip`. Also returns the highest schema id, including the ids of the skipped subjects.
+/// Reads the versions and settings of all subjects of the `source` registry, except those in `skip`. Also returns the highest schema id, including the ids of the skipped subjects.
+#[deprecated = "RN:pub:6733823:read:read_registry"]
 pub async fn read(source: &Server, skip: &[String]) -> Result<(Contents, i32), Failure> {
     let subjects: Vec<String> =
         source.get(Call::Subjects { prefix: String::new(), shown: Shown::All }).await?;
-    if let Some(unknown) = skip.iter().find(|it| !subjects.contains(it)) {
+    if let Some(unknown) = skip.iter().find(|subject| !subjects.contains(subject)) {
         return Err(Failure::usage(format!(
             "--skip names '{unknown}', but the source has no such subject"
         )));
     }
 
     let mut contents = Contents::default();
-    contents.config = config_of(source, None, &mut contents.uncopied).await?;
-    let mut bytes = 0;
-    let mut last_id = 0;
+    contents.config = read_config(source, None, &mut contents.unsupported_settings).await?;
+    let mut total_bytes = 0;
+    let mut max_id = 0;
 
-    // A context has ids of its own.
-    for subject in subjects.into_iter().filter(|it| !(skip.contains(it) && it.starts_with(":."))) {
-        for (number, deleted) in source.numbers(&subject).await? {
-            let found = source.version(&subject, number).await?;
-            last_id = found.definition.id.max(last_id);
+    // A subject that starts with `:.` is in a schema context, which has separate ids. So a skipped one does not count for the highest id.
+    for subject in subjects
+        .into_iter()
+        .filter(|subject| !(skip.contains(subject) && subject.starts_with(":.")))
+    {
+        for (version_number, deleted) in source.numbers(&subject).await? {
+            let version = source.fetch_version(&subject, version_number).await?;
+            max_id = version.definition.id.max(max_id);
             if skip.contains(&subject) {
                 continue;
             }
 
-            bytes += found.definition.schema.len();
-            if bytes > TEXT_BYTES_MAX {
+            total_bytes += version.definition.schema.len();
+            if total_bytes > TEXT_BYTES_MAX {
                 return Err(Failure::failed(
                     "the schemas have more than 1 GiB; use --skip SUBJECT",
                 ));
             }
 
-            let found = Version { subject: subject.clone(), version: number, deleted, ..found };
-            contents.versions.insert((subject.clone(), number), found);
+            let version =
+                Version { subject: subject.clone(), version: version_number, deleted, ..version };
+            contents.versions.insert((subject.clone(), version_number), version);
         }
         if !skip.contains(&subject) {
-            let config = config_of(source, Some(&subject), &mut contents.uncopied).await?;
+            let config =
+                read_config(source, Some(&subject), &mut contents.unsupported_settings).await?;
             contents.configs.insert(subject.clone(), config);
         }
     }
-    Ok((contents, last_id))
+    Ok((contents, max_id))
 }
 
-/// Reads the settings of a subject, or of the registry for `None`. Adds those that Walser does not support to `uncopied`.
-async fn config_of(
+/// Reads the settings of a subject, or of the registry for `None`. Adds the names of those that Walser does not support to `unsupported`.
+async fn read_config(
     source: &Server,
     subject: Option<&str>,
-    uncopied: &mut Vec<(String, String)>,
+    unsupported: &mut Vec<(String, String)>,
 ) -> Result<Config, Failure> {
     let call = Call::Config { subject: subject.map(str::to_owned), default_to_global: false };
-    let Some(answer) = source.find::<Value>(call).await? else { return Ok(Config::default()) };
-    for (name, value) in answer["whole"].as_object().into_iter().flatten() {
-        let is_copied = ["compatibilityLevel", "compatibility", "normalize"].contains(&&**name);
-        if !is_copied && *value != false && plan::filled(Some(value)).is_some() {
-            uncopied.push((subject.unwrap_or("the registry").to_owned(), name.clone()));
+    let Some(response) = source.find::<Value>(call).await? else { return Ok(Config::default()) };
+    // `whole` has the registry's original response.
+    for (name, value) in response["whole"].as_object().into_iter().flatten() {
+        let is_supported = ["compatibilityLevel", "compatibility", "normalize"].contains(&&**name);
+        if !is_supported && *value != false && plan::non_empty(Some(value)).is_some() {
+            unsupported.push((subject.unwrap_or("the registry").to_owned(), name.clone()));
         }
     }
-    serde_json::from_value(answer)
+    serde_json::from_value(response)
         .map_err(|error| Failure::failed(format!("the source has an unknown setting: {error}")))
 }
 
-/// Applies the steps of `plan` to the target. Each subject is put into the mode IMPORT first, and is added to `importing` before that,
-/// so that [`restore`] can undo it after a failure.
+/// Applies the steps of an import plan to the `target` registry. Each subject is put into the mode IMPORT first. It is added to `importing` before that, so that [`restore`] can undo it after a failure.
+#[deprecated = "RN:pub:2973230:carry_out:execute_plan"]
 pub async fn carry_out(
     plan: &Plan<'_>,
     target: &Server,
     importing: &mut BTreeSet<String>,
 ) -> Result<(), Failure> {
-    let mut ready = BTreeSet::new();
+    let mut in_import_mode = BTreeSet::new();
     for step in &plan.steps {
         if let Some(subject) = step.subject()
-            && ready.insert(subject)
+            && !in_import_mode.contains(subject)
         {
+            in_import_mode.insert(subject);
             importing.insert(subject.to_owned());
             let subject = Some(subject.to_owned());
             target.get::<Value>(Call::SetMode { subject, mode: Mode::Import, force: true }).await?;
         }
         // A registry may forget the mode of a subject with its last live version.
-        if let Step::Delete(it) = step {
-            ready.remove(it.subject.as_str());
+        if let Step::Delete(version) = step {
+            in_import_mode.remove(version.subject.as_str());
         }
-        apply_step(step, target).await.map_err(|mut failure| {
-            failure.lines.insert(0, format!("cannot {step}"));
-            failure
+        apply_step(step, target).await.map_err(|mut error| {
+            error.lines.insert(0, format!("cannot {step}"));
+            error
         })?;
     }
     Ok(())
 }
 
-/// Applies one step to the target. Fails if the target gives a registered version another number or id.
+/// Applies one step of an import to the `target` registry. Fails if the target gives a registered version another number or id.
 async fn apply_step(step: &Step<'_>, target: &Server) -> Result<(), Failure> {
     let call = match step {
         Step::Register(Version { subject, version, definition, .. }) => {
@@ -116,21 +124,21 @@ async fn apply_step(step: &Step<'_>, target: &Server) -> Result<(), Failure> {
                 rule_set: None,
                 id: Some(definition.id),
                 version: Some(*version),
-                guid: definition.guid.map(|it| it.to_string()),
+                guid: definition.guid.map(|guid| guid.to_string()),
             };
 
             let call = Call::Register { subject: subject.clone(), submission, normalize: false };
-            let made: Version = target.get(call).await?;
-            return match (made.version, made.definition.id) {
-                same if same == (*version, definition.id) => Ok(()),
+            let registered: Version = target.get(call).await?;
+            return match (registered.version, registered.definition.id) {
+                actual if actual == (*version, definition.id) => Ok(()),
                 (version, id) => Err(Failure::failed(format!(
                     "the target has it as version {version}, with id {id}"
                 ))),
             };
         }
-        Step::Delete(it) => {
-            let subject = it.subject.clone();
-            let which = Which::Number(it.version);
+        Step::Delete(deleted) => {
+            let subject = deleted.subject.clone();
+            let which = Which::Number(deleted.version);
             Call::DeleteVersion { subject, which, permanent: false }
         }
         Step::Configure(subject, config) => {
@@ -141,6 +149,7 @@ async fn apply_step(step: &Step<'_>, target: &Server) -> Result<(), Failure> {
 }
 
 /// Takes the subjects in `importing` out of the mode IMPORT, and gives them the modes that they had before.
+#[deprecated = "RN:pub:7174742:restore:restore_modes"]
 pub async fn restore(
     plan: &Plan<'_>,
     target: &Server,
@@ -148,13 +157,13 @@ pub async fn restore(
 ) -> Result<(), Failure> {
     for name in importing {
         let subject = Some(name.clone());
-        let call = match plan.modes.get(name) {
+        let call = match plan.original_modes.get(name) {
             Some(mode) => Call::SetMode { subject, mode: *mode, force: false },
             None => Call::DeleteMode { subject },
         };
-        target.find::<Value>(call).await.map_err(|mut failure| {
-            failure.lines.push(format!("{name} and others may still be in the mode IMPORT"));
-            failure
+        target.find::<Value>(call).await.map_err(|mut error| {
+            error.lines.push(format!("{name} and others may still be in the mode IMPORT"));
+            error
         })?;
     }
     Ok(())

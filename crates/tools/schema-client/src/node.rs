@@ -13,23 +13,23 @@ use crate::failure::Failure;
 use crate::rest::Answer;
 
 /// Longer than a node waits for the registry's leader.
-const ANSWER_WITHIN: Duration = Duration::from_secs(90);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(crate) type Connect =
     Box<dyn Fn() -> BoxFuture<'static, Result<Cluster, Failure>> + Send + Sync>;
 
 /// A cluster. The first call connects.
-pub(crate) struct Nodes {
+pub(crate) struct BrokerTransport {
     connect: Connect,
     cluster: OnceCell<Cluster>,
 }
 
-impl Nodes {
-    pub(crate) fn new(connect: Connect) -> Nodes {
-        Nodes { connect, cluster: OnceCell::new() }
+impl BrokerTransport {
+    pub(crate) fn new(connect: Connect) -> BrokerTransport {
+        BrokerTransport { connect, cluster: OnceCell::new() }
     }
 
-    /// Sends a call to any node. `None` if the broker has no registry: it is not Walser, or was built without one.
+    /// Sends a schema registry call to any node. `None` if the broker has no registry: it is not Walser, or was built without one. The inner result is the registry's response or its error.
     pub(crate) async fn send(&self, call: &Call) -> Result<Option<Answer<Value>>, Failure> {
         let cluster = self.cluster.get_or_try_init(&self.connect).await?;
         let connection = cluster.any().await?;
@@ -37,10 +37,12 @@ impl Nodes {
             return Ok(None);
         }
 
-        let answer = connection.ask_node(admin::encode(Call::NAME, call), ANSWER_WITHIN).await?;
-        let answer = match admin::read(&answer) {
-            Ok(answer) => answer,
+        let response =
+            connection.ask_node(admin::encode(Call::NAME, call), REQUEST_TIMEOUT).await?;
+        let response = match admin::read(&response) {
+            Ok(response) => response,
             Err(error) => Err(match error.kind {
+                // A node without a registry does not know this request.
                 Kind::Invalid => return Ok(None),
                 Kind::Denied => Code::DENIED,
                 Kind::Unavailable => Code::NO_LEADER,
@@ -49,6 +51,6 @@ impl Nodes {
             }
             .because(error.message)),
         };
-        Ok(Some(answer))
+        Ok(Some(response))
     }
 }

@@ -4,7 +4,8 @@
 //! message shows a password.
 
 mod routes;
-/// What a registry says to a call.
+/// A registry's response to a call, or the error with which it rejects the call.
+#[deprecated = "RN:pub:4464037:Answer:RegistryResponse"]
 pub type Answer<T> = Result<T, Refusal>;
 
 #[cfg(test)]
@@ -31,45 +32,46 @@ use tokio::sync::Mutex;
 use self::routes::Request;
 use crate::failure::{Failure, RegistryFailureKind};
 
-const CONNECT_WITHIN: Duration = Duration::from_secs(10);
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
-/// A list of schemas with their texts is the largest answer.
-const ANSWER_BYTES_MAX: usize = 256 << 20;
-/// A server may have cut a list of subjects that is this long.
-const FULL_PAGE: usize = 1_000;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// A list of schemas with their texts is the largest response.
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
+/// A server may have truncated a list of subjects that is this long.
+const FULL_PAGE_LEN: usize = 1_000;
 const LISTED_MAX: usize = 1_000_000;
 const MEDIA_TYPE: &str = "application/vnd.schemaregistry.v1+json";
 
-/// The name of the environment variable with the secret for an option, such as `WALSER_FROM_PASSWORD`. `end` is `PASSWORD` or `TOKEN`.
+/// The name of the environment variable with the secret for a command line option, such as `WALSER_FROM_PASSWORD`. `suffix` is `PASSWORD` or `TOKEN`.
 #[must_use]
-pub fn variable(option: &str, end: &str) -> String {
-    format!("WALSER_{}_{end}", option.trim_start_matches('-').to_uppercase())
+#[deprecated = "RN:pub:621071:variable:secret_env_variable"]
+pub fn variable(option: &str, suffix: &str) -> String {
+    format!("WALSER_{}_{suffix}", option.trim_start_matches('-').to_uppercase())
 }
 
-pub(crate) struct Rest {
+pub(crate) struct RestTransport {
     env: Env,
-    option: &'static str,
-    /// Without a login, and without a slash at its end.
-    base: String,
+    url_option: &'static str,
+    /// Without credentials, and without a slash at its end.
+    base_url: String,
     authorization: Option<Secret>,
-    idle: Mutex<Option<Connection>>,
+    idle_connection: Mutex<Option<Connection>>,
 }
 
-impl Rest {
-    /// Creates a client for the REST API of the registry that `access` describes. `option` names the source of the URL in error messages.
+impl RestTransport {
+    /// Creates a client for the REST API of the schema registry that `access` describes. `url_option` says in error messages where the URL came from: a command line option such as `--from`, or plain words.
     pub(crate) fn new(
         env: &Env,
-        option: &'static str,
+        url_option: &'static str,
         access: &RegistryAccess,
-    ) -> Result<Rest, Failure> {
-        let (base, login) = split(&access.url).ok_or_else(|| {
-            Failure::usage(format!("{option} must be one URL, such as http://localhost:8081"))
+    ) -> Result<RestTransport, Failure> {
+        let (base_url, user_info) = split_url(&access.url).ok_or_else(|| {
+            Failure::usage(format!("{url_option} must be one URL, such as http://localhost:8081"))
         })?;
-        let env = if base.starts_with("https:") {
+        let env = if base_url.starts_with("https:") {
             dial_with_tls(env, &access.tls).map_err(|error| Failure::usage(error.to_string()))?
         } else if access.tls.trust.is_some() || access.tls.keys.is_some() {
-            let files = if option.starts_with('-') {
-                format!("{option}-ca and {option}-cert")
+            let files = if url_option.starts_with('-') {
+                format!("{url_option}-ca and {url_option}-cert")
             } else {
                 "the registry's certificates".to_owned()
             };
@@ -77,83 +79,96 @@ impl Rest {
         } else {
             env.clone()
         };
-        let authorization = authorization(option, access, login)?.map(Secret::new);
-        Ok(Rest { env, option, base, authorization, idle: Mutex::default() })
+        let authorization = authorization_header(url_option, access, user_info)?.map(Secret::new);
+        Ok(RestTransport {
+            env,
+            url_option,
+            base_url,
+            authorization,
+            idle_connection: Mutex::default(),
+        })
     }
 
-    /// Sends a call, and converts the answer to the form that a Walser node gives it.
+    /// Sends a call to a Confluent-compatible schema registry, and converts the response to the JSON that Walser's registry would return. Follows the pages of a list.
     pub(crate) async fn send(&self, call: &Call) -> Result<Answer<Value>, Failure> {
-        let request = Request::of(call);
-        let answer = match self.exchange(&request).await? {
-            Ok(answer) => answer,
-            refused => return Ok(refused),
+        let request = Request::for_call(call);
+        let response = match self.request_json(&request).await? {
+            Ok(response) => response,
+            rejection => return Ok(rejection),
         };
         match call {
-            // Before version 8, Confluent's registry answers with the id alone.
-            Call::Register { subject, submission, normalize } if answer["schema"].is_null() => {
+            // Before version 8, Confluent's registry responds with the id alone.
+            Call::Register { subject, submission, normalize } if response["schema"].is_null() => {
                 let subject = subject.clone();
                 let normalize = *normalize;
                 let submission =
                     registry::Submission { id: None, version: None, ..submission.clone() };
                 let call = Call::LookUp { subject, submission, normalize, shown: Shown::Live };
-                self.exchange(&Request::of(&call)).await
+                self.request_json(&Request::for_call(&call)).await
             }
             Call::Subjects { prefix, .. } => {
-                let all = self.all_pages::<String>(&request, answer).await?;
-                Ok(all.map(|it| it.into_iter().filter(|name| name.starts_with(prefix)).collect()))
+                let subjects = self.collect_pages::<String>(&request, response).await?;
+                Ok(subjects.map(|names| {
+                    names.into_iter().filter(|name| name.starts_with(prefix)).collect()
+                }))
             }
             Call::Versions { .. } => {
-                Ok(self.all_pages::<i32>(&request, answer).await?.map(Value::from_iter))
+                Ok(self.collect_pages::<i32>(&request, response).await?.map(Value::from_iter))
             }
-            _ => Ok(Ok(routes::tidy(call, answer))),
+            _ => Ok(Ok(routes::normalize_response(call, response))),
         }
     }
 
     /// Collects all pages of a list, given its first `page`. Some servers truncate the list, and others ignore the prefix or the
     /// offset, so it stops when a page is short or adds nothing.
-    async fn all_pages<T: Ord + DeserializeOwned>(
+    async fn collect_pages<T: Ord + DeserializeOwned>(
         &self,
         request: &Request,
         mut page: Value,
     ) -> Result<Answer<BTreeSet<T>>, Failure> {
-        let mut all = BTreeSet::new();
+        let mut items = BTreeSet::new();
         loop {
-            let more: Vec<T> = serde_json::from_value(page).map_err(|_| self.not_a_registry())?;
-            let before = all.len();
-            let is_full = more.len() >= FULL_PAGE;
-            all.extend(more);
-            if !is_full || all.len() == before {
-                return Ok(Ok(all));
+            let page_items: Vec<T> =
+                serde_json::from_value(page).map_err(|_| self.not_a_registry())?;
+            let count_before = items.len();
+            let is_full = page_items.len() >= FULL_PAGE_LEN;
+            items.extend(page_items);
+            if !is_full || items.len() == count_before {
+                return Ok(Ok(items));
             }
 
-            if all.len() > LISTED_MAX {
-                let base = &self.base;
+            if items.len() > LISTED_MAX {
+                let base = &self.base_url;
                 return Err(Failure::failed(format!(
                     "a list of {base} has over {LISTED_MAX} items"
                 )));
             }
 
-            page = match self.exchange(&request.clone().with("offset", all.len())).await? {
+            page = match self
+                .request_json(&request.clone().with_param("offset", items.len()))
+                .await?
+            {
                 Ok(page) => page,
-                Err(refusal) => return Ok(Err(refusal)),
+                Err(error) => return Ok(Err(error)),
             };
         }
     }
 
-    /// Sends one request with a timeout, and parses the JSON of the answer or of the refusal.
-    async fn exchange(&self, request: &Request) -> Result<Answer<Value>, Failure> {
-        let url: Uri = format!("{}{}", self.base, request.target)
+    /// Sends one HTTP request with a timeout, and parses the JSON of the response. The outer error is a failed transport, and the inner one the registry's rejection.
+    async fn request_json(&self, request: &Request) -> Result<Answer<Value>, Failure> {
+        let url: Uri = format!("{}{}", self.base_url, request.target)
             .parse()
             .map_err(|error| Failure::usage(format!("the subject fits in no URL: {error}")))?;
-        let answer = env::clock::timeout(ANSWER_WITHIN, self.transfer(request, &url)).await;
-        let answer = answer.unwrap_or_else(|| Err(format!("{ANSWER_WITHIN:?} have passed").into()));
-        let (status, body) = answer.map_err(|error| {
+        let result = env::clock::timeout(REQUEST_TIMEOUT, self.send_http(request, &url)).await;
+        let result =
+            result.unwrap_or_else(|| Err(format!("{REQUEST_TIMEOUT:?} have passed").into()));
+        let (status, body) = result.map_err(|error| {
             let mut cause: &dyn std::error::Error = &*error;
             while let Some(source) = cause.source() {
                 cause = source;
             }
-            let line = format!("the registry at {} does not answer: {cause}", self.base);
-            Failure::new(RegistryFailureKind::Unreachable, line)
+            let message = format!("the registry at {} does not answer: {cause}", self.base_url);
+            Failure::new(RegistryFailureKind::Unreachable, message)
         })?;
 
         match status {
@@ -161,12 +176,12 @@ impl Rest {
             _ if status.is_success() => {
                 serde_json::from_slice(&body).map(Ok).map_err(|_| self.not_a_registry())
             }
-            _ => Ok(Err(self.refusal(status, &body))),
+            _ => Ok(Err(self.parse_error(status, &body))),
         }
     }
 
     /// Does one HTTP exchange, on the idle connection if there is one. Returns the status and the body.
-    async fn transfer(
+    async fn send_http(
         &self,
         request: &Request,
         url: &Uri,
@@ -174,15 +189,17 @@ impl Rest {
         let mut headers =
             vec![("accept", "application/vnd.schemaregistry.v1+json, application/json")];
         headers.extend(request.body.as_ref().map(|_| ("content-type", MEDIA_TYPE)));
-        headers.extend(self.authorization.as_ref().map(|it| ("authorization", it.expose_text())));
+        headers.extend(
+            self.authorization.as_ref().map(|secret| ("authorization", secret.expose_text())),
+        );
 
         let body = Bytes::from(request.body.as_ref().map(Value::to_string).unwrap_or_default());
-        let mut idle = self.idle.lock().await;
+        let mut idle = self.idle_connection.lock().await;
         loop {
             let is_reused = idle.is_some();
             let mut connection = match idle.take() {
                 Some(connection) => connection,
-                None => env::clock::timeout(CONNECT_WITHIN, Connection::open(&self.env, url))
+                None => env::clock::timeout(CONNECT_TIMEOUT, Connection::open(&self.env, url))
                     .await
                     .ok_or("the connection timed out")??,
             };
@@ -193,48 +210,49 @@ impl Rest {
                     Err(_) if is_reused => continue,
                     response => response?,
                 };
-            let answer = (response.status(), web::body(response, ANSWER_BYTES_MAX).await?);
+            let status_and_body =
+                (response.status(), web::body(response, RESPONSE_BYTES_MAX).await?);
             *idle = Some(connection);
-            return Ok(answer);
+            return Ok(status_and_body);
         }
     }
 
-    /// Turns an error response into a refusal, with advice for missing credentials and for a wrong URL.
-    fn refusal(&self, status: StatusCode, body: &[u8]) -> Refusal {
-        let base = &self.base;
-        let option = self.option;
-        let plain = Code(status.as_u16().into());
+    /// Turns a schema registry's HTTP error response into an error, with advice for missing credentials and for a wrong URL.
+    fn parse_error(&self, status: StatusCode, body: &[u8]) -> Refusal {
+        let base_url = &self.base_url;
+        let url_option = self.url_option;
+        let http_code = Code(status.as_u16().into());
         match serde_json::from_slice::<Refusal>(body) {
-            _ if status == StatusCode::UNAUTHORIZED => plain.because(match self.authorization {
-                Some(_) => format!("{base} does not accept the credentials"),
-                None if !option.starts_with('-') => format!("{base} needs credentials"),
+            _ if status == StatusCode::UNAUTHORIZED => http_code.because(match self.authorization {
+                Some(_) => format!("{base_url} does not accept the credentials"),
+                None if !url_option.starts_with('-') => format!("{base_url} needs credentials"),
                 None => format!(
-                    "{base} needs credentials; give {option}-user, and set {}",
-                    variable(option, "PASSWORD")
+                    "{base_url} needs credentials; give {url_option}-user, and set {}",
+                    variable(url_option, "PASSWORD")
                 ),
             }),
-            Ok(refusal) if refusal.error_code.0 != 404 => refusal,
-            _ if status == StatusCode::NOT_FOUND => plain.because(format_args!(
-                "{base} answers {status}; is that the registry's URL? Walser's ends in /registry"
+            Ok(error) if error.error_code.0 != 404 => error,
+            _ if status == StatusCode::NOT_FOUND => http_code.because(format_args!(
+                "{base_url} answers {status}; is that the registry's URL? Walser's ends in /registry"
             )),
-            _ => plain.because(format_args!("{base} answers {status}")),
+            _ => http_code.because(format_args!("{base_url} answers {status}")),
         }
     }
 
     fn not_a_registry(&self) -> Failure {
         Failure::failed(format!(
             "{} does not answer like a schema registry; Walser's URL ends in /registry",
-            self.base
+            self.base_url
         ))
     }
 }
 
 /// Splits a registry's URL into the base of all requests and its `USER:PASSWORD`. `None` if the URL is invalid.
-fn split(url: &str) -> Option<(String, Option<String>)> {
+fn split_url(url: &str) -> Option<(String, Option<String>)> {
     let url = url.trim().trim_matches(['"', '\'']);
     let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
     // Keys of cloud services have slashes, which people do not escape.
-    let (login, rest) = rest.rsplit_once('@').map_or((None, rest), |(a, b)| (Some(a), b));
+    let (user_info, rest) = rest.rsplit_once('@').map_or((None, rest), |(a, b)| (Some(a), b));
     let base = format!("{}://{}", scheme.to_lowercase(), rest.trim_end_matches('/'));
     if rest.contains([',', '?', '#']) {
         return None;
@@ -244,28 +262,34 @@ fn split(url: &str) -> Option<(String, Option<String>)> {
     if web::address(&parsed).is_none() || has_bad_port || parsed.host() == Some("") {
         return None;
     }
-    Some((base, login.map(|it| percent_decode_str(it).decode_utf8_lossy().into_owned())))
+    Some((
+        base,
+        user_info.map(|user_info| percent_decode_str(user_info).decode_utf8_lossy().into_owned()),
+    ))
 }
 
-/// The value of the header `Authorization`.
-fn authorization(
-    option: &str,
+/// Builds the `Authorization` header for a schema registry: Basic if there is a user, in `access` or in the URL's `user_info`, and otherwise Bearer if there is a token. Fails if the user has no password.
+fn authorization_header(
+    url_option: &str,
     access: &RegistryAccess,
-    login: Option<String>,
+    user_info: Option<String>,
 ) -> Result<Option<String>, Failure> {
-    let secret = |it: &Option<Secret>| it.as_ref().map(|it| it.expose_text().to_owned());
-    let user = access.user.as_deref().filter(|it| !it.is_empty());
-    let pair = match (user, login.as_deref()) {
-        (None, None) => return Ok(secret(&access.token).map(|it| format!("Bearer {}", it.trim()))),
-        (None, Some(pair)) if pair.contains(':') => login,
+    let expose =
+        |secret: &Option<Secret>| secret.as_ref().map(|secret| secret.expose_text().to_owned());
+    let user = access.user.as_deref().filter(|user| !user.is_empty());
+    let credentials = match (user, user_info.as_deref()) {
+        (None, None) => {
+            return Ok(expose(&access.token).map(|token| format!("Bearer {}", token.trim())));
+        }
+        (None, Some(credentials)) if credentials.contains(':') => user_info,
         (Some(user), _) | (None, Some(user)) => {
-            secret(&access.password).map(|it| format!("{user}:{it}"))
+            expose(&access.password).map(|password| format!("{user}:{password}"))
         }
     };
 
-    let pair = pair.ok_or_else(|| {
-        let name = variable(option, "PASSWORD");
+    let credentials = credentials.ok_or_else(|| {
+        let name = variable(url_option, "PASSWORD");
         Failure::usage(format!("authentication at the registry needs a password; set {name}"))
     })?;
-    Ok(Some(format!("Basic {}", STANDARD.encode(pair))))
+    Ok(Some(format!("Basic {}", STANDARD.encode(credentials))))
 }

@@ -17,70 +17,85 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::failure::{Failure, is_missing};
-use crate::node::Nodes;
-use crate::rest::{Answer, Rest};
+use crate::node::BrokerTransport;
+use crate::rest::{Answer, RestTransport};
 
 /// How long a repeatable call is retried. The election of a new leader takes less.
-const RETRIES_FOR: Duration = Duration::from_secs(30);
-const RETRY_AFTER: Duration = Duration::from_millis(500);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The schemas that one schema may use, directly or not.
 const IMPORTS_MAX: usize = 1_000;
 
-/// A registry.
+/// A client of a schema registry.
+#[deprecated = "RN:pub:4985116:Server:RegistryClient"]
 pub struct Server {
     transport: Transport,
     /// Receives the calls if the broker has no registry. An error in its configuration is reported only then.
-    fallback: Option<Result<Box<Rest>, Failure>>,
-    has_answered: AtomicBool,
-    is_absent: AtomicBool,
+    fallback: Option<Result<Box<RestTransport>, Failure>>,
+    has_responded: AtomicBool,
+    broker_lacks_registry: AtomicBool,
 }
 
 enum Transport {
-    Nodes(Box<Nodes>),
-    Rest(Box<Rest>),
+    Nodes(Box<BrokerTransport>),
+    Rest(Box<RestTransport>),
 }
 
 impl Server {
     /// A client of the registry inside a cluster. The first call uses `connect`.
+    #[deprecated = "RN:pub:4444100:of_cluster:for_cluster"]
     pub fn of_cluster<F>(connect: impl Fn() -> F + Send + Sync + 'static) -> Server
     where
         F: Future<Output = Result<Cluster, Failure>> + Send + 'static,
     {
-        Server::over(Transport::Nodes(Box::new(Nodes::new(Box::new(move || Box::pin(connect()))))))
+        Server::with_transport(Transport::Nodes(Box::new(BrokerTransport::new(Box::new(
+            move || Box::pin(connect()),
+        )))))
     }
 
     /// A client of a registry with the REST API. It checks the address, and does not connect yet.
     ///
     /// `option` is the command line option that gave the URL, such as `--from`. Messages derive the names of related options and
     /// variables from it.
+    #[deprecated = "RN:pub:7835604:at:for_url"]
     pub fn at(env: &Env, option: &'static str, access: &RegistryAccess) -> Result<Server, Failure> {
-        Ok(Server::over(Transport::Rest(Box::new(Rest::new(env, option, access)?))))
+        Ok(Server::with_transport(Transport::Rest(Box::new(RestTransport::new(
+            env, option, access,
+        )?))))
     }
 
-    /// Sends the calls to a registry with the REST API if the broker has none.
+    /// Sends the calls to the REST registry that `access` describes if the broker has no registry. An error in `access` is only reported then. `option` is the command line option that gave the URL.
     #[must_use]
+    #[deprecated = "RN:pub:6375444:or_at:with_fallback"]
     pub fn or_at(
         self,
         env: &Env,
         option: &'static str,
         access: Result<RegistryAccess, Failure>,
     ) -> Server {
-        let rest = access.and_then(|access| Rest::new(env, option, &access));
+        let rest = access.and_then(|access| RestTransport::new(env, option, &access));
         Server { fallback: Some(rest.map(Box::new)), ..self }
     }
 
-    fn over(transport: Transport) -> Server {
-        Server { transport, fallback: None, has_answered: false.into(), is_absent: false.into() }
+    fn with_transport(transport: Transport) -> Server {
+        Server {
+            transport,
+            fallback: None,
+            has_responded: false.into(),
+            broker_lacks_registry: false.into(),
+        }
     }
 
     /// Whether the last call has shown that the broker has no registry.
     pub fn is_absent(&self) -> bool {
-        self.is_absent.load(Ordering::Relaxed) && self.fallback.is_none()
+        self.broker_lacks_registry.load(Ordering::Relaxed) && self.fallback.is_none()
     }
 
     /// Whether this is the registry of a Walser cluster, as far as the calls have shown.
+    #[deprecated = "RN:pub:6945180:is_own:is_walser"]
     pub fn is_own(&self) -> bool {
-        let uses_fallback = self.fallback.is_some() && self.is_absent.load(Ordering::Relaxed);
+        let uses_fallback =
+            self.fallback.is_some() && self.broker_lacks_registry.load(Ordering::Relaxed);
         matches!(self.transport, Transport::Nodes(_)) && !uses_fallback
     }
 
@@ -92,49 +107,53 @@ impl Server {
     /// Makes a call, and returns `None` if the subject, version, schema or setting does not exist.
     pub async fn find<T: DeserializeOwned>(&self, call: Call) -> Result<Option<T>, Failure> {
         match self.call(call).await? {
-            Err(refusal) if is_missing(&refusal) => Ok(None),
-            answer => Ok(Some(answer?)),
+            Err(error) if is_missing(&error) => Ok(None),
+            response => Ok(Some(response?)),
         }
     }
 
-    /// Makes a call, and returns the registry's refusal as an answer. Retries a repeatable call after a transient failure.
+    /// Makes a schema registry call, and retries a repeatable one after a transient failure. The outer error is a failed transport, and the inner one the registry's rejection.
     pub async fn call<T: DeserializeOwned>(&self, call: Call) -> Result<Answer<T>, Failure> {
-        let deadline = Deadline::after(RETRIES_FOR);
-        let answer = loop {
-            let answer = Box::pin(self.send(&call)).await;
-            let is_transient = match &answer {
+        let deadline = Deadline::after(RETRY_TIMEOUT);
+        let response = loop {
+            let response = Box::pin(self.send_once(&call)).await;
+            let is_transient = match &response {
                 Ok(Ok(_)) => false,
-                Ok(Err(refusal)) => matches!(refusal.error_code.0, 429 | 502..=504 | 50002..=50004),
-                Err(failure) => {
-                    failure.is_unreachable() && self.has_answered.load(Ordering::Relaxed)
+                // Too many requests, a gateway's errors, and the registry's timeout or change of leader.
+                Ok(Err(rejection)) => {
+                    matches!(rejection.error_code.0, 429 | 502..=504 | 50002..=50004)
+                }
+                Err(transport_error) => {
+                    // A registry that has never responded more likely has a wrong address.
+                    transport_error.is_unreachable() && self.has_responded.load(Ordering::Relaxed)
                 }
             };
             if !is_transient || !is_repeatable(&call) || deadline.has_passed() {
-                break answer?;
+                break response?;
             }
-            sleep(RETRY_AFTER).await;
+            sleep(RETRY_INTERVAL).await;
         };
 
-        self.has_answered.store(true, Ordering::Relaxed);
-        match answer {
+        self.has_responded.store(true, Ordering::Relaxed);
+        match response {
             Ok(value) => serde_json::from_value(value).map(Ok).map_err(|error| {
                 Failure::failed(format!("the registry's answer cannot be read: {error}"))
             }),
-            Err(refusal) => Ok(Err(refusal)),
+            Err(rejection) => Ok(Err(rejection)),
         }
     }
 
     /// Sends a call once, to the fallback if the broker turns out to have no registry.
-    async fn send(&self, call: &Call) -> Result<Answer<Value>, Failure> {
-        let answer = match &self.transport {
+    async fn send_once(&self, call: &Call) -> Result<Answer<Value>, Failure> {
+        let response = match &self.transport {
             Transport::Rest(rest) => return rest.send(call).await,
             Transport::Nodes(nodes) => nodes.send(call).await,
         };
-        self.is_absent.store(matches!(answer, Ok(None)), Ordering::Relaxed);
-        match (answer?, &self.fallback) {
-            (Some(answer), _) => Ok(answer),
+        self.broker_lacks_registry.store(matches!(response, Ok(None)), Ordering::Relaxed);
+        match (response?, &self.fallback) {
+            (Some(response), _) => Ok(response),
             (None, Some(Ok(rest))) => rest.send(call).await,
-            (None, Some(Err(failure))) => Err(failure.clone()),
+            (None, Some(Err(error))) => Err(error.clone()),
             (None, None) => Err(Failure::failed(
                 "the broker has no schema registry; name one with --registry URL",
             )),
@@ -142,8 +161,9 @@ impl Server {
     }
 
     /// Fetches a schema with all the schemas that it refers to. `None` if the registry has no schema with this id or GUID.
+    #[deprecated = "RN:pub:4968184:bundle:fetch_bundle"]
     pub async fn bundle(&self, mark: Mark) -> Result<Option<Bundle>, Failure> {
-        // Only a node has that call, and the first call may go to the fallback.
+        // Only Walser's registry has that call, and the first call may go to the fallback.
         if self.is_own() && self.fallback.is_none() {
             return self.find(Call::Bundle { mark }).await;
         }
@@ -155,49 +175,61 @@ impl Server {
     }
 
     /// Fetches all schemas that `references` lead to, each after those that it uses itself.
+    #[deprecated = "RN:pub:3691405:imports:fetch_imports"]
     pub async fn imports(&self, references: &[Reference]) -> Result<Vec<Import>, Failure> {
-        let mut walk = ImportWalk::new(references);
-        while let Some(reference) = walk.next() {
+        let mut walk = ReferenceWalk::new(references);
+        while let Some(reference) = walk.next_reference() {
             let which = match reference.version {
                 -1 => Which::Latest,
                 number => Which::Number(number),
             };
-            let shown = if which == Which::Latest { Shown::Live } else { Shown::All };
+            let visibility = if which == Which::Latest { Shown::Live } else { Shown::All };
             let subject = reference.subject.clone();
-            let version: Version = self.get(Call::Version { subject, which, shown }).await?;
-            walk.found(reference, &version.definition).map_err(Failure::failed)?;
+            let version: Version =
+                self.get(Call::Version { subject, which, shown: visibility }).await?;
+            walk.add_schema(reference, &version.definition).map_err(Failure::failed)?;
         }
         Ok(walk.imports)
     }
 
     /// A version by its number, also a soft-deleted one.
-    pub(crate) async fn version(&self, subject: &str, number: i32) -> Result<Version, Failure> {
+    pub(crate) async fn fetch_version(
+        &self,
+        subject: &str,
+        number: i32,
+    ) -> Result<Version, Failure> {
         let subject = subject.to_owned();
         let which = Which::Number(number);
         self.get(Call::Version { subject, which, shown: Shown::All }).await
     }
 
-    /// The numbers of a subject's versions in their order, and whether each is soft-deleted.
+    /// Lists the version numbers of a subject, each with whether it is soft-deleted.
+    #[deprecated = "RN:pub:8335705:numbers:list_versions"]
     pub async fn numbers(&self, subject: &str) -> Result<BTreeMap<i32, bool>, Failure> {
-        let mut numbers = BTreeMap::new();
-        for (shown, is_deleted) in [(Shown::All, true), (Shown::Live, false)] {
-            let found: Option<Vec<i32>> =
-                self.find(Call::Versions { subject: subject.to_owned(), shown }).await?;
-            numbers.extend(found.into_iter().flatten().map(|it| (it, is_deleted)));
+        let mut versions = BTreeMap::new();
+        // The second call overwrites the entries of the live versions.
+        for (visibility, is_deleted) in [(Shown::All, true), (Shown::Live, false)] {
+            let listed_numbers: Option<Vec<i32>> = self
+                .find(Call::Versions { subject: subject.to_owned(), shown: visibility })
+                .await?;
+            versions
+                .extend(listed_numbers.into_iter().flatten().map(|number| (number, is_deleted)));
         }
-        Ok(numbers)
+        Ok(versions)
     }
 
     /// The settings that a subject has itself, or those of the registry.
+    #[deprecated = "RN:pub:72150:own_config:explicit_config"]
     pub async fn own_config(&self, subject: Option<&str>) -> Result<Config, Failure> {
         let call = Call::Config { subject: subject.map(str::to_owned), default_to_global: false };
         Ok(self.find(call).await?.unwrap_or_default())
     }
 
     /// The mode that a subject has itself, or that of the registry.
+    #[deprecated = "RN:pub:1148533:own_mode:explicit_mode"]
     pub async fn own_mode(&self, subject: Option<&str>) -> Result<Option<Mode>, Failure> {
         let call = Call::Mode { subject: subject.map(str::to_owned), default_to_global: false };
-        Ok(self.find::<ModeView>(call).await?.map(|it| it.mode))
+        Ok(self.find::<ModeView>(call).await?.map(|view| view.mode))
     }
 }
 
@@ -208,40 +240,40 @@ impl std::fmt::Debug for Server {
 }
 
 /// Orders the schemas that one schema uses: each comes once, after those that it uses itself.
-pub(crate) struct ImportWalk {
-    steps: Vec<Step>,
+pub(crate) struct ReferenceWalk {
+    steps: Vec<WalkStep>,
     seen: BTreeSet<String>,
     bytes: usize,
     pub(crate) imports: Vec<Import>,
 }
 
-enum Step {
+enum WalkStep {
     Fetch(Reference),
-    Keep(Import),
+    Emit(Import),
 }
 
-impl ImportWalk {
-    pub(crate) fn new(references: &[Reference]) -> ImportWalk {
-        let steps = references.iter().rev().cloned().map(Step::Fetch).collect();
-        ImportWalk { steps, seen: BTreeSet::new(), bytes: 0, imports: Vec::new() }
+impl ReferenceWalk {
+    pub(crate) fn new(references: &[Reference]) -> ReferenceWalk {
+        let steps = references.iter().rev().cloned().map(WalkStep::Fetch).collect();
+        ReferenceWalk { steps, seen: BTreeSet::new(), bytes: 0, imports: Vec::new() }
     }
 
-    /// The reference whose schema [`ImportWalk::found`] needs next.
-    pub(crate) fn next(&mut self) -> Option<Reference> {
+    /// Returns the next schema reference that the caller has to fetch and pass to [`ReferenceWalk::add_schema`]. Meanwhile moves the schemas whose references are complete to `imports`. `None` at the end.
+    pub(crate) fn next_reference(&mut self) -> Option<Reference> {
         loop {
             match self.steps.pop()? {
-                Step::Keep(import) => self.imports.push(import),
-                Step::Fetch(reference) if self.seen.insert(reference.name.clone()) => {
+                WalkStep::Emit(import) => self.imports.push(import),
+                WalkStep::Fetch(reference) if self.seen.insert(reference.name.clone()) => {
                     return Some(reference);
                 }
-                Step::Fetch(_) => {}
+                WalkStep::Fetch(_) => {}
             }
         }
     }
 
-    /// Supplies the schema of the reference that [`ImportWalk::next`] has returned, and queues its own references. Fails at the limits on
+    /// Supplies the schema of the reference that [`ReferenceWalk::next_reference`] has returned, and queues its own references. Fails at the limits on
     /// imports.
-    pub(crate) fn found(
+    pub(crate) fn add_schema(
         &mut self,
         reference: Reference,
         definition: &Definition,
@@ -255,13 +287,13 @@ impl ImportWalk {
             ));
         }
         self.steps
-            .push(Step::Keep(Import { name: reference.name, text: definition.schema.clone() }));
-        self.steps.extend(definition.references.iter().rev().cloned().map(Step::Fetch));
+            .push(WalkStep::Emit(Import { name: reference.name, text: definition.schema.clone() }));
+        self.steps.extend(definition.references.iter().rev().cloned().map(WalkStep::Fetch));
         Ok(())
     }
 }
 
-/// Whether a second call does no more than the first, and has the same answer.
+/// Whether a second call does no more than the first, and has the same response.
 fn is_repeatable(call: &Call) -> bool {
     !matches!(
         call,

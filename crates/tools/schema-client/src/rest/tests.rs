@@ -3,8 +3,8 @@
 use registry::{Call, Config, Level, Shown, Submission, Which};
 use serde_json::json;
 
-use super::routes::{Request, tidy};
-use super::split;
+use super::routes::{Request, normalize_response};
+use super::split_url;
 
 #[test]
 fn urls_are_read_as_people_write_them() {
@@ -15,10 +15,10 @@ fn urls_are_read_as_people_write_them() {
         ("http://[::1]:1", "http://[::1]:1", None),
         ("https://key:a/b+c@d%40@h", "https://h", Some("key:a/b+c@d@")),
     ] {
-        assert_eq!(split(url), Some((base.to_owned(), login.map(str::to_owned))), "{url}");
+        assert_eq!(split_url(url), Some((base.to_owned(), login.map(str::to_owned))), "{url}");
     }
     for url in ["ftp://h", "http://", "http://a,http://b", "http://h?x", "http://h:99999", "a b"] {
-        assert_eq!(split(url), None, "{url}");
+        assert_eq!(split_url(url), None, "{url}");
     }
 }
 
@@ -27,13 +27,14 @@ fn a_subject_stays_one_segment() {
     let call =
         Call::Version { subject: "dep/d.proto?é".into(), which: Which::Latest, shown: Shown::All };
     let expected = "/subjects/dep%2Fd.proto%3F%C3%A9/versions/latest?deleted=true";
-    assert_eq!(Request::of(&call).target, expected);
+    assert_eq!(Request::for_call(&call).target, expected);
 }
 
 #[test]
 fn a_body_has_only_what_is_set() {
     let submission = Submission { schema: "\"int\"".into(), ..Submission::default() };
-    let request = Request::of(&Call::Register { subject: "s".into(), submission, normalize: true });
+    let request =
+        Request::for_call(&Call::Register { subject: "s".into(), submission, normalize: true });
     assert_eq!(request.target, "/subjects/s/versions?normalize=true");
     assert_eq!(request.body, Some(json!({"schema": "\"int\""})));
 }
@@ -43,7 +44,7 @@ fn a_level_is_found_in_every_form() {
     for answer in
         [json!("FULL"), json!({"compatibility": "FULL"}), json!({"compatibilityLevel": "FULL"})]
     {
-        let answer = tidy(&Call::DeleteConfig { subject: None }, answer);
+        let answer = normalize_response(&Call::DeleteConfig { subject: None }, answer);
         let config: Config = serde_json::from_value(answer).unwrap();
         assert_eq!(config.compatibility_level, Some(Level::Full));
     }
