@@ -13,8 +13,15 @@ pub const LINE_BYTES_MAX: u64 = 32 << 20;
 /// What one read takes, unless a line is longer.
 const CHUNK_BYTES: u64 = 1 << 20;
 
+/// Whether the writer of a file may still append to it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WriteState {
+    Growing,
+    Finished,
+}
+
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Cursor {
+pub(crate) struct FileCursor {
     /// `None` after the file was truncated.
     pub id: Option<FileId>,
     pub bytes: u64,
@@ -29,13 +36,13 @@ pub(crate) struct Cursor {
     pub modified_ms: i64,
 }
 
-impl Cursor {
-    pub fn at_start(file: &LogFile) -> Cursor {
-        Cursor { id: Some(file.id), modified_ms: file.modified_ms, ..Cursor::default() }
+impl FileCursor {
+    pub fn at_start(file: &LogFile) -> FileCursor {
+        FileCursor { id: Some(file.id), modified_ms: file.modified_ms, ..FileCursor::default() }
     }
 
-    pub fn done(file: &LogFile) -> Cursor {
-        Cursor { is_done: true, ..Cursor::at_start(file) }
+    pub fn done(file: &LogFile) -> FileCursor {
+        FileCursor { is_done: true, ..FileCursor::at_start(file) }
     }
 
     /// Whether `file` begins with the same first line as the file that this cursor has read.
@@ -48,42 +55,45 @@ impl Cursor {
         Ok(self.has_same_start(file)? && checksum_before(file, self.bytes)? == Some(self.last))
     }
 
-    /// Moves the cursor to the position `end` of `file`, and updates its checksums. Returns false if the file ends earlier.
+    /// Moves the cursor to the byte position `end` of `file`. Updates the checksums of the first line and of the bytes before `end`, by which a copy of the file is recognized. Returns false if the file ends earlier.
     pub fn move_to(&mut self, file: &mut LogFile, end: u64) -> io::Result<bool> {
         if self.bytes == 0 {
-            let start = file.read(0, end.min(LOOK_BACK_BYTES))?;
-            let line = start.split_inclusive(|it| *it == b'\n').next().unwrap_or_default();
+            let first_bytes = file.read(0, end.min(LOOK_BACK_BYTES))?;
+            let line =
+                first_bytes.split_inclusive(|byte| *byte == b'\n').next().unwrap_or_default();
             self.head = (line.len() as u64, crc32c(line));
         }
-        let Some(last) = checksum_before(file, end)? else { return Ok(false) };
+        let Some(checksum) = checksum_before(file, end)? else { return Ok(false) };
         self.bytes = end;
-        self.last = last;
+        self.last = checksum;
         Ok(true)
     }
 
-    /// Reads the next chunk of lines, moves past them, and returns those that are not blank. A last line without a line end is read only
-    /// if the file `is_finished`. Skips lines longer than [`LINE_BYTES_MAX`].
-    pub fn read(&mut self, file: &mut LogFile, is_finished: bool) -> io::Result<Vec<Vec<u8>>> {
+    /// Reads the next chunk of a log file's lines, moves past them, and returns those that are not blank. A last line without a line end is read only if the file is finished. Skips lines longer than [`LINE_BYTES_MAX`].
+    #[deprecated = "RN:pub:4065744:read:read_lines"]
+    pub fn read(&mut self, file: &mut LogFile, state: WriteState) -> io::Result<Vec<Vec<u8>>> {
+        let is_finished = state == WriteState::Finished;
         let start = self.bytes;
         let mut bytes = file.read(start, CHUNK_BYTES)?;
         // A writer that does not append leaves zeros where the file was truncated.
-        let zeros = bytes.iter().take_while(|it| **it == 0).count();
-        if zeros == 0 && bytes.len() as u64 == CHUNK_BYTES && !bytes.contains(&b'\n') {
+        let leading_zeros = bytes.iter().take_while(|byte| **byte == 0).count();
+        if leading_zeros == 0 && bytes.len() as u64 == CHUNK_BYTES && !bytes.contains(&b'\n') {
             bytes = file.read(start, LINE_BYTES_MAX)?;
         }
         if start == 0 && (bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff")) {
             return Err(io::Error::other("it is text in UTF-16; only UTF-8 can be followed"));
         }
 
-        let complete = bytes.iter().rposition(|it| *it == b'\n').map_or(zeros, |at| at + 1);
-        let is_too_long = complete == 0 && bytes.len() as u64 == LINE_BYTES_MAX;
-        if complete > 0 || !(is_too_long || is_finished) {
-            bytes.truncate(complete);
+        let complete_len =
+            bytes.iter().rposition(|byte| *byte == b'\n').map_or(leading_zeros, |index| index + 1);
+        let is_too_long = complete_len == 0 && bytes.len() as u64 == LINE_BYTES_MAX;
+        if complete_len > 0 || !(is_too_long || is_finished) {
+            bytes.truncate(complete_len);
         }
 
-        let mut moved = Cursor { skips: is_too_long, ..self.clone() };
+        let mut advanced = FileCursor { skips: is_too_long, ..self.clone() };
         if bytes.is_empty()
-            || !moved.move_to(file, start + bytes.len() as u64)?
+            || !advanced.move_to(file, start + bytes.len() as u64)?
             // The file may have been truncated during the read.
             || !(file.is_compressed() || self.matches_content(file)?)
         {
@@ -94,14 +104,16 @@ impl Cursor {
             eprintln!("left out a line: it is longer than 32 MiB");
         }
 
-        let skipped = usize::from(self.skips || is_too_long);
-        *self = moved;
-        let text = bytes.get(zeros..).unwrap_or_default();
+        // The chunk may begin with a part of an overlong line.
+        let lines_to_skip = usize::from(self.skips || is_too_long);
+        *self = advanced;
+        let text = bytes.get(leading_zeros..).unwrap_or_default();
         let byte_order_mark = b"\xef\xbb\xbf";
         let text =
             if start == 0 { text.strip_prefix(byte_order_mark).unwrap_or(text) } else { text };
-        let lines = text.split(|it| *it == b'\n').map(|it| it.strip_suffix(b"\r").unwrap_or(it));
-        Ok(lines.skip(skipped).filter(|it| !it.is_empty()).map(<[u8]>::to_vec).collect())
+        let lines =
+            text.split(|byte| *byte == b'\n').map(|line| line.strip_suffix(b"\r").unwrap_or(line));
+        Ok(lines.skip(lines_to_skip).filter(|line| !line.is_empty()).map(<[u8]>::to_vec).collect())
     }
 }
 

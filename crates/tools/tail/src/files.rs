@@ -5,52 +5,52 @@ use std::path::Path;
 
 use env::disk::Disk;
 
-use super::content::{COMPRESSED, LogFile};
+use super::content::{COMPRESSED_SUFFIXES, Generation, LogFile};
 
-/// The files of a log, oldest first. The current one is the last, if there is one.
-pub(crate) fn list(disk: &dyn Disk, log: &Path) -> io::Result<Vec<LogFile>> {
-    let is_current = true;
+/// Opens the files of a text log, oldest first: the rotated ones beside it, and beside its target if it is a symbolic link. The current file is the last, if there is one. Skips rotated files that it may not read.
+pub(crate) fn open_log_files(disk: &dyn Disk, log_path: &Path) -> io::Result<Vec<LogFile>> {
     // The current file is opened first. A rotation in between then shows the same file twice instead of never.
-    let current = LogFile::open(disk, log, is_current)?;
+    let current = LogFile::open(disk, log_path, Generation::Current)?;
     let mut files = Vec::new();
-    let target = log.canonicalize().ok().filter(|it| it != log);
-    for log in target.iter().map(AsRef::as_ref).chain([log]) {
-        let name = log.file_name().unwrap_or_default().to_string_lossy();
-        let entries = match disk.read_dir(log.parent().unwrap_or(log)) {
+    let target = log_path.canonicalize().ok().filter(|target| target != log_path);
+    for log_path in target.iter().map(AsRef::as_ref).chain([log_path]) {
+        let name = log_path.file_name().unwrap_or_default().to_string_lossy();
+        let entries = match disk.read_dir(log_path.parent().unwrap_or(log_path)) {
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
             entries => entries?,
         };
-        for entry in entries.iter().filter(|it| !it.is_dir && is_rotated(&name, &it.name)) {
-            let is_current = false;
-            match LogFile::open(disk, &log.with_file_name(&entry.name), is_current) {
+        for entry in entries.iter().filter(|entry| !entry.is_dir && is_rotated(&name, &entry.name))
+        {
+            match LogFile::open(disk, &log_path.with_file_name(&entry.name), Generation::Rotated) {
                 Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
                 opened => files.extend(opened?),
             }
         }
     }
 
-    files.sort_by_key(|it| (it.modified_ms, it.id.born_ns));
-    files.retain(|it| current.as_ref().is_none_or(|current| current.id != it.id));
+    files.sort_by_key(|file| (file.modified_ms, file.id.born_ns));
+    files.retain(|file| current.as_ref().is_none_or(|current| current.id != file.id));
     files.extend(current);
     Ok(files)
 }
 
-/// Whether a name is that of the log with a number or a date: `app.log.1`, `app.log-20260131.gz`, `app.2026-01-31.log`.
-fn is_rotated(log: &str, name: &str) -> bool {
-    let name = COMPRESSED.iter().find_map(|ending| name.strip_suffix(ending)).unwrap_or(name);
-    let is_stamp = |it: &str| {
-        it.starts_with(['.', '-', '_'])
-            && it.contains(|it: char| it.is_ascii_digit())
-            && it.chars().all(|it| it.is_ascii_digit() || ".-_:TZ".contains(it))
+/// Whether `name` is that of a rotated file of the log `log_name`, with a number or a date: `app.log.1`, `app.log-20260131.gz`, `app.2026-01-31.log`.
+fn is_rotated(log_name: &str, name: &str) -> bool {
+    let name =
+        COMPRESSED_SUFFIXES.iter().find_map(|suffix| name.strip_suffix(suffix)).unwrap_or(name);
+    let is_number_or_date = |text: &str| {
+        text.starts_with(['.', '-', '_'])
+            && text.contains(|symbol: char| symbol.is_ascii_digit())
+            && text.chars().all(|symbol| symbol.is_ascii_digit() || ".-_:TZ".contains(symbol))
     };
-    let inside = || {
-        let (stem, extension) = log.split_at(log.rfind('.')?);
+    let infix_before_extension = || {
+        let (stem, extension) = log_name.split_at(log_name.rfind('.')?);
         // `worker-2.log` is more likely another log than an old `worker.log`.
-        let stamp = name.strip_prefix(stem)?.strip_suffix(extension)?;
-        (stamp.starts_with('.') || stamp.len() > "-YYMMDD".len()).then_some(stamp)
+        let infix = name.strip_prefix(stem)?.strip_suffix(extension)?;
+        (infix.starts_with('.') || infix.len() > "-YYMMDD".len()).then_some(infix)
     };
-    name.strip_prefix(log).is_some_and(|it| it == ".old" || is_stamp(it))
-        || inside().is_some_and(is_stamp)
+    name.strip_prefix(log_name).is_some_and(|suffix| suffix == ".old" || is_number_or_date(suffix))
+        || infix_before_extension().is_some_and(is_number_or_date)
 }
 
 #[cfg(test)]
