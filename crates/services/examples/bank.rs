@@ -56,7 +56,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let rates = bus.serve("rate.*", async |(), _| Ok(1.25)).await?;
     be_a_customer(&bus).await?;
 
-    if arguments.first().is_some_and(|it| it == "listen") {
+    if arguments.first().is_some_and(|verb| verb == "listen") {
         println!("serving at {}; Ctrl-C stops", bus.address().unwrap_or_default());
         tokio::signal::ctrl_c().await?;
     }

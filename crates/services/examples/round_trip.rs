@@ -31,8 +31,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let mut worker = Command::new(std::env::current_exe()?);
         let mut worker =
             worker.arg(address).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-        let said = worker.stdout.take().and_then(|it| BufReader::new(it).lines().next());
-        let bus = Bus::connect(&said.ok_or("the worker has not started")??).await?;
+        let printed_address =
+            worker.stdout.take().and_then(|stdout| BufReader::new(stdout).lines().next());
+        let bus = Bus::connect(&printed_address.ok_or("the worker has not started")??).await?;
         measure(link, &bus).await?;
         bus.close().await;
         // This closes the worker's input, which ends it.

@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use crate::client::Client;
 use crate::client::dial::{Dialer, Server};
 use crate::error::Error;
-use crate::hub::Hub;
+use crate::hub::{Hub, ListenScope};
 use crate::json;
 use crate::limits::TIMEOUT;
 use crate::options::{Options, cannot_open};
@@ -25,16 +25,16 @@ use crate::options::{Options, cannot_open};
 /// Clones share the connection. It ends with [`Bus::close`], or when the last clone, subscription and service is dropped.
 #[derive(Clone)]
 pub struct Bus {
-    link: Arc<Link>,
+    link: Arc<SharedConnection>,
     pub(crate) timeout: Duration,
 }
 
-struct Link {
+struct SharedConnection {
     client: Arc<Client>,
     options: Options,
     address: Option<String>,
     /// The server and the connection's task, until the bus is closed.
-    open: Mutex<Option<(Server, JoinHandle<()>)>>,
+    running: Mutex<Option<(Server, JoinHandle<()>)>>,
 }
 
 impl Bus {
@@ -53,12 +53,17 @@ impl Bus {
         Options::default().connect(addresses).await
     }
 
-    /// Connects to `server`, and returns once it knows the subscription for replies.
+    /// Connects to `server`, and returns once it has accepted the subscription for replies.
     pub(crate) async fn open(env: Env, options: Options, server: Server) -> Result<Bus, Error> {
         let dialer = Dialer::new(env.clone(), options.clone(), server.clone());
         let (client, task) = Client::start(env, dialer).await?;
         let address = server.address();
-        let link = Link { client, options, address, open: Mutex::new(Some((server, task))) };
+        let link = SharedConnection {
+            client,
+            options,
+            address,
+            running: Mutex::new(Some((server, task))),
+        };
         let bus = Bus { link: Arc::new(link), timeout: TIMEOUT };
         // All nodes know the inbox before the first request.
         bus.flush().await?;
@@ -67,7 +72,7 @@ impl Bus {
 
     /// Opens a second connection to the same hub or broker. It is a session and a worker of its own.
     pub async fn connect_again(&self) -> Result<Bus, Error> {
-        let server = self.link.open.lock().as_ref().ok_or(Error::Closed)?.0.clone();
+        let server = self.link.running.lock().as_ref().ok_or(Error::Closed)?.0.clone();
         let bus = Bus::open(self.env().clone(), self.link.options.clone(), server).await?;
         Ok(bus.with_timeout(self.timeout))
     }
@@ -109,7 +114,7 @@ impl Bus {
             let _ = self.flush().await;
         }
         self.client().close();
-        let Some((server, task)) = self.link.open.lock().take() else { return };
+        let Some((server, task)) = self.link.running.lock().take() else { return };
         let _ = task.await;
         server.release().await;
     }
@@ -127,7 +132,7 @@ impl Bus {
     }
 }
 
-impl Drop for Link {
+impl Drop for SharedConnection {
     fn drop(&mut self) {
         self.client.close();
     }
@@ -150,15 +155,17 @@ impl Options {
     /// Starts a hub that also takes other processes, at `HOST:PORT` or `unix:PATH`.
     pub async fn listen(self, address: &str) -> Result<Bus, Error> {
         let env = Env::system();
-        if self.has_protection() {
+        if self.has_tls_or_credentials() {
             return Err(cannot_open(
                 address,
                 "a hub has no authentication and no TLS; use a broker",
             ));
         }
         let mut hub = Hub::start(&env);
-        let listening = hub.listen(address, self.listens_anywhere).await;
-        listening.map_err(|it| cannot_open(address, it))?;
+        let scope =
+            if self.listens_anywhere { ListenScope::Anywhere } else { ListenScope::Loopback };
+        let listening = hub.listen(address, scope).await;
+        listening.map_err(|error| cannot_open(address, error))?;
         Bus::open(env, self, Server::Hub(Arc::new(hub))).await
     }
 
@@ -168,11 +175,12 @@ impl Options {
         #[cfg(feature = "tls")]
         let env = match &self.tls {
             Some(tls) => {
-                security::dial_with_tls(&env, tls).map_err(|it| cannot_open(addresses, it))?
+                security::dial_with_tls(&env, tls).map_err(|error| cannot_open(addresses, error))?
             }
             None => env,
         };
-        let addresses = addresses.split(',').map(|it| it.trim().trim_start_matches("nats://"));
-        Bus::open(env, self, Server::At(addresses.map(str::to_owned).collect())).await
+        let addresses =
+            addresses.split(',').map(|address| address.trim().trim_start_matches("nats://"));
+        Bus::open(env, self, Server::Remote(addresses.map(str::to_owned).collect())).await
     }
 }

@@ -12,21 +12,21 @@ tokio::task_local! {
     static CHAIN: String;
 }
 
-/// Runs a handler with the call chain in the headers `block`, extended by `own_filter`, which names the handler's actor.
-pub(crate) fn within<F: Future>(
-    block: &[u8],
-    own_filter: Option<&str>,
+/// Runs a handler with a task-local call chain, which detects actors that would wait for themselves. The chain is that of the call's `header_block`, extended by `actor_filter`, the subject filter of the handler's actor.
+pub(crate) fn with_call_chain<F: Future>(
+    header_block: &[u8],
+    actor_filter: Option<&str>,
     handler: F,
 ) -> impl Future<Output = F::Output> + use<F> {
-    let waiting = headers::get(block, headers::CHAIN).into_iter().chain(own_filter);
-    CHAIN.scope(Vec::from_iter(waiting).join(" "), handler)
+    let waiting_actors = headers::get(header_block, headers::CHAIN).into_iter().chain(actor_filter);
+    CHAIN.scope(Vec::from_iter(waiting_actors).join(" "), handler)
 }
 
 /// The call chain to send with a request of the current task, if it has one. Fails if an actor in the chain would get the request.
-pub(crate) fn towards(subject: &str) -> Result<Option<String>, Error> {
+pub(crate) fn chain_for_request(subject: &str) -> Result<Option<String>, Error> {
     let chain = CHAIN.try_with(String::clone).unwrap_or_default();
-    if chain.split_whitespace().any(|it| subjects::matches(it, subject)) {
+    if chain.split_whitespace().any(|filter| subjects::matches(filter, subject)) {
         return Err(Error::Cycle(subject.to_owned()));
     }
-    Ok(Some(chain).filter(|it| !it.is_empty()))
+    Ok(Some(chain).filter(|chain| !chain.is_empty()))
 }

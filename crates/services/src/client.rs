@@ -1,6 +1,6 @@
 //! The client's side of NATS: sends messages, and keeps the requests and subscriptions that wait for some.
 //!
-//! One lock guards the [`State`]. It is taken before the lock of an outbox.
+//! One lock guards the [`ClientState`]. It is taken before the lock of a send buffer.
 //!
 //! Invariants:
 //! - nothing is kept for a later connection, so a message is sent at most once;
@@ -17,7 +17,7 @@ use subjects::{INBOX, Message, Owned, codec};
 use tokio::sync::{Notify, oneshot};
 
 use crate::limits::SUBJECT_BYTES_MAX;
-use crate::wire::Outbox;
+use crate::wire::SendBuffer;
 
 mod connection;
 pub(crate) mod dial;
@@ -34,23 +34,23 @@ pub(crate) struct Client {
     pub env: Env,
     /// Begins the subjects of replies. It ends with a dot.
     inbox: String,
-    state: Mutex<State>,
+    state: Mutex<ClientState>,
     /// A connection has begun, or the client was closed.
-    changed: Notify,
+    connection_changed: Notify,
 }
 
 #[derive(Default)]
-struct State {
+struct ClientState {
     /// `None` between connections.
-    outbox: Option<Arc<Outbox>>,
+    send_buffer: Option<Arc<SendBuffer>>,
     is_closed: bool,
     payload_max: usize,
     last_id: u64,
     requests: HashMap<u64, Request>,
     subscriptions: BTreeMap<u64, Subscription>,
-    pongs: VecDeque<Option<Pong>>,
-    /// The server's refusal of a message, for the next flush.
-    refusal: Option<Error>,
+    pongs: VecDeque<Option<PendingPing>>,
+    /// The server's rejection of a message, for the next flush.
+    publish_error: Option<Error>,
 }
 
 struct Request {
@@ -64,7 +64,7 @@ struct Subscription {
     sink: Arc<Sink>,
 }
 
-struct Pong {
+struct PendingPing {
     /// The subscription that was sent just before the ping.
     sid: Option<u64>,
     done: oneshot::Sender<Result<(), Error>>,
@@ -76,7 +76,7 @@ struct PendingRequest<'a>(&'a Client, u64);
 impl Client {
     fn new(env: Env) -> Client {
         let inbox = format!("{INBOX}{}.", random_name(&env));
-        Client { env, inbox, state: Mutex::default(), changed: Notify::new() }
+        Client { env, inbox, state: Mutex::default(), connection_changed: Notify::new() }
     }
 
     /// A private subject that is not one for replies.
@@ -85,106 +85,130 @@ impl Client {
     }
 
     pub(crate) fn is_connected(&self) -> bool {
-        self.state.lock().outbox.is_some()
+        self.state.lock().send_buffer.is_some()
     }
 
-    pub(crate) async fn publish(&self, message: Message<'_>, limit: Duration) -> Result<(), Error> {
+    pub(crate) async fn publish(
+        &self,
+        message: Message<'_>,
+        timeout: Duration,
+    ) -> Result<(), Error> {
         check_name(message.subject, subjects::is_subject)?;
-        self.send(limit, |state, outbox| state.put(outbox, &message)).await
+        self.write_when_ready(timeout, |state, send_buffer| {
+            state.write_message(send_buffer, &message)
+        })
+        .await
     }
 
     /// Sends a message with a reply subject, and waits for the first reply.
     pub(crate) async fn request(
         &self,
         message: Message<'_>,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Owned, Error> {
         check_name(message.subject, subjects::is_subject)?;
-        let began = self.env.clock.monotonic();
-        let (reply, replied) = oneshot::channel();
-        let sent = self.send(limit, |state, outbox| {
+        let started_at = self.env.clock.monotonic();
+        let (reply, reply_receiver) = oneshot::channel();
+        let sending = self.write_when_ready(timeout, |state, send_buffer| {
             let id = state.new_id();
-            state.put(outbox, &Message { reply: &format!("{}{id}", self.inbox), ..message })?;
+            state.write_message(
+                send_buffer,
+                &Message { reply: &format!("{}{id}", self.inbox), ..message },
+            )?;
             state.requests.insert(id, Request { subject: message.subject.to_owned(), reply });
             Ok(id)
         });
-        let _waiting = PendingRequest(self, sent.await?);
-        outcome(limit.saturating_sub(self.env.clock.monotonic() - began), replied).await
+        let _pending_request = PendingRequest(self, sending.await?);
+        await_response(
+            timeout.saturating_sub(self.env.clock.monotonic() - started_at),
+            reply_receiver,
+        )
+        .await
     }
 
-    pub(crate) async fn flush(&self, limit: Duration) -> Result<(), Error> {
-        self.round_trip(limit).await?;
-        self.state.lock().refusal.take().map_or(Ok(()), Err)
+    pub(crate) async fn flush(&self, timeout: Duration) -> Result<(), Error> {
+        self.round_trip(timeout).await?;
+        self.state.lock().publish_error.take().map_or(Ok(()), Err)
     }
 
-    async fn round_trip(&self, limit: Duration) -> Result<(), Error> {
-        let done = self.send(limit, |state, outbox| Ok(state.ping(outbox, None))).await?;
-        outcome(limit, done).await
+    async fn round_trip(&self, timeout: Duration) -> Result<(), Error> {
+        let done = self
+            .write_when_ready(timeout, |state, send_buffer| Ok(state.ping(send_buffer, None)))
+            .await?;
+        await_response(timeout, done).await
     }
 
     pub(crate) fn close(&self) {
         let mut state = self.state.lock();
         state.is_closed = true;
-        let ended = std::mem::take(&mut state.subscriptions);
-        ended.values().for_each(|it| it.sink.tell(Event::Disconnected));
-        state.outbox.iter().for_each(|it| it.close());
-        self.changed.notify_waiters();
+        let subscriptions = std::mem::take(&mut state.subscriptions);
+        subscriptions
+            .values()
+            .for_each(|subscription| subscription.sink.send_event(Event::Disconnected));
+        state.send_buffer.iter().for_each(|outbox| outbox.close());
+        self.connection_changed.notify_waiters();
     }
 
-    /// Runs `write` under the lock, once there is a connection with room.
-    async fn send<T>(
+    /// Runs `write` under the client's lock, once there is a connection whose send buffer is not full. Fails if that takes longer than `max_wait`.
+    async fn write_when_ready<T>(
         &self,
-        limit: Duration,
-        write: impl FnOnce(&mut State, &Outbox) -> Result<T, Error>,
+        max_wait: Duration,
+        write: impl FnOnce(&mut ClientState, &SendBuffer) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let sending = async {
             loop {
-                let changed = self.changed.notified();
-                let outbox = {
+                let changed = self.connection_changed.notified();
+                let send_buffer = {
                     let mut state = self.state.lock();
-                    match state.outbox.clone() {
+                    match state.send_buffer.clone() {
                         _ if state.is_closed => return Err(Error::Closed),
-                        Some(outbox) if !outbox.is_full() => return write(&mut state, &outbox),
+                        Some(send_buffer) if !send_buffer.is_full() => {
+                            return write(&mut state, &send_buffer);
+                        }
                         other => other,
                     }
                 };
-                match outbox {
-                    Some(full) => full.room().await,
+                match send_buffer {
+                    Some(full_buffer) => full_buffer.wait_for_capacity().await,
                     None => changed.await,
                 }
             }
         };
         // A loop that only publishes must let the other tasks of its thread run.
         tokio::task::coop::consume_budget().await;
-        timeout(limit, sending).await.unwrap_or(Err(Error::Disconnected))
+        timeout(max_wait, sending).await.unwrap_or(Err(Error::Disconnected))
     }
 }
 
-impl State {
+impl ClientState {
     fn new_id(&mut self) -> u64 {
         self.last_id += 1;
         self.last_id
     }
 
-    fn put(&self, outbox: &Outbox, message: &Message<'_>) -> Result<(), Error> {
+    fn write_message(&self, send_buffer: &SendBuffer, message: &Message<'_>) -> Result<(), Error> {
         let bytes = message.headers.len() + message.payload.len();
         if bytes > self.payload_max {
             return Err(Error::TooLarge { bytes, bytes_max: self.payload_max });
         }
-        outbox.put(|out| codec::put_message(out, None, message));
+        send_buffer.put(|out| codec::put_message(out, None, message));
         Ok(())
     }
 
-    fn ping(&mut self, outbox: &Outbox, sid: Option<u64>) -> oneshot::Receiver<Result<(), Error>> {
-        let (done, waiting) = oneshot::channel();
-        self.pongs.push_back(Some(Pong { sid, done }));
-        outbox.put_line("PING");
-        waiting
+    fn ping(
+        &mut self,
+        send_buffer: &SendBuffer,
+        sid: Option<u64>,
+    ) -> oneshot::Receiver<Result<(), Error>> {
+        let (done, pong) = oneshot::channel();
+        self.pongs.push_back(Some(PendingPing { sid, done }));
+        send_buffer.put_line("PING");
+        pong
     }
 }
 
 impl Subscription {
-    fn line(&self, sid: u64) -> String {
+    fn sub_command(&self, sid: u64) -> String {
         match &self.group {
             Some(group) => format!("SUB {} {group} {sid}", self.filter),
             None => format!("SUB {} {sid}", self.filter),
@@ -198,13 +222,13 @@ impl Drop for PendingRequest<'_> {
     }
 }
 
-/// Waits for the server's answer. The end of a connection drops the sender.
-async fn outcome<T>(
-    limit: Duration,
-    answer: oneshot::Receiver<Result<T, Error>>,
+/// Waits for the server's response. The end of a connection drops the sender, which leaves the outcome unknown.
+async fn await_response<T>(
+    max_wait: Duration,
+    response: oneshot::Receiver<Result<T, Error>>,
 ) -> Result<T, Error> {
-    let answer = timeout(limit, answer).await.ok_or(Error::Timeout)?;
-    answer.unwrap_or_else(|_| Err(Error::Unknown("The connection was lost.".to_owned())))
+    let response = timeout(max_wait, response).await.ok_or(Error::Timeout)?;
+    response.unwrap_or_else(|_| Err(Error::Unknown("The connection was lost.".to_owned())))
 }
 
 /// Fails if a name is longer than a subject may be, or does not pass `is_valid`.
@@ -221,10 +245,10 @@ pub(crate) fn random_name(env: &Env) -> String {
     format!("{:032x}", u128::from_le_bytes(env.random.id()))
 }
 
-impl State {
+impl ClientState {
     fn unsubscribe(&mut self, sid: u64) {
-        if let (Some(_), Some(outbox)) = (self.subscriptions.remove(&sid), &self.outbox) {
-            outbox.put_line(&format!("UNSUB {sid}"));
+        if let (Some(_), Some(send_buffer)) = (self.subscriptions.remove(&sid), &self.send_buffer) {
+            send_buffer.put_line(&format!("UNSUB {sid}"));
         }
     }
 }

@@ -70,13 +70,13 @@ impl Error {
         matches!(self, Error::Timeout | Error::Unknown(_))
     }
 
-    /// Fails if the headers of a reply or a push report an error.
-    pub(crate) fn check(block: &[u8]) -> Result<(), Error> {
-        if headers::is_no_responders(block) {
+    /// Fails if the NATS headers of a reply or a push report an error. The broker uses the code 503 for a call that did not run, and 504 for one with an unknown outcome.
+    pub(crate) fn check_headers(header_block: &[u8]) -> Result<(), Error> {
+        if headers::is_no_responders(header_block) {
             return Err(Error::NoResponders("Nobody subscribes to the subject.".to_owned()));
         }
-        let Some(code) = headers::get(block, headers::ERROR_CODE) else { return Ok(()) };
-        let text = headers::get(block, headers::ERROR).unwrap_or_default().to_owned();
+        let Some(code) = headers::get(header_block, headers::ERROR_CODE) else { return Ok(()) };
+        let text = headers::get(header_block, headers::ERROR).unwrap_or_default().to_owned();
         Err(match code.parse().unwrap_or(500) {
             503 => Error::NoResponders(text),
             504 => Error::Unknown(text),
@@ -101,7 +101,7 @@ impl Failure {
         Failure { code, text: text.into() }
     }
 
-    pub(crate) fn block(&self) -> Block {
+    pub(crate) fn to_headers(&self) -> Block {
         // With 503, a caller would repeat a call that has run.
         let code = if matches!(self.code, 503 | 504) { 500 } else { self.code };
         let text = String::from_iter(self.text.chars().take(1_000));

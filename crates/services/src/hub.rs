@@ -1,7 +1,6 @@
 //! The server for programs without a broker: its tasks, and its sockets.
 //!
-//! It gives subjects the meanings that they have in the broker, and keeps everything in memory. One lock guards the
-//! [`Switch`]; it is taken before the lock of an outbox.
+//! It gives subjects the meanings that they have in the broker, and keeps everything in memory. One lock guards the [`HubState`]; it is taken before the lock of a send buffer.
 //!
 //! Deliberately absent: logins, permissions, TLS, storage, and other nodes.
 
@@ -26,14 +25,21 @@ mod switch;
 mod table;
 mod timed;
 
-use self::shared::Shared;
-use switch::Switch;
+use self::shared::HubShared;
+use switch::HubState;
 
 /// Dropping it ends its tasks and connections.
 pub(crate) struct Hub {
     pub address: Option<String>,
-    shared: Arc<Shared>,
+    shared: Arc<HubShared>,
     tasks: Mutex<JoinSet<()>>,
+}
+
+/// Which addresses a hub may listen on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ListenScope {
+    Loopback,
+    Anywhere,
 }
 
 enum Socket {
@@ -43,63 +49,64 @@ enum Socket {
 
 impl Hub {
     pub(crate) fn start(env: &Env) -> Hub {
-        let switch = Mutex::new(Switch::new(env.clock.clone()));
-        let shared = Arc::new(Shared { env: env.clone(), switch, hurried: Notify::new() });
+        let switch = Mutex::new(HubState::new(env.clock.clone()));
+        let shared = Arc::new(HubShared { env: env.clone(), switch, timer_wakeup: Notify::new() });
         let mut tasks = JoinSet::new();
-        tasks.spawn(shared.clone().keep_time());
+        tasks.spawn(shared.clone().run_timers());
         Hub { address: None, shared, tasks: Mutex::new(tasks) }
     }
 
-    /// Starts to accept connections at `HOST:PORT` or `unix:PATH`. Unless `is_anywhere`, the host must be a loopback address.
-    pub(crate) async fn listen(&mut self, address: &str, is_anywhere: bool) -> io::Result<()> {
+    /// Lets the hub, the in-process NATS server, accept connections at `HOST:PORT` or `unix:PATH`. `scope` says whether the host must be a loopback address.
+    pub(crate) async fn listen(&mut self, address: &str, scope: ListenScope) -> io::Result<()> {
         let net = &self.shared.env.net;
         let (socket, address) = match address.strip_prefix("unix:") {
             Some(path) => (Socket::Unix(net.listen_unix(Path::new(path)).await?), address.into()),
             None => {
-                let first = *net.resolve(address).await?.first().ok_or(io::ErrorKind::NotFound)?;
-                if !first.ip().is_loopback() && !is_anywhere {
+                let socket_address =
+                    *net.resolve(address).await?.first().ok_or(io::ErrorKind::NotFound)?;
+                if !socket_address.ip().is_loopback() && scope == ListenScope::Loopback {
                     return Err(io::Error::other(
                         "a hub has no authentication; use a loopback address, or Options::listen_anywhere",
                     ));
                 }
-                let listener = net.listen(first).await?;
+                let listener = net.listen(socket_address).await?;
                 let address = listener.local_address()?.to_string();
                 (Socket::Tcp(listener), address)
             }
         };
         self.address = Some(address);
-        self.tasks.get_mut().spawn(self.shared.clone().accept(socket));
+        self.tasks.get_mut().spawn(self.shared.clone().accept_loop(socket));
         Ok(())
     }
 
     /// A connection from this process.
-    pub(crate) fn pipe(&self) -> Stream {
-        let (near, far) = tokio::io::duplex(4 * BUFFER_BYTES);
+    pub(crate) fn connect_in_process(&self) -> Stream {
+        let (client_end, server_end) = tokio::io::duplex(4 * BUFFER_BYTES);
         let mut tasks = self.tasks.lock();
         while tasks.try_join_next().is_some() {}
-        tasks.spawn(connection::serve(self.shared.clone(), Stream::Simulated(far)));
-        Stream::Simulated(near)
+        tasks.spawn(connection::serve(self.shared.clone(), Stream::Simulated(server_end)));
+        Stream::Simulated(client_end)
     }
 
-    /// Sends the remaining output of all connections, for up to `STALL`, and stops the hub. Returns once its address is free.
+    /// Stops the hub, the in-process NATS server, after it has sent the remaining output of all connections for up to `STALL`. Returns once its address is free.
     pub(crate) async fn stop(self) {
-        let sent = async {
-            while !self.shared.switch.lock().table.close() {
+        let all_closed = async {
+            while !self.shared.switch.lock().routes.close_all() {
                 sleep(Duration::from_millis(1)).await;
             }
         };
-        timeout(STALL, sent).await;
+        timeout(STALL, all_closed).await;
         self.tasks.into_inner().shutdown().await;
     }
 }
 
-impl Shared {
+impl HubShared {
     /// Accepts connections without end, and serves each in its own task. Those beyond `CONNECTIONS_MAX` are closed at once.
-    async fn accept(self: Arc<Shared>, mut socket: Socket) {
+    async fn accept_loop(self: Arc<HubShared>, mut socket: Socket) {
         let mut connections = JoinSet::new();
         loop {
             let accepted = match &mut socket {
-                Socket::Tcp(listener) => listener.accept().await.map(|it| it.0),
+                Socket::Tcp(listener) => listener.accept().await.map(|(stream, _)| stream),
                 Socket::Unix(listener) => listener.accept().await,
             };
             while connections.try_join_next().is_some() {}

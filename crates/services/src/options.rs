@@ -30,7 +30,8 @@ impl Options {
     /// Connects only with TLS. It trusts the authorities in a PEM file, or else those of the operating system.
     #[cfg(feature = "tls")]
     pub fn tls(self, authorities: Option<&std::path::Path>) -> Options {
-        let trust = authorities.map(|it| config::Store::File(it.to_owned(), Default::default()));
+        let trust =
+            authorities.map(|path| config::Store::File(path.to_owned(), Default::default()));
         Options { tls: Some(config::TlsSettings { trust, ..Default::default() }), ..self }
     }
 
@@ -45,7 +46,7 @@ impl Options {
         Options { listens_anywhere: true, ..self }
     }
 
-    pub(crate) fn has_protection(&self) -> bool {
+    pub(crate) fn has_tls_or_credentials(&self) -> bool {
         #[cfg(feature = "tls")]
         if self.tls.is_some() {
             return true;
@@ -57,7 +58,7 @@ impl Options {
 /// Leaves out the secrets.
 impl fmt::Debug for Options {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let user = self.user.as_ref().map(|it| &it.0);
+        let user = self.user.as_ref().map(|(name, _)| name);
         f.debug_struct("Options").field("user", &user).finish_non_exhaustive()
     }
 }

@@ -17,9 +17,9 @@ use crate::client::sink::Event;
 use crate::error::{Error, Failure};
 use crate::json;
 use crate::limits::{PAUSE_MAX, PAUSE_MIN, REPEATS};
-use crate::service::reply::{answer, read_call};
+use crate::service::reply::{decode_call, send_reply};
 use crate::subscription::Place;
-use crate::wire::DECLARE;
+use crate::wire::DECLARE_SUBJECT;
 
 impl Bus {
     /// Calls a service, and waits for its reply. The call is sent once, and a reply after the timeout is dropped.
@@ -28,11 +28,10 @@ impl Bus {
         subject: &str,
         value: &(impl Serialize + ?Sized),
     ) -> Result<R, Error> {
-        self.exchange(subject, Block::default(), &json::encode(value)?).await
+        self.request_once(subject, Block::default(), &json::encode(value)?).await
     }
 
-    /// Sends a request and returns its reply. Meanwhile, `callback` answers what the worker asks with
-    /// [`Caller::call_back`](crate::Caller::call_back).
+    /// Sends a request and returns its reply. Meanwhile, `callback` handles the requests that the worker sends back with [`Caller::call_back`](crate::Caller::call_back).
     pub async fn request_with_callback<R, Q, A, F>(
         &self,
         subject: &str,
@@ -47,24 +46,24 @@ impl Bus {
     {
         let inbox = self.client().new_inbox();
         let payload = json::encode(value)?;
-        let mut questions = Feed::open(self, &inbox, None).await?;
-        let block = Block::default().with(headers::CALLBACK, &inbox);
-        let mut replied = pin!(self.exchange(subject, block, &payload));
-        let answering = async {
-            while let Some(event) = questions.next().await {
-                let Event::Message(question) = event else { continue };
+        let mut callback_requests = Feed::open(self, &inbox, None).await?;
+        let header_block = Block::default().with(headers::CALLBACK, &inbox);
+        let mut pending_reply = pin!(self.request_once(subject, header_block, &payload));
+        let serve_callbacks = async {
+            while let Some(event) = callback_requests.next().await {
+                let Event::Message(request) = event else { continue };
                 let handler = async {
-                    let result = callback(read_call(&question.payload)?).await?;
+                    let result = callback(decode_call(&request.payload)?).await?;
                     Ok((Block::default(), json::encode(&result)?))
                 };
-                let outcome = chain::within(&question.headers, None, handler).await;
-                answer(self, &question.reply, outcome, Block::default()).await;
+                let outcome = chain::with_call_chain(&request.headers, None, handler).await;
+                send_reply(self, &request.reply, outcome, Block::default()).await;
             }
         };
 
         tokio::select! {
-            reply = &mut replied => reply,
-            () = answering => replied.await,
+            reply = &mut pending_reply => reply,
+            () = serve_callbacks => pending_reply.await,
         }
     }
 
@@ -76,34 +75,34 @@ impl Bus {
         subject: &str,
         value: &(impl Serialize + ?Sized),
     ) -> Result<Place, Error> {
-        self.repeat(subject, &random_name(self.env()), &json::encode(value)?).await
+        self.request_with_retries(subject, &random_name(self.env()), &json::encode(value)?).await
     }
 
     /// Gives the subjects of a pattern a meaning: actors, timed pushes, or stored events.
     ///
     /// A broker asks for the permission `alter` on the cluster, unless it has this very declaration already.
     pub async fn declare(&self, pattern: &str, mode: Mode) -> Result<(), Error> {
-        self.request(DECLARE, &(pattern, mode)).await
+        self.request(DECLARE_SUBJECT, &(pattern, mode)).await
     }
 
-    /// Repeats a request under one id, until it has an answer or the time is over.
-    pub(crate) async fn repeat<R: DeserializeOwned>(
+    /// Sends a request under the message id `id`, and retries with backoff until it has a reply or the time is over. The broker deduplicates by that id.
+    pub(crate) async fn request_with_retries<R: DeserializeOwned>(
         &self,
         subject: &str,
         id: &str,
         payload: &[u8],
     ) -> Result<R, Error> {
         let clock = &self.env().clock;
-        let limit = self.timeout.min(REPEATS);
-        let until = clock.monotonic() + limit;
-        let left = || until.saturating_sub(clock.monotonic());
+        let total_timeout = self.timeout.min(REPEATS);
+        let deadline = clock.monotonic() + total_timeout;
+        let time_left = || deadline.saturating_sub(clock.monotonic());
         let mut pause = PAUSE_MIN;
-        let mut unknown = None;
+        let mut unknown_outcome = None;
         loop {
             // A node that dies sends no error, so one attempt must not take all the time.
-            let attempt = self.with_timeout(left().min(limit / 3));
-            let block = Block::default().with(headers::MESSAGE_ID, id);
-            let error = match attempt.exchange(subject, block, payload).await {
+            let attempt = self.with_timeout(time_left().min(total_timeout / 3));
+            let header_block = Block::default().with(headers::MESSAGE_ID, id);
+            let error = match attempt.request_once(subject, header_block, payload).await {
                 Ok(reply) => return Ok(reply),
                 Err(error @ (Error::Service(_) | Error::Json(_))) => return Err(error),
                 Err(error) => error,
@@ -111,10 +110,10 @@ impl Bus {
 
             // After one attempt that may have run, the caller must not hear that the call did not.
             if error.is_outcome_unknown() {
-                unknown = Some(error.clone());
+                unknown_outcome = Some(error.clone());
             }
-            if !error.is_retriable() || left() <= 2 * pause {
-                return Err(unknown.unwrap_or(error));
+            if !error.is_retriable() || time_left() <= 2 * pause {
+                return Err(unknown_outcome.unwrap_or(error));
             }
 
             sleep(pause).await;
@@ -122,18 +121,19 @@ impl Bus {
         }
     }
 
-    /// Sends a request with the headers in `block` and the task's call chain, and decodes the reply's JSON or its error.
-    async fn exchange<R: DeserializeOwned>(
+    /// Sends a NATS request with `header_block` and the task's call chain, which detects actors that would wait for themselves. Decodes the reply's JSON or its error.
+    async fn request_once<R: DeserializeOwned>(
         &self,
         subject: &str,
-        block: Block,
+        header_block: Block,
         payload: &[u8],
     ) -> Result<R, Error> {
-        let block = block.with_some(headers::CHAIN, chain::towards(subject)?);
-        let headers = &block.with(headers::ERRORS, "typed").finish();
+        let header_block =
+            header_block.with_some(headers::CHAIN, chain::chain_for_request(subject)?);
+        let headers = &header_block.with(headers::ERRORS, "typed").finish();
         let message = Message { subject, reply: "", headers, payload };
         let reply = self.client().request(message, self.timeout).await?;
-        Error::check(&reply.headers)?;
+        Error::check_headers(&reply.headers)?;
         json::decode(&reply.payload)
     }
 }

@@ -14,8 +14,8 @@ use subjects::headers::{self, Block};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use self::intake::Intake;
-use self::reply::{answer, guarded, read_call};
+use self::inbox::WorkerInbox;
+use self::reply::{catch_panic, decode_call, send_reply};
 use crate::bus::Bus;
 use crate::chain;
 use crate::client::sink::Event;
@@ -23,8 +23,8 @@ use crate::error::{Error, Failure};
 use crate::json;
 use crate::limits::{DRAIN, RUNNING_MAX};
 
-pub(crate) mod intake;
-pub(crate) mod listing;
+pub(crate) mod inbox;
+pub(crate) mod info;
 pub(crate) mod reply;
 
 /// A running service, or the actors of one type. Dropping it stops them in the background.
@@ -57,35 +57,37 @@ impl Bus {
         R: Serialize,
         F: Future<Output = Result<R, Failure>> + Send,
     {
-        let (mut intake, stop) = Intake::open(self, filter, None).await?;
-        let listing = intake.listing.clone();
+        let (mut inbox, stop) = WorkerInbox::open(self, filter, None).await?;
+        let service_info = inbox.service_info.clone();
         let handler = Arc::new(handler);
-        let run = move |call: Owned| {
-            let listing = listing.clone();
+        let handle_call = move |call: Owned| {
+            let service_info = service_info.clone();
             let handler = handler.clone();
             async move {
-                let began = listing.now();
+                let started_at = service_info.now();
                 let handling = async {
-                    let caller = Caller::of(&listing.bus, &call);
-                    let value = read_call(&call.payload)?;
+                    let caller = Caller::from_call(&service_info.bus, &call);
+                    let value = decode_call(&call.payload)?;
                     let result = handler(value, caller).await?;
                     Ok((Block::default(), json::encode(&result)?))
                 };
-                let outcome = guarded(chain::within(&call.headers, None, handling)).await.flatten();
-                listing.count(began, &outcome);
-                answer(&listing.bus, &call.reply, outcome, Block::default()).await;
+                let outcome = catch_panic(chain::with_call_chain(&call.headers, None, handling))
+                    .await
+                    .flatten();
+                service_info.record_call(started_at, &outcome);
+                send_reply(&service_info.bus, &call.reply, outcome, Block::default()).await;
             }
         };
 
         let task = tokio::spawn(async move {
             let mut running = JoinSet::new();
-            while let Some(event) = intake.next().await {
+            while let Some(event) = inbox.next().await {
                 while running.try_join_next().is_some() {}
                 if running.len() >= RUNNING_MAX {
                     running.join_next().await;
                 }
                 if let Event::Message(call) = event {
-                    running.spawn(run(call));
+                    running.spawn(handle_call(call));
                 }
             }
             timeout(DRAIN, async { while running.join_next().await.is_some() {} }).await;
@@ -103,7 +105,7 @@ impl Service {
 }
 
 impl Caller {
-    pub(crate) fn of(bus: &Bus, call: &Owned) -> Caller {
+    pub(crate) fn from_call(bus: &Bus, call: &Owned) -> Caller {
         Caller { bus: bus.clone(), subject: call.subject.clone(), headers: call.headers.clone() }
     }
 
@@ -132,7 +134,7 @@ impl Caller {
     ) -> Result<R, Error> {
         // Any other subject would let a caller send requests with the worker's permissions.
         let inbox = headers::get(&self.headers, headers::CALLBACK);
-        match inbox.filter(|it| it.starts_with(subjects::INBOX)) {
+        match inbox.filter(|subject| subject.starts_with(subjects::INBOX)) {
             Some(inbox) => self.bus.request(inbox, value).await,
             None => Err(Error::NoResponders("The caller takes no callbacks.".to_owned())),
         }

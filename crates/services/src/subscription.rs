@@ -74,7 +74,7 @@ impl<T: DeserializeOwned> Subscription<T> {
 
 impl<T: DeserializeOwned> Message<T> {
     fn read(Owned { subject, headers: block, payload, .. }: Owned) -> Result<Message<T>, Error> {
-        Error::check(&block)?;
+        Error::check_headers(&block)?;
         Ok(Message { subject, value: json::decode(&payload)?, place: Place::read(&block) })
     }
 }

@@ -1,6 +1,6 @@
 //! Moves the bytes of one connection, for the client and for the hub.
 //!
-//! Any task writes into the [`Outbox`], and never waits for the socket. The connection's task sends all that has
+//! Any task writes into the [`SendBuffer`], and never waits for the socket. The connection's task sends all that has
 //! gathered there in one write. It also reads, and ends the connection if the other side is too slow or silent.
 
 use std::io;
@@ -21,23 +21,23 @@ use crate::limits::{
 
 /// Why a connection has ended.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum End {
+pub(crate) enum CloseReason {
     #[error("the connection was closed")]
     Closed,
     #[error("the other side reads too slowly")]
-    Slow,
+    SlowReader,
     #[error("the other side does not answer")]
-    Silent,
+    Unresponsive,
     #[error("{}", .0.text())]
-    Fault(Fault),
+    ProtocolError(Fault),
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
 /// One side's part in the protocol.
-pub(crate) trait Side: Sync {
+pub(crate) trait ProtocolHandler: Sync {
     /// The largest message that it accepts.
     const PAYLOAD_BYTES_MAX: usize;
 
@@ -46,12 +46,12 @@ pub(crate) trait Side: Sync {
     fn ping(&self);
 
     /// The other side has broken the protocol. What this writes is still sent.
-    fn refuse(&self, _fault: Fault) {}
+    fn on_protocol_error(&self, _fault: Fault) {}
 }
 
 /// The unsent bytes of a connection.
 #[derive(Debug, Default)]
-pub(crate) struct Outbox {
+pub(crate) struct SendBuffer {
     pending: Mutex<Pending>,
     filled: Notify,
     emptied: Notify,
@@ -64,8 +64,8 @@ struct Pending {
     is_closed: bool,
 }
 
-impl Outbox {
-    /// Appends whole operations, unless the outbox is closed.
+impl SendBuffer {
+    /// Appends whole NATS operations to the connection's unsent bytes, unless it is closed. If the peer has fallen too far behind, drops them all and closes the connection.
     pub(crate) fn put(&self, write: impl FnOnce(&mut Vec<u8>)) {
         let mut pending = self.pending.lock();
         if pending.is_closed {
@@ -100,16 +100,16 @@ impl Outbox {
         pending.bytes.len() >= UNSENT_BYTES_MAX && !pending.is_closed
     }
 
-    /// Waits until the outbox has had room.
-    pub(crate) async fn room(&self) {
+    /// Waits until the buffer is no longer full.
+    pub(crate) async fn wait_for_capacity(&self) {
         let emptied = self.emptied.notified();
         if self.is_full() {
             emptied.await;
         }
     }
 
-    /// Writes the outbox's bytes to the socket as they come, until the outbox is closed. Fails if a write stalls for `STALL`.
-    async fn send(&self, mut writer: impl AsyncWrite + Unpin) -> Result<(), End> {
+    /// Writes the buffered bytes to the socket as they come, until the buffer is closed. Fails if a write stalls for `STALL`.
+    async fn write_loop(&self, mut writer: impl AsyncWrite + Unpin) -> Result<(), CloseReason> {
         let mut bytes = Vec::new();
         loop {
             let is_last = {
@@ -122,10 +122,10 @@ impl Outbox {
             }
 
             for part in bytes.chunks(4 * BUFFER_BYTES) {
-                timeout(STALL, writer.write_all(part)).await.ok_or(End::Slow)??;
+                timeout(STALL, writer.write_all(part)).await.ok_or(CloseReason::SlowReader)??;
             }
 
-            timeout(STALL, writer.flush()).await.ok_or(End::Slow)??;
+            timeout(STALL, writer.flush()).await.ok_or(CloseReason::SlowReader)??;
             if is_last {
                 return Ok(());
             }
@@ -137,77 +137,79 @@ impl Outbox {
     }
 }
 
-/// Runs a connection until it ends. `unread` is what a handshake has left.
-pub(crate) async fn run<S: Side>(
+/// Runs a NATS connection: passes incoming operations to `handler`, writes `send_buffer` to the socket, and pings a silent peer. Returns why the connection has ended. `unread` has the bytes that the handshake has read ahead.
+pub(crate) async fn run_connection<S: ProtocolHandler>(
     stream: Stream,
     mut unread: BytesMut,
-    outbox: &Outbox,
-    side: &S,
-) -> End {
+    send_buffer: &SendBuffer,
+    handler: &S,
+) -> CloseReason {
     let (mut reader, writer) = tokio::io::split(stream);
-    let silences = AtomicU8::new(0);
-    let mut sending = pin!(outbox.send(writer));
+    let silent_intervals = AtomicU8::new(0);
+    let mut sending = pin!(send_buffer.write_loop(writer));
     let receiving = read_until(&mut reader, &mut unread, S::PAYLOAD_BYTES_MAX, |op| {
-        silences.store(0, Ordering::Relaxed);
-        side.receive(op).err()
+        silent_intervals.store(0, Ordering::Relaxed);
+        handler.receive(op).err()
     });
-    let end = tokio::select! {
+    let reason = tokio::select! {
         biased;
-        () = outbox.overflowed.notified() => End::Slow,
-        sent = &mut sending => sent.err().unwrap_or(End::Closed),
-        received = receiving => received.map_or_else(|end| end, End::Fault),
-        () = watch(&silences, side) => End::Silent,
+        () = send_buffer.overflowed.notified() => CloseReason::SlowReader,
+        sent = &mut sending => sent.err().unwrap_or(CloseReason::Closed),
+        received = receiving => received.map_or_else(|reason| reason, CloseReason::ProtocolError),
+        () = ping_until_dead(&silent_intervals, handler) => CloseReason::Unresponsive,
     };
 
-    if let End::Fault(fault) = end {
-        side.refuse(fault);
-        outbox.close();
+    // Tell the peer about its protocol error before closing.
+    if let CloseReason::ProtocolError(error) = reason {
+        handler.on_protocol_error(error);
+        send_buffer.close();
         let _ = timeout(STALL, sending).await;
     }
 
-    outbox.close();
-    end
+    send_buffer.close();
+    reason
 }
 
-/// Reads operations until `take` returns something.
+/// Reads NATS operations and passes each to `handle`, until that returns a value. `unread` buffers the bytes that are not parsed yet.
 pub(crate) async fn read_until<T>(
     reader: &mut (impl AsyncRead + Unpin),
     unread: &mut BytesMut,
     payload_max: usize,
-    mut take: impl FnMut(Op<'_>) -> Option<T>,
-) -> Result<T, End> {
+    mut handle: impl FnMut(Op<'_>) -> Option<T>,
+) -> Result<T, CloseReason> {
     loop {
         while let ParseOutcome::Whole(op, len) =
-            codec::parse(unread, payload_max).map_err(End::Fault)?
+            codec::parse(unread, payload_max).map_err(CloseReason::ProtocolError)?
         {
-            let taken = take(op);
+            let result = handle(op);
             unread.advance(len);
-            if let Some(taken) = taken {
-                return Ok(taken);
+            if let Some(result) = result {
+                return Ok(result);
             }
         }
 
         unread.reserve(BUFFER_BYTES);
+        // Release the memory of a burst.
         if unread.is_empty() && unread.capacity() > 4 * BUFFER_BYTES {
             *unread = BytesMut::with_capacity(BUFFER_BYTES);
         }
         if reader.read_buf(unread).await? == 0 {
-            return Err(End::Closed);
+            return Err(CloseReason::Closed);
         }
     }
 }
 
 /// Pings a connection while it is silent. Returns once `PINGS_MAX` pings have gone unanswered.
-async fn watch(silences: &AtomicU8, side: &impl Side) {
+async fn ping_until_dead(silent_intervals: &AtomicU8, handler: &impl ProtocolHandler) {
     loop {
         sleep(PING_INTERVAL).await;
-        match silences.fetch_add(1, Ordering::Relaxed) {
+        match silent_intervals.fetch_add(1, Ordering::Relaxed) {
             0 => {}
-            1..=PINGS_MAX => side.ping(),
+            1..=PINGS_MAX => handler.ping(),
             _ => return,
         }
     }
 }
 
 /// A request on this subject declares a service. Its payload is the JSON of a pattern and a [`Mode`].
-pub(crate) const DECLARE: &str = "$WALSER.DECLARE";
+pub(crate) const DECLARE_SUBJECT: &str = "$WALSER.DECLARE";

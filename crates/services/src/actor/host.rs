@@ -17,35 +17,36 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::{self, JoinSet};
 
 use super::Actor;
-use super::instance::Instance;
+use super::instance::ActorInstance;
 use crate::bus::Bus;
 use crate::client::sink::Event;
 use crate::error::{Error, Failure};
 use crate::limits::DRAIN;
 use crate::service::Service;
-use crate::service::intake::Intake;
-use crate::service::listing::Listing;
-use crate::service::reply::answer;
+use crate::service::inbox::WorkerInbox;
+use crate::service::info::ServiceInfo;
+use crate::service::reply::send_reply;
 
-const DEACTIVATED: &str = "$ACTOR.deactivated";
+const DEACTIVATED_SUBJECT: &str = "$ACTOR.deactivated";
 
-struct Host<F> {
-    listing: Arc<Listing>,
+struct ActorHost<F> {
+    service_info: Arc<ServiceInfo>,
     create: Arc<F>,
-    slots: HashMap<String, Slot>,
+    instances: HashMap<String, InstanceHandle>,
     /// Each task returns its key.
     tasks: JoinSet<String>,
 }
 
 /// The latest instance of a key.
-struct Slot {
+struct InstanceHandle {
     epoch: String,
     task: task::Id,
     /// The broker sends one call at a time, so this holds at most one.
     calls: mpsc::UnboundedSender<Box<Owned>>,
     /// Dropping it ends the instance, also during a call.
-    lease: Option<oneshot::Sender<()>>,
-    gone: oneshot::Receiver<()>,
+    keep_alive: Option<oneshot::Sender<()>>,
+    /// Resolves when the instance's task has ended.
+    finished: oneshot::Receiver<()>,
 }
 
 impl Bus {
@@ -54,87 +55,95 @@ impl Bus {
         &self,
         create: impl Fn(&str) -> A + Send + Sync + 'static,
     ) -> Result<Service, Error> {
-        let (intake, stop) = Intake::open(self, A::PATTERN, Some(DEACTIVATED)).await?;
-        let listing = intake.listing.clone();
+        let (inbox, stop) = WorkerInbox::open(self, A::PATTERN, Some(DEACTIVATED_SUBJECT)).await?;
+        let service_info = inbox.service_info.clone();
         let create = Arc::new(create);
-        let host = Host { listing, create, slots: HashMap::new(), tasks: JoinSet::new() };
-        Ok(Service { stop, task: tokio::spawn(host.run(intake)) })
+        let host =
+            ActorHost { service_info, create, instances: HashMap::new(), tasks: JoinSet::new() };
+        Ok(Service { stop, task: tokio::spawn(host.run(inbox)) })
     }
 }
 
-impl<A: Actor, F: Fn(&str) -> A + Send + Sync + 'static> Host<F> {
-    /// Passes calls and notices to the instances until the service stops, and then waits up to `DRAIN` for their last calls.
-    async fn run(mut self, mut intake: Intake) {
-        while let Some(event) = intake.next().await {
+impl<A: Actor, F: Fn(&str) -> A + Send + Sync + 'static> ActorHost<F> {
+    /// Passes calls and deactivation notices to the actor instances until the service stops, and then waits up to `DRAIN` for their last calls.
+    async fn run(mut self, mut inbox: WorkerInbox) {
+        while let Some(event) = inbox.next().await {
             while let Some(ended) = self.tasks.try_join_next_with_id() {
                 if let Ok((task, key)) = ended
-                    && self.slots.get(&key).is_some_and(|it| it.task == task)
+                    && self.instances.get(&key).is_some_and(|slot| slot.task == task)
                 {
-                    self.slots.remove(&key);
+                    self.instances.remove(&key);
                 }
             }
             match event {
                 Event::Message(message) => self.receive(message).await,
                 // The broker gives the actors of a lost connection to other workers.
-                _ => self.slots.values_mut().for_each(|it| it.lease = None),
+                _ => self.instances.values_mut().for_each(|slot| slot.keep_alive = None),
             }
         }
-        // An instance without a sender ends after its last call.
-        let _leases = Vec::from_iter(self.slots.drain().map(|it| it.1.lease));
+        // An instance whose mailbox has no sender ends after its last call. Dropping its keep-alive would cancel that call.
+        let _keep_alives = Vec::from_iter(self.instances.drain().map(|(_, slot)| slot.keep_alive));
         timeout(DRAIN, async { while self.tasks.join_next().await.is_some() {} }).await;
     }
 
-    /// Handles a message of the broker: a call goes to its instance, and a notice of deactivation ends the instance.
+    /// Handles a message of the broker for this type of actor: a call goes to its instance, and a notice of deactivation ends the instance. A call without the actor headers gets an error.
     async fn receive(&mut self, message: Owned) {
-        let block = message.headers.clone();
+        let header_block = message.headers.clone();
         let names = [headers::SERVICE, headers::KEY, headers::EPOCH];
-        match names.map(|it| headers::get(&block, it)) {
+        match names.map(|name| headers::get(&header_block, name)) {
             [Some(service), Some(key), Some(epoch)] if service == A::PATTERN => {
-                if message.subject != DEACTIVATED {
-                    self.pass(key, epoch, Box::new(message));
-                } else if let Some(slot) = self.slots.get_mut(key).filter(|it| it.epoch == epoch) {
-                    slot.lease = None;
+                if message.subject != DEACTIVATED_SUBJECT {
+                    self.dispatch_call(key, epoch, Box::new(message));
+                } else if let Some(slot) =
+                    self.instances.get_mut(key).filter(|slot| slot.epoch == epoch)
+                {
+                    slot.keep_alive = None;
                 }
             }
-            _ if message.subject == DEACTIVATED => {}
+            _ if message.subject == DEACTIVATED_SUBJECT => {}
             _ => {
                 let text = format!("The pattern {} is not declared with actors.", A::PATTERN);
                 let outcome = Err(Failure::new(500, text));
-                answer(&self.listing.bus, &message.reply, outcome, Block::default()).await;
+                send_reply(&self.service_info.bus, &message.reply, outcome, Block::default()).await;
             }
         }
     }
 
-    /// Gives a call to the instance of its key and epoch. If there is none, it starts one, which waits until the key's previous instance
-    /// is gone.
-    fn pass(&mut self, key: &str, epoch: &str, mut call: Box<Owned>) {
-        match self.slots.get(key).filter(|it| it.lease.is_some()) {
+    /// Gives a call to the actor instance of its key and activation epoch. If there is none, it starts one, which waits until the key's previous instance has ended.
+    fn dispatch_call(&mut self, key: &str, epoch: &str, mut call: Box<Owned>) {
+        match self.instances.get(key).filter(|slot| slot.keep_alive.is_some()) {
             // A call with an older epoch comes from a former leader, which can commit nothing.
             Some(slot) if epoch < slot.epoch.as_str() => return,
             Some(slot) if epoch == slot.epoch => match slot.calls.send(call) {
                 Ok(()) => return,
-                Err(refused) => call = refused.0,
+                // The instance has closed its mailbox, so a new one takes the call.
+                Err(unsent) => call = unsent.0,
             },
             _ => {}
         }
 
-        let previous = self.slots.remove(key).map(|it| it.gone);
+        let previous = self.instances.remove(key).map(|slot| slot.finished);
         let (calls, mailbox) = mpsc::unbounded_channel();
-        let (lease, revoked) = oneshot::channel();
-        let (alive, gone) = oneshot::channel();
-        let instance = Instance::new(self.listing.clone(), key, epoch, &call, mailbox);
+        let (keep_alive, revoked) = oneshot::channel();
+        let (finish_guard, finished) = oneshot::channel();
+        let instance = ActorInstance::new(self.service_info.clone(), key, epoch, &call, mailbox);
         let create = self.create.clone();
-        let own_key = key.to_owned();
+        let task_key = key.to_owned();
         let task = self.tasks.spawn(async move {
             if let Some(previous) = previous {
                 let _ = previous.await;
             }
             instance.run(&*create, call, revoked.map(drop)).await;
-            drop(alive);
-            own_key
+            drop(finish_guard);
+            task_key
         });
-        let slot =
-            Slot { epoch: epoch.to_owned(), task: task.id(), calls, lease: Some(lease), gone };
-        self.slots.insert(key.to_owned(), slot);
+        let slot = InstanceHandle {
+            epoch: epoch.to_owned(),
+            task: task.id(),
+            calls,
+            keep_alive: Some(keep_alive),
+            finished,
+        };
+        self.instances.insert(key.to_owned(), slot);
     }
 }

@@ -16,154 +16,183 @@ use super::turn::{Activation, Turn};
 use crate::chain;
 use crate::json;
 use crate::limits::DEACTIVATION;
-use crate::service::listing::Listing;
-use crate::service::reply::{Outcome, answer, guarded, read_call};
+use crate::service::info::ServiceInfo;
+use crate::service::reply::{CallOutcome, catch_panic, decode_call, send_reply};
 
-pub(super) struct Instance {
-    listing: Arc<Listing>,
+/// What happens to the activation if a call fails.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnFailure {
+    KeepActive,
+    Deactivate,
+}
+
+pub(super) struct ActorInstance {
+    service_info: Arc<ServiceInfo>,
     activation: Activation,
     mailbox: mpsc::UnboundedReceiver<Box<Owned>>,
     /// The filter of the subjects that reach this actor. A session has none, because the connection chooses it.
-    own_filter: Option<String>,
+    subject_filter: Option<String>,
 }
 
-impl Instance {
-    /// Prepares an activation of the actor `key`. Its `first` message shows whether the subject chooses the actor.
+impl ActorInstance {
+    /// Prepares an activation of the actor `key`. Works out from `first_call` which subjects reach this actor, so that a call that would wait for itself can be detected.
     pub(super) fn new(
-        listing: Arc<Listing>,
+        service_info: Arc<ServiceInfo>,
         key: &str,
         epoch: &str,
-        first: &Owned,
+        first_call: &Owned,
         mailbox: mpsc::UnboundedReceiver<Box<Owned>>,
-    ) -> Instance {
-        let pattern = &listing.filter;
-        let own_filter = if key_of(pattern, &first.subject) == Some(key) {
+    ) -> ActorInstance {
+        let pattern = &service_info.filter;
+        let subject_filter = if key_of(pattern, &first_call.subject) == Some(key) {
             Some(pattern.replacen('*', key, 1))
         } else {
+            // The only actor of a serial service has the key `-`, and gets all subjects of the pattern.
             (key == "-").then(|| pattern.clone())
         };
-        let bus = listing.bus.clone();
+        let bus = service_info.bus.clone();
         let key = key.to_owned();
         let epoch = epoch.to_owned();
         let activation = Activation { bus, key, epoch, timers: Vec::new() };
-        Instance { listing, activation, mailbox, own_filter }
+        ActorInstance { service_info, activation, mailbox, subject_filter }
     }
 
-    /// Runs the instance from its `first` call until it ends or is `revoked`, and then calls the actor's `deactivate`.
+    /// Runs the actor instance from `first_call` until it ends or `revoked` resolves, and then calls the actor's `deactivate`.
     pub(super) async fn run<A: Actor>(
         mut self,
         create: &impl Fn(&str) -> A,
-        first: Box<Owned>,
+        first_call: Box<Owned>,
         revoked: impl Future<Output = ()>,
     ) {
         // It holds the actor from its activation until a panic.
-        let mut active = None;
+        let mut active_actor = None;
         tokio::select! {
             biased;
             () = revoked => {}
-            _ = self.live(&mut active, create, first) => {}
+            _ = self.process_calls(&mut active_actor, create, first_call) => {}
         }
         self.mailbox.close();
 
-        if let Some(actor) = active {
-            let ending = async { actor.deactivate(&self.activation).await };
-            let ending = chain::within(&[], self.own_filter.as_deref(), Box::pin(ending));
-            timeout(DEACTIVATION, guarded(ending)).await;
+        if let Some(actor) = active_actor {
+            let deactivation = async { actor.deactivate(&self.activation).await };
+            let deactivation =
+                chain::with_call_chain(&[], self.subject_filter.as_deref(), Box::pin(deactivation));
+            timeout(DEACTIVATION, catch_panic(deactivation)).await;
         }
     }
 
     /// Activates the actor, and handles its calls one by one. Returns when the instance ends by itself.
     ///
     /// The futures of hooks are boxed, so that an idle actor is small.
-    async fn live<A: Actor>(
+    async fn process_calls<A: Actor>(
         &mut self,
-        active: &mut Option<A>,
+        active_actor: &mut Option<A>,
         create: &impl Fn(&str) -> A,
         mut call: Box<Owned>,
     ) -> Option<()> {
         loop {
-            if active.is_none() {
-                *active = Box::pin(self.activate(create, &call)).await;
+            if active_actor.is_none() {
+                *active_actor = Box::pin(self.activate(create, &call)).await;
             }
-            let is_sound = Box::pin(self.handle(active.as_mut()?, &call)).await;
+            let has_survived = Box::pin(self.handle_call(active_actor.as_mut()?, &call)).await;
             drop(call);
-            active.take_if(|_| !is_sound);
-            call = self.next_call(active).await?;
+            // A panic may have left the actor half changed.
+            active_actor.take_if(|_| !has_survived);
+            call = self.next_call(active_actor).await?;
         }
     }
 
-    /// Creates the actor and runs its `activate`. On a failure, it answers `call` with that and returns `None`.
+    /// Creates the actor and runs its `activate`. On a failure, it replies to `call` with that and returns `None`.
     async fn activate<A: Actor>(&mut self, create: &impl Fn(&str) -> A, call: &Owned) -> Option<A> {
-        let began = self.listing.now();
+        let started_at = self.service_info.now();
         self.activation.timers.clear();
         let activating = async {
             let mut actor = create(&self.activation.key);
             actor.activate(&mut self.activation).await.map(|()| actor)
         };
-        let activating = chain::within(&call.headers, self.own_filter.as_deref(), activating);
-        let failure = match guarded(activating).await.flatten() {
+        let activating =
+            chain::with_call_chain(&call.headers, self.subject_filter.as_deref(), activating);
+        let failure = match catch_panic(activating).await.flatten() {
             Ok(actor) => return Some(actor),
             Err(failure) => failure,
         };
-        self.answer(call, began, Err(failure), true).await;
+        self.finish_call(call, started_at, Err(failure), OnFailure::Deactivate).await;
         None
     }
 
-    /// Runs a call or a reminder, and answers it. Returns false after a panic.
-    async fn handle<A: Actor>(&mut self, actor: &mut A, call: &Owned) -> bool {
-        let began = self.listing.now();
+    /// Runs a call or a reminder on the actor, and sends the reply with the changes of its state. Returns false if the actor has panicked.
+    async fn handle_call<A: Actor>(&mut self, actor: &mut A, call: &Owned) -> bool {
+        let started_at = self.service_info.now();
         let handling = async {
             let mut turn = Turn::begin(&mut self.activation, call)?;
             let payload = match headers::get(&call.headers, headers::REMINDER) {
                 Some(name) => actor.remind(name, &mut turn).await.map(|()| Vec::new())?,
-                None => json::encode(&actor.call(read_call(&call.payload)?, &mut turn).await?)?,
+                None => json::encode(&actor.call(decode_call(&call.payload)?, &mut turn).await?)?,
             };
-            Ok((turn.end()?, payload))
+            Ok((turn.into_commit_headers()?, payload))
         };
 
-        let outcome =
-            guarded(chain::within(&call.headers, self.own_filter.as_deref(), handling)).await;
-        let is_sound = outcome.is_ok();
-        self.answer(call, began, outcome.flatten(), !is_sound).await;
-        is_sound
+        let outcome = catch_panic(chain::with_call_chain(
+            &call.headers,
+            self.subject_filter.as_deref(),
+            handling,
+        ))
+        .await;
+        let has_panicked = outcome.is_err();
+        let on_failure = if has_panicked { OnFailure::Deactivate } else { OnFailure::KeepActive };
+        self.finish_call(call, started_at, outcome.flatten(), on_failure).await;
+        !has_panicked
     }
 
-    /// Counts a call and sends its outcome. With `is_last`, a failure also asks the broker to end the activation.
-    async fn answer(&self, call: &Owned, began: Duration, outcome: Outcome, is_last: bool) {
-        self.listing.count(began, &outcome);
-        let on_failure = Block::default().with_some(headers::DEACTIVATE, is_last.then_some("true"));
-        answer(&self.listing.bus, &call.reply, outcome, on_failure).await;
+    /// Adds a call to the service's statistics, and sends its outcome to the caller.
+    async fn finish_call(
+        &self,
+        call: &Owned,
+        started_at: Duration,
+        outcome: CallOutcome,
+        on_failure: OnFailure,
+    ) {
+        self.service_info.record_call(started_at, &outcome);
+        let deactivate = (on_failure == OnFailure::Deactivate).then_some("true");
+        let failure_headers = Block::default().with_some(headers::DEACTIVATE, deactivate);
+        send_reply(&self.service_info.bus, &call.reply, outcome, failure_headers).await;
     }
 
-    /// Runs the timers until a call comes. Calls and due timers take turns, so that neither starves.
-    async fn next_call<A: Actor>(&mut self, active: &mut Option<A>) -> Option<Box<Owned>> {
-        let idle = self.activation.now().saturating_add(A::IDLE_MAX);
+    /// Waits for the actor's next call, and runs its timers meanwhile. Calls and due timers alternate, so that neither starves. `None` if no call can come any more, as after the idle time or a panic.
+    async fn next_call<A: Actor>(&mut self, active_actor: &mut Option<A>) -> Option<Box<Owned>> {
+        let idle_deadline = self.activation.now().saturating_add(A::IDLE_MAX);
         loop {
-            if active.is_some() && !Box::pin(self.tick(active.as_mut()?)).await {
-                *active = None;
+            if let Some(actor) = active_actor.as_mut() {
+                let has_survived = Box::pin(self.run_due_timer(actor)).await;
+                if !has_survived {
+                    *active_actor = None;
+                }
             }
 
             let now = self.activation.now();
             // After this, the host starts another instance. Only a call that is already here can still come.
-            if active.is_none() || now >= idle {
+            if active_actor.is_none() || now >= idle_deadline {
                 self.mailbox.close();
             }
 
-            let due = self.activation.timers.iter().map(|it| it.due).fold(idle, Ord::min);
-            if let Some(call) = timeout(due.saturating_sub(now), self.mailbox.recv()).await {
+            let wake_at =
+                self.activation.timers.iter().map(|timer| timer.due).fold(idle_deadline, Ord::min);
+            if let Some(call) = timeout(wake_at.saturating_sub(now), self.mailbox.recv()).await {
                 return call;
             }
         }
     }
 
-    /// Runs the timer that is most overdue, if one is. Returns false after a panic.
-    async fn tick<A: Actor>(&mut self, actor: &mut A) -> bool {
+    /// Runs the actor's timer that is most overdue, if one is. Returns false if the actor has panicked.
+    async fn run_due_timer<A: Actor>(&mut self, actor: &mut A) -> bool {
         let now = self.activation.now();
-        let timers = self.activation.timers.iter_mut().filter(|it| it.due <= now);
-        let Some(timer) = timers.min_by_key(|it| it.due) else { return true };
+        let timers = self.activation.timers.iter_mut().filter(|timer| timer.due <= now);
+        let Some(timer) = timers.min_by_key(|timer| timer.due) else { return true };
         timer.due = now.saturating_add(timer.every);
         let name = timer.name.clone();
         let ticking = async { actor.tick(&name, &mut self.activation).await };
-        guarded(chain::within(&[], self.own_filter.as_deref(), ticking)).await.is_ok()
+        catch_panic(chain::with_call_chain(&[], self.subject_filter.as_deref(), ticking))
+            .await
+            .is_ok()
     }
 }

@@ -53,12 +53,12 @@ impl<A: Actor> ActorRef<A> {
     /// Calls a durable actor under the program's own id. For 10 minutes, a call with that id gets the first reply again.
     pub async fn call_with_id(&self, id: &str, call: &A::Call) -> Result<A::Reply, Error> {
         let is_valid = (1..=actors::limits::MESSAGE_ID_BYTES_MAX).contains(&id.len())
-            && !id.contains(|it: char| it.is_whitespace() || it.is_control());
+            && !id.contains(|symbol: char| symbol.is_whitespace() || symbol.is_control());
         // Only a durable actor remembers ids. Any other would run each repetition.
         if !is_valid || !A::IS_DURABLE {
             return Err(Error::InvalidName(id.to_owned()));
         }
-        self.bus.repeat(self.subject()?, id, &json::encode(call)?).await
+        self.bus.request_with_retries(self.subject()?, id, &json::encode(call)?).await
     }
 
     /// Calls the actor once, and answers its questions meanwhile; see [`Bus::request_with_callback`].

@@ -76,7 +76,7 @@ impl Activation {
 
     /// Stops a local timer.
     pub fn stop_timer(&mut self, name: &str) {
-        self.timers.retain(|it| it.name != name);
+        self.timers.retain(|timer| timer.name != name);
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -102,45 +102,50 @@ impl<S> Turn<'_, S> {
 }
 
 impl<'a, S: Serialize + DeserializeOwned + Default> Turn<'a, S> {
+    /// Starts an actor's turn for one call. Decodes the durable state that the broker has sent in the call's headers, and remembers its JSON to detect changes.
     pub(super) fn begin(activation: &'a mut Activation, call: &Owned) -> Result<Self, Failure> {
         let state = match headers::get(&call.headers, headers::STATE) {
-            Some(text) => read_state(text)
-                .map_err(|it| Failure::new(500, format!("The stored state is unreadable: {it}")))?,
+            Some(text) => read_state(text).map_err(|error| {
+                Failure::new(500, format!("The stored state is unreadable: {error}"))
+            })?,
             None => S::default(),
         };
         let before = json::encode(&state)?;
-        let caller = Caller::of(&activation.bus, call);
+        let caller = Caller::from_call(&activation.bus, call);
         Ok(Turn { state, activation, caller, before, reminders: BTreeMap::new(), is_last: false })
     }
 
-    /// The headers that commit the changes.
-    pub(super) fn end(self) -> Result<Block, Failure> {
-        let mut block = Block::default();
+    /// Ends an actor's turn. Returns the reply headers with which the broker commits its changes: the new state, the reminders, and a request to deactivate.
+    pub(super) fn into_commit_headers(self) -> Result<Block, Failure> {
+        let mut commit_headers = Block::default();
         let after = json::encode(&self.state)?;
         if after != self.before {
             let text = match &after[..] {
+                // `-` deletes the stored state, since the default needs none.
                 after if after == json::encode(&S::default())? => "-".to_owned(),
                 [] => STANDARD.encode("null"),
                 after => STANDARD.encode(after),
             };
-            block = block.with(headers::SET_STATE, text);
+            commit_headers = commit_headers.with(headers::SET_STATE, text);
         }
 
         for (name, after) in &self.reminders {
-            if name.is_empty() || name.contains(|it: char| it == ',' || it.is_whitespace()) {
+            if name.is_empty()
+                || name.contains(|symbol: char| symbol == ',' || symbol.is_whitespace())
+            {
                 return Err(Error::InvalidName(name.clone()).into());
             }
-            block = block.with(headers::REMIND, reminder(name, *after));
+            commit_headers = commit_headers.with(headers::REMIND, reminder_header(name, *after));
         }
-        Ok(block.with_some(headers::DEACTIVATE, self.is_last.then_some("true")))
+        Ok(commit_headers.with_some(headers::DEACTIVATE, self.is_last.then_some("true")))
     }
 }
 
 /// The value of `Walser-Remind`.
-pub(super) fn reminder(name: &str, after: Option<Duration>) -> String {
-    after.map_or_else(|| format!("{name} -"), |it| format!("{name} {}", it.as_millis()))
+pub(super) fn reminder_header(name: &str, after: Option<Duration>) -> String {
+    after.map_or_else(|| format!("{name} -"), |delay| format!("{name} {}", delay.as_millis()))
 }
 
 fn read_state<S: DeserializeOwned>(text: &str) -> Result<S, Error> {
-    json::decode(&STANDARD.decode(text).map_err(|it| Error::Json(it.to_string()))?)
+    json::decode(&STANDARD.decode(text).map_err(|error| Error::Json(error.to_string()))?)
 }

@@ -23,14 +23,14 @@ use crate::error::Error;
 use crate::hub::Hub;
 use crate::limits::{DIAL, DISCOVERED_MAX, PAUSE_MAX, PAUSE_MIN};
 use crate::options::{Options, cannot_open};
-use crate::wire::{End, read_until};
+use crate::wire::{CloseReason, read_until};
 
 /// What a bus connects to.
 #[derive(Clone)]
 pub(crate) enum Server {
     /// A hub in this process. It runs while a bus holds it.
     Hub(Arc<Hub>),
-    At(Vec<String>),
+    Remote(Vec<String>),
 }
 
 pub(crate) struct Dialer {
@@ -50,7 +50,7 @@ pub(super) struct OpenedStream {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Info {
+struct ServerInfo {
     max_payload: usize,
     headers: bool,
     tls_required: bool,
@@ -62,7 +62,7 @@ impl Server {
     pub(crate) fn address(&self) -> Option<String> {
         match self {
             Server::Hub(hub) => hub.address.clone(),
-            Server::At(addresses) => Some(addresses.join(",")),
+            Server::Remote(addresses) => Some(addresses.join(",")),
         }
     }
 
@@ -81,13 +81,13 @@ impl Dialer {
         Dialer { env, options, server, discovered: Mutex::default() }
     }
 
-    /// Tries each address once, from a random one on, so that clients spread over the nodes.
+    /// Opens an authenticated connection. Tries each configured or discovered address once, from a random one on, so that clients spread over the nodes.
     pub(super) async fn dial(&self) -> Result<OpenedStream, Error> {
         let mut addresses = match &self.server {
-            Server::At(given) => [&given[..], &self.discovered.lock()].concat(),
+            Server::Remote(configured) => [&configured[..], &self.discovered.lock()].concat(),
             Server::Hub(hub) => {
-                let opened = self.log_in(hub.pipe(), "").await;
-                return opened.map_err(|it| cannot_open("the hub", it));
+                let opened = self.handshake(hub.connect_in_process(), "").await;
+                return opened.map_err(|reason| cannot_open("the hub", reason));
             }
         };
 
@@ -98,17 +98,17 @@ impl Dialer {
 
         let mut error = Error::Disconnected;
         for address in &addresses {
-            let opening = async { self.log_in(self.connect(address).await?, address).await };
-            match timeout(DIAL, opening).await.unwrap_or(Err(End::Silent)) {
+            let opening = async { self.handshake(self.connect(address).await?, address).await };
+            match timeout(DIAL, opening).await.unwrap_or(Err(CloseReason::Unresponsive)) {
                 Ok(opened) => return Ok(opened),
-                Err(end) => error = cannot_open(address, end),
+                Err(reason) => error = cannot_open(address, reason),
             }
         }
         Err(error)
     }
 
-    /// Tries until a server accepts.
-    pub(super) async fn dial_again(&self) -> OpenedStream {
+    /// Dials with backoff until a server accepts. Logs an error only if it differs from the previous one.
+    pub(super) async fn redial(&self) -> OpenedStream {
         let mut backoff = Backoff::new(&self.env, PAUSE_MIN, PAUSE_MAX, Duration::MAX);
         let mut last_error = None;
         loop {
@@ -122,11 +122,11 @@ impl Dialer {
     }
 
     /// Takes the addresses of an `INFO`.
-    pub(super) fn discover(&self, json: &[u8]) {
-        let named = serde_json::from_slice::<Info>(json).unwrap_or_default().connect_urls;
-        if !named.is_empty() {
-            let named = named.into_iter().filter(|it| !it.starts_with("unix:"));
-            *self.discovered.lock() = named.take(DISCOVERED_MAX).collect();
+    pub(super) fn update_discovered(&self, json: &[u8]) {
+        let addresses = serde_json::from_slice::<ServerInfo>(json).unwrap_or_default().connect_urls;
+        if !addresses.is_empty() {
+            let addresses = addresses.into_iter().filter(|address| !address.starts_with("unix:"));
+            *self.discovered.lock() = addresses.take(DISCOVERED_MAX).collect();
         }
     }
 
@@ -146,60 +146,67 @@ impl Dialer {
         connected
     }
 
-    /// Reads the server's `INFO`, starts TLS if it is configured, sends `CONNECT`, and waits until the server has accepted that.
-    async fn log_in(&self, mut stream: Stream, address: &str) -> Result<OpenedStream, End> {
+    /// Does the NATS handshake: reads the server's `INFO`, starts TLS if it is configured, sends `CONNECT`, and waits until the server has accepted that.
+    async fn handshake(
+        &self,
+        mut stream: Stream,
+        address: &str,
+    ) -> Result<OpenedStream, CloseReason> {
         let mut unread = BytesMut::new();
         let greeting = read_until(&mut stream, &mut unread, 0, |op| match op {
             Op::Info(json) => Some(Ok(json.to_vec())),
-            Op::Error(text) => Some(Err(refused(text))),
-            _ => Some(Err(refused("the server does not speak NATS"))),
+            Op::Error(text) => Some(Err(handshake_error(text))),
+            _ => Some(Err(handshake_error("the server does not speak NATS"))),
         });
         let greeting = greeting.await??;
-        let info = serde_json::from_slice::<Info>(&greeting).ok().filter(|it| it.headers);
-        let info = info.ok_or_else(|| refused("the server does not speak NATS with headers"))?;
+        let info = serde_json::from_slice::<ServerInfo>(&greeting).ok().filter(|info| info.headers);
+        let info =
+            info.ok_or_else(|| handshake_error("the server does not speak NATS with headers"))?;
         let has_tls = matches!(self.env.net, Net::Layered(..));
 
         if has_tls {
             if !info.tls_required && !info.tls_available {
-                return Err(refused("the server does not offer TLS"));
+                return Err(handshake_error("the server does not offer TLS"));
             }
+            // Nothing that arrived in plaintext may count as a part of the encrypted stream.
             unread.clear();
             stream = self.env.net.shake_hands(stream, address).await?;
         } else if info.tls_required {
-            return Err(refused("the server requires TLS; use Options::tls"));
+            return Err(handshake_error("the server requires TLS; use Options::tls"));
         }
 
-        stream.write_all(format!("CONNECT {}\r\nPING\r\n", self.login()).as_bytes()).await?;
+        stream.write_all(format!("CONNECT {}\r\nPING\r\n", self.connect_json()).as_bytes()).await?;
         stream.flush().await?;
         let accepted = read_until(&mut stream, &mut unread, 0, |op| match op {
             Op::Pong => Some(Ok(())),
-            Op::Error(text) => Some(Err(refused(text))),
+            Op::Error(text) => Some(Err(handshake_error(text))),
             _ => None,
         });
         accepted.await??;
+        // The greeting precedes TLS, so a client with TLS does not trust its addresses.
         if !has_tls {
-            self.discover(&greeting);
+            self.update_discovered(&greeting);
         }
         Ok(OpenedStream { stream, unread, payload_max: info.max_payload })
     }
 
-    /// The JSON of `CONNECT`, with the credentials.
-    fn login(&self) -> serde_json::Value {
-        let mut login = json!({
+    /// The JSON of the NATS `CONNECT` operation, with the credentials.
+    fn connect_json(&self) -> serde_json::Value {
+        let mut connect = json!({
             "lang": "rust", "version": env!("CARGO_PKG_VERSION"), "name": env!("CARGO_PKG_NAME"),
             "protocol": 1, "verbose": false, "echo": true, "headers": true, "no_responders": true,
         });
         if let Some((user, password)) = &self.options.user {
-            login["user"] = json!(user);
-            login["pass"] = json!(password);
+            connect["user"] = json!(user);
+            connect["pass"] = json!(password);
         }
         if let Some(token) = &self.options.token {
-            login["auth_token"] = json!(token);
+            connect["auth_token"] = json!(token);
         }
-        login
+        connect
     }
 }
 
-fn refused(reason: &str) -> End {
-    End::Refused(reason.to_owned())
+fn handshake_error(reason: &str) -> CloseReason {
+    CloseReason::Rejected(reason.to_owned())
 }

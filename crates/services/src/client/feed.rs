@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use tokio::sync::mpsc;
 
 use super::sink::{Backlog, Event, Sink};
-use super::{Subscription, check_name, outcome};
+use super::{Subscription, await_response, check_name};
 use crate::bus::Bus;
 use crate::error::Error;
 use crate::limits::ENTRY_BYTES;
@@ -24,7 +24,7 @@ pub(crate) struct Feed {
 }
 
 impl Feed {
-    /// Subscribes, and waits until the server has accepted that.
+    /// Subscribes to `filter`, waits until the server has accepted that, and returns the queue of its messages.
     pub(crate) async fn open(bus: &Bus, filter: &str, group: Option<&str>) -> Result<Feed, Error> {
         let (sender, events) = mpsc::unbounded_channel();
         let backlog = Arc::<Backlog>::default();
@@ -34,11 +34,11 @@ impl Feed {
         Ok(feed)
     }
 
-    /// Adds a subscription that the reader can do without, so a missing permission is no error.
+    /// Adds an optional subscription that delivers to the same queue of messages, so a missing permission is no error.
     pub(crate) async fn add_if_allowed(&mut self, filter: &str) -> Result<(), Error> {
         let sink = {
             let state = self.bus.client().state.lock();
-            let first = self.sids.iter().find_map(|it| state.subscriptions.get(it));
+            let first = self.sids.iter().find_map(|sid| state.subscriptions.get(sid));
             first.ok_or(Error::Closed)?.sink.clone()
         };
         match self.subscribe(filter, None, sink).await {
@@ -48,7 +48,7 @@ impl Feed {
         Ok(())
     }
 
-    /// Adds a subscription that delivers to `sink`, and waits until the server has accepted it.
+    /// Adds a NATS subscription that delivers to `sink`, and waits until the server has accepted it. The server confirms nothing, so a ping follows the `SUB`.
     async fn subscribe(
         &mut self,
         filter: &str,
@@ -56,24 +56,25 @@ impl Feed {
         sink: Arc<Sink>,
     ) -> Result<(), Error> {
         check_name(filter, subjects::is_filter)?;
-        group.map_or(Ok(()), |it| check_name(it, subjects::is_subject))?;
-        let new = Subscription { filter: filter.to_owned(), group: group.map(str::to_owned), sink };
-        let sent = self.bus.client().send(self.bus.timeout, |state, outbox| {
+        group.map_or(Ok(()), |group| check_name(group, subjects::is_subject))?;
+        let subscription =
+            Subscription { filter: filter.to_owned(), group: group.map(str::to_owned), sink };
+        let sent = self.bus.client().write_when_ready(self.bus.timeout, |state, send_buffer| {
             let sid = state.new_id();
-            outbox.put_line(&new.line(sid));
-            state.subscriptions.insert(sid, new);
+            send_buffer.put_line(&subscription.sub_command(sid));
+            state.subscriptions.insert(sid, subscription);
             self.sids.push(sid);
-            Ok(state.ping(outbox, Some(sid)))
+            Ok(state.ping(send_buffer, Some(sid)))
         });
-        outcome(self.bus.timeout, sent.await?).await
+        await_response(self.bus.timeout, sent.await?).await
     }
 
-    /// The next event. Nothing is lost if the future is dropped.
+    /// Returns the subscriptions' next message or event, or `None` after the last subscription has ended. Reports messages that a full queue has dropped once the queue is empty. Nothing is lost if the future is dropped.
     pub(crate) async fn next(&mut self) -> Option<Event> {
         if self.events.is_empty()
-            && let Some(gap) = self.backlog.take_gap()
+            && let Some(lag_event) = self.backlog.take_lag_event()
         {
-            return Some(gap);
+            return Some(lag_event);
         }
         let event = self.events.recv().await?;
         if let Event::Message(message) = &event {
@@ -82,12 +83,12 @@ impl Feed {
         Some(event)
     }
 
-    /// Unsubscribes without losing a message that is on its way. The feed ends after those.
+    /// Unsubscribes without losing a message that is on its way: a round trip to the server follows the `UNSUB`s. The queue ends after those messages.
     pub(crate) async fn drain(&mut self) {
         let client = self.bus.client();
-        let outbox = client.state.lock().outbox.clone();
-        if let Some(outbox) = outbox {
-            self.sids.iter().for_each(|sid| outbox.put_line(&format!("UNSUB {sid}")));
+        let send_buffer = client.state.lock().send_buffer.clone();
+        if let Some(send_buffer) = send_buffer {
+            self.sids.iter().for_each(|sid| send_buffer.put_line(&format!("UNSUB {sid}")));
             let _ = client.round_trip(self.bus.timeout).await;
         }
         self.unsubscribe();

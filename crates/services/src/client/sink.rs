@@ -32,23 +32,24 @@ pub(super) struct Backlog {
 }
 
 impl Sink {
+    /// Queues a message for the subscriber, or drops and counts it if the queue is full. The count goes into the queue before the next message that fits.
     pub(super) fn deliver(&self, message: &Message<'_>) {
         if self.backlog.bytes.load(Relaxed) >= UNREAD_BYTES_MAX {
             self.backlog.dropped.fetch_add(1, Relaxed);
             return;
         }
-        self.backlog.take_gap().into_iter().for_each(|gap| self.tell(gap));
+        self.backlog.take_lag_event().into_iter().for_each(|lag_event| self.send_event(lag_event));
         self.backlog.bytes.fetch_add(ENTRY_BYTES + message.size(), Relaxed);
-        self.tell(Event::Message(message.owned()));
+        self.send_event(Event::Message(message.owned()));
     }
 
-    pub(super) fn tell(&self, event: Event) {
+    pub(super) fn send_event(&self, event: Event) {
         let _ = self.events.send(event);
     }
 }
 
 impl Backlog {
-    pub(super) fn take_gap(&self) -> Option<Event> {
+    pub(super) fn take_lag_event(&self) -> Option<Event> {
         let dropped = self.dropped.swap(0, Relaxed);
         (dropped > 0).then_some(Event::Failed(Error::Lagged(dropped)))
     }

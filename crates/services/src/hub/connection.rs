@@ -8,64 +8,70 @@ use env::net::Stream;
 use serde_json::json;
 use subjects::codec::{Fault, Op};
 
-use super::shared::Shared;
+use super::shared::HubShared;
 use super::table::ClientCapabilities;
 use crate::limits::PAYLOAD_BYTES_MAX;
-use crate::wire::{self, End, Outbox, Side};
+use crate::wire::{self, CloseReason, ProtocolHandler, SendBuffer};
 
 struct Connection {
-    shared: Arc<Shared>,
+    shared: Arc<HubShared>,
     id: u64,
-    outbox: Arc<Outbox>,
+    send_buffer: Arc<SendBuffer>,
     is_verbose: AtomicBool,
 }
 
-/// Greets a client, serves it until its connection ends, and then removes its subscriptions.
-pub(super) async fn serve(shared: Arc<Shared>, stream: Stream) {
-    let outbox = Arc::new(Outbox::default());
+/// Serves one client of the in-process NATS server: sends `INFO`, runs the connection until it ends, and then removes its subscriptions.
+pub(super) async fn serve(shared: Arc<HubShared>, stream: Stream) {
+    let send_buffer = Arc::new(SendBuffer::default());
     let info = json!({
         "server_id": "hub", "server_name": "hub", "version": "2.10.0", "go": "", "host": "", "port": 0,
         "proto": 1, "headers": true, "max_payload": PAYLOAD_BYTES_MAX,
     });
-    outbox.put_line(&format!("INFO {info}"));
+    send_buffer.put_line(&format!("INFO {info}"));
 
-    let id = shared.switch.lock().table.join(outbox.clone());
-    let connection = Connection { shared, id, outbox, is_verbose: AtomicBool::new(false) };
-    match wire::run(stream, BytesMut::new(), &connection.outbox, &connection).await {
-        End::Closed | End::Io(_) => {}
+    let id = shared.switch.lock().routes.add_connection(send_buffer.clone());
+    let connection = Connection { shared, id, send_buffer, is_verbose: AtomicBool::new(false) };
+    match wire::run_connection(stream, BytesMut::new(), &connection.send_buffer, &connection).await
+    {
+        CloseReason::Closed | CloseReason::Io(_) => {}
         end => tracing::warn!(reason = %end, "the hub has ended a connection"),
     }
-    connection.shared.change(|it| it.leave(id));
+    connection.shared.with_switch(|switch| switch.remove_connection(id));
 }
 
 impl Connection {
-    fn complain(&self, text: &str) {
-        self.outbox.put_line(&format!("-ERR '{text}'"));
+    fn send_error(&self, text: &str) {
+        self.send_buffer.put_line(&format!("-ERR '{text}'"));
     }
 }
 
-impl Side for Connection {
+impl ProtocolHandler for Connection {
     const PAYLOAD_BYTES_MAX: usize = PAYLOAD_BYTES_MAX;
 
+    /// Handles one NATS operation from the client, and confirms it with `+OK` in verbose mode. Fails on one that only a server may send.
     fn receive(&self, op: Op<'_>) -> Result<(), Fault> {
         let Connection { shared, id, .. } = self;
         match op {
-            Op::Publish(message) => shared.change(|it| it.publish(*id, &message)),
+            Op::Publish(message) => shared.with_switch(|switch| switch.publish(*id, &message)),
             Op::Subscribe { filter, queue, sid } => {
-                if let Err(text) = shared.change(|it| it.subscribe(*id, sid, filter, queue)) {
-                    self.complain(text);
+                if let Err(text) =
+                    shared.with_switch(|switch| switch.subscribe(*id, sid, filter, queue))
+                {
+                    self.send_error(text);
                     return Ok(());
                 }
             }
-            Op::Unsubscribe(sid, max) => shared.change(|it| it.table.unsubscribe(*id, sid, max)),
+            Op::Unsubscribe(sid, max) => {
+                shared.with_switch(|switch| switch.routes.unsubscribe(*id, sid, max));
+            }
             Op::Connect(json) => {
-                let abilities: ClientCapabilities =
+                let capabilities: ClientCapabilities =
                     serde_json::from_slice(json).map_err(|_| Fault::Unknown)?;
-                self.is_verbose.store(abilities.verbose, Ordering::Relaxed);
-                shared.change(|it| it.table.describe(*id, abilities));
+                self.is_verbose.store(capabilities.verbose, Ordering::Relaxed);
+                shared.with_switch(|switch| switch.routes.set_capabilities(*id, capabilities));
             }
             Op::Ping => {
-                self.outbox.put_line("PONG");
+                self.send_buffer.put_line("PONG");
                 return Ok(());
             }
             Op::Pong | Op::Ok => return Ok(()),
@@ -73,16 +79,16 @@ impl Side for Connection {
         }
 
         if self.is_verbose.load(Ordering::Relaxed) {
-            self.outbox.put_line("+OK");
+            self.send_buffer.put_line("+OK");
         }
         Ok(())
     }
 
     fn ping(&self) {
-        self.outbox.put_line("PING");
+        self.send_buffer.put_line("PING");
     }
 
-    fn refuse(&self, fault: Fault) {
-        self.complain(fault.text());
+    fn on_protocol_error(&self, fault: Fault) {
+        self.send_error(fault.text());
     }
 }

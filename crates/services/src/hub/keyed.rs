@@ -6,18 +6,18 @@ use actors::{Call, Effect, Effects, Id, Shard, Ticket, Turn, World};
 use subjects::service::{Keyed, Mode, Per, Services};
 use subjects::{Message, Peer, RESULTS};
 
-use super::switch::{PRINCIPAL, Switch};
-use super::table::{Table, peer};
+use super::switch::{HubState, PRINCIPAL};
+use super::table::{RoutingTable, peer};
 use crate::limits::ACTORS;
 
 /// The hub's services and workers, as the shard of actors sees them.
 struct HubWorld<'a> {
     services: &'a Services,
-    table: &'a Table,
+    table: &'a RoutingTable,
 }
 
-impl Switch {
-    /// Passes a message of the connection `from` to its actor. Returns false if the actor's key is too long.
+impl HubState {
+    /// Passes a message of the connection `from` to the actor that it addresses under the declared `pattern`. `per` says what chooses the actor. Returns false if the actor's key is too long.
     pub(super) fn call_actor(
         &mut self,
         from: u64,
@@ -28,48 +28,57 @@ impl Switch {
         let caller = peer(from);
         let Some(actor) = Id::of(pattern, per, message.subject, caller) else { return false };
         let call = Call { actor, caller, principal: PRINCIPAL.into(), message: message.owned() };
-        self.step(|shard, turn| shard.call(call, turn));
+        self.update_actors(|shard, turn| shard.call(call, turn));
         true
     }
 
-    pub(super) fn answer_of_actor(&mut self, from: u64, ticket: &str, answer: &Message<'_>) {
+    pub(super) fn handle_actor_reply(&mut self, from: u64, ticket: &str, reply: &Message<'_>) {
         if let Some(ticket) = Ticket::parse(ticket) {
-            self.step(|shard, turn| shard.answer(peer(from), ticket, answer, turn));
+            self.update_actors(|shard, turn| shard.answer(peer(from), ticket, reply, turn));
         }
     }
 
-    /// Changes the shard, and sends what follows from that.
-    pub(super) fn step(&mut self, change: impl FnOnce(&mut Shard, &mut Turn<'_>)) {
-        let mut effects = VecDeque::from_iter(self.effects_of(change));
+    /// Applies `change` to the state machine of the actors, and sends the resulting replies, notices and calls. A call whose worker has no matching subscription is declined, which may have further effects.
+    pub(super) fn update_actors(&mut self, change: impl FnOnce(&mut Shard, &mut Turn<'_>)) {
+        let mut effects = VecDeque::from_iter(self.collect_effects(change));
         while let Some(effect) = effects.pop_front() {
             match effect {
-                Effect::Reply(it) => self.table.reply(&it.subject, &it.headers, &it.payload),
-                Effect::Notice(worker, it) => self.table.notify(Some(worker.id), &it.view()),
+                Effect::Reply(reply) => {
+                    self.routes.reply(&reply.subject, &reply.headers, &reply.payload);
+                }
+                Effect::Notice(worker, notice) => {
+                    self.routes.notify(Some(worker.id), &notice.view());
+                }
                 Effect::Call(worker, ticket, call) => {
-                    let route =
-                        self.table.workers(&call.subject).find(|it| it.connection == worker.id);
+                    let route = self
+                        .routes
+                        .workers(&call.subject)
+                        .find(|route| route.connection == worker.id);
                     let reply = &format!("{RESULTS}{ticket}");
                     match route {
-                        Some(route) => self.table.deliver(route, &Message { reply, ..call.view() }),
-                        None => effects
-                            .extend(self.effects_of(|it, turn| it.decline(worker, ticket, turn))),
+                        Some(route) => {
+                            self.routes.deliver(route, &Message { reply, ..call.view() });
+                        }
+                        None => effects.extend(
+                            self.collect_effects(|shard, turn| shard.decline(worker, ticket, turn)),
+                        ),
                     }
                 }
             }
         }
     }
 
-    /// Calls `change` with the shard, and returns all its effects. The hub stores nothing, so none waits for a commit.
-    fn effects_of(&mut self, change: impl FnOnce(&mut Shard, &mut Turn<'_>)) -> Vec<Effect> {
+    /// Calls `change` with the state machine of the actors, and returns all its effects. The in-process server stores nothing, so none waits for a commit.
+    fn collect_effects(&mut self, change: impl FnOnce(&mut Shard, &mut Turn<'_>)) -> Vec<Effect> {
         let mut turn = Turn {
             now_ms: self.now_ms(),
             wall_ms: self.clock.wall_ms(),
             term: 0,
             limits: ACTORS,
-            world: &HubWorld { services: &self.services, table: &self.table },
+            world: &HubWorld { services: &self.services, table: &self.routes },
             effects: Effects::default(),
         };
-        change(&mut self.shard, &mut turn);
+        change(&mut self.actors, &mut turn);
         turn.effects.now.append(&mut turn.effects.committed);
         turn.effects.now
     }
@@ -84,7 +93,8 @@ impl World for HubWorld<'_> {
     }
 
     fn worker(&self, subject: &str, current: Option<Peer>, suspect: Option<Peer>) -> Option<Peer> {
-        let workers = self.table.workers(subject).map(|it| peer(it.connection));
-        workers.min_by_key(|it| (Some(*it) != current, Some(*it) == suspect))
+        let workers = self.table.workers(subject).map(|route| peer(route.connection));
+        // `false` sorts first: prefer the current worker, and then any that is not the suspect.
+        workers.min_by_key(|worker| (Some(*worker) != current, Some(*worker) == suspect))
     }
 }

@@ -7,29 +7,30 @@ use env::clock::timeout;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::switch::Switch;
+use super::switch::HubState;
 
-pub(super) struct Shared {
+pub(super) struct HubShared {
     pub(super) env: Env,
-    pub(super) switch: Mutex<Switch>,
+    pub(super) switch: Mutex<HubState>,
     /// Wakes the timer's task when something is due earlier than it expects.
-    pub(super) hurried: Notify,
+    pub(super) timer_wakeup: Notify,
 }
 
-impl Shared {
-    pub(super) fn change<T>(&self, change: impl FnOnce(&mut Switch) -> T) -> T {
+impl HubShared {
+    /// Runs `change` on the hub's state under its lock, and wakes the timer task if something is now due earlier.
+    pub(super) fn with_switch<T>(&self, change: impl FnOnce(&mut HubState) -> T) -> T {
         let mut switch = self.switch.lock();
         let result = change(&mut switch);
-        if switch.is_due_earlier() {
-            self.hurried.notify_one();
+        if switch.bring_tick_forward() {
+            self.timer_wakeup.notify_one();
         }
         result
     }
 
-    pub(super) async fn keep_time(self: Arc<Shared>) {
+    pub(super) async fn run_timers(self: Arc<HubShared>) {
         loop {
             let pause = self.switch.lock().tick();
-            timeout(pause, self.hurried.notified()).await;
+            timeout(pause, self.timer_wakeup.notified()).await;
         }
     }
 }

@@ -1,6 +1,6 @@
-//! Decides what a message means: a plain one, a declaration, a call of a declared service, or a worker's answer.
+//! Decides what a message means: a plain one, a declaration, a call of a declared service, or a worker's reply.
 //!
-//! It does no I/O, apart from filling outboxes.
+//! It does no I/O, apart from filling send buffers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,87 +12,92 @@ use subjects::service::{Mode, Services};
 use subjects::{Message, NOTICES, RESULTS};
 
 use super::stored::Topics;
-use super::table::{Table, peer};
-use super::timed::{TICKS, Timers};
+use super::table::{RoutingTable, peer};
+use super::timed::{PushTimers, TICK_REPLY_PREFIX};
 use crate::json;
-use crate::wire::DECLARE;
+use crate::wire::DECLARE_SUBJECT;
 
 /// The user of every connection, as in a broker without logins.
 pub(super) const PRINCIPAL: &str = "User:ANONYMOUS";
 
-pub(super) struct Switch {
+/// The state of the hub, the in-process NATS server: its subscriptions, declared services, actors and timers.
+pub(super) struct HubState {
     pub clock: Arc<dyn Clock>,
-    pub table: Table,
+    pub routes: RoutingTable,
     pub services: Services,
-    pub shard: Shard,
-    timers: Timers,
+    pub actors: Shard,
+    timers: PushTimers,
     topics: Topics,
     /// When the next tick is planned.
-    tick_ms: i64,
+    next_tick_ms: i64,
 }
 
-impl Switch {
-    pub(super) fn new(clock: Arc<dyn Clock>) -> Switch {
-        Switch {
+impl HubState {
+    pub(super) fn new(clock: Arc<dyn Clock>) -> HubState {
+        HubState {
             clock,
-            table: Table::default(),
+            routes: RoutingTable::default(),
             services: Services::default(),
-            shard: Shard::default(),
-            timers: Timers::default(),
+            actors: Shard::default(),
+            timers: PushTimers::default(),
             topics: Topics::default(),
-            tick_ms: 0,
+            next_tick_ms: 0,
         }
     }
 
-    /// Handles a message of the connection `from`: a worker's answer, a declaration, or a message to route.
+    /// Handles a NATS message that the connection `from` has published: a worker's reply to a timer or an actor call, the declaration of a service, or a message to route.
     pub(super) fn publish(&mut self, from: u64, message: &Message<'_>) {
         let Message { subject, reply, .. } = *message;
-        if let Some(number) = subject.strip_prefix(TICKS) {
-            return self.timers.answer(from, number, message, &mut self.table);
+        if let Some(tick_id) = subject.strip_prefix(TICK_REPLY_PREFIX) {
+            return self.timers.handle_reply(from, tick_id, message, &mut self.routes);
         }
         if let Some(ticket) = subject.strip_prefix(RESULTS) {
-            return self.answer_of_actor(from, ticket, message);
+            return self.handle_actor_reply(from, ticket, message);
         }
-        if subject == DECLARE {
-            let refusal = self.declare(message.payload).err().map(|it| headers::error(400, &it));
-            return self.table.reply(reply, &refusal.unwrap_or_default(), &[]);
+        if subject == DECLARE_SUBJECT {
+            let error_headers =
+                self.declare(message.payload).err().map(|reason| headers::error(400, &reason));
+            return self.routes.reply(reply, &error_headers.unwrap_or_default(), &[]);
         }
 
         let message = &Message { headers: &headers::checked(message.headers), ..*message };
+        // A client must not forge the server's notices, or direct a reply at a pending actor call.
         let is_valid = subjects::is_subject(subject)
             && !subject.starts_with(NOTICES)
             && !reply.starts_with(RESULTS);
         if !(is_valid && self.route(from, message)) {
-            self.table.no_responders(from, reply);
+            self.routes.send_no_responders(from, reply);
         }
     }
 
-    /// Routes a message by the declaration of its subject, if it has one. Returns whether anybody has taken it.
+    /// Routes a message by the mode that its subject is declared with: to an actor, to a stored topic, or to a worker or the subscribers of a timed push. Without a declaration, it goes to the NATS subscribers. Returns whether anybody has taken it.
     fn route(&mut self, from: u64, message: &Message<'_>) -> bool {
         match self.services.of(message.subject) {
-            None => self.table.broadcast(Some(from), message, self.table.next_turn()),
+            None => self.routes.broadcast(Some(from), message, self.routes.next_member_seed()),
             Some((pattern, Mode::Keyed(keyed))) => {
                 self.call_actor(from, &pattern.clone(), keyed.per, message)
             }
             Some((_, Mode::Bound(topic))) => {
-                self.topics.append(topic, message, &mut self.table);
+                self.topics.append(topic, message, &mut self.routes);
                 true
             }
             Some((_, Mode::Timed { .. })) if message.reply.is_empty() => {
-                self.table.notify(None, message);
+                self.routes.notify(None, message);
                 true
             }
             Some((_, Mode::Timed { .. })) => {
-                let Some(worker) = self.table.workers(message.subject).next() else { return false };
-                let block = Block::default().with(headers::PRINCIPAL, PRINCIPAL);
-                let headers = &block.with_those(message.headers, |_| true).finish();
-                self.table.deliver(worker, &Message { headers, ..*message });
+                let Some(worker) = self.routes.workers(message.subject).next() else {
+                    return false;
+                };
+                let header_block = Block::default().with(headers::PRINCIPAL, PRINCIPAL);
+                let headers = &header_block.with_those(message.headers, |_| true).finish();
+                self.routes.deliver(worker, &Message { headers, ..*message });
                 true
             }
         }
     }
 
-    /// Adds a subscription, and joins the timer if its subject is timed. An error is the text for `-ERR`.
+    /// Adds a NATS subscription. If its subject is declared as a timed push, also joins that subject's timer. An error is the text for `-ERR`.
     pub(super) fn subscribe(
         &mut self,
         connection: u64,
@@ -100,35 +105,41 @@ impl Switch {
         filter: &str,
         group: Option<&str>,
     ) -> Result<(), &'static str> {
-        let route = self.table.subscribe(connection, sid, filter, group)?;
+        let route = self.routes.subscribe(connection, sid, filter, group)?;
         if let Some(route) = route
             && group.is_none()
             && self.is_timed(filter)
-            && !self.timers.join(filter, Some(route), self.now_ms(), &mut self.table)
         {
-            self.table.unsubscribe(connection, sid, 0);
-            return Err("Maximum Subscriptions Exceeded");
+            let has_joined =
+                self.timers.add_subscriber(filter, Some(route), self.now_ms(), &mut self.routes);
+            if !has_joined {
+                self.routes.unsubscribe(connection, sid, 0);
+                return Err("Maximum Subscriptions Exceeded");
+            }
         }
         Ok(())
     }
 
-    pub(super) fn leave(&mut self, connection: u64) {
-        self.table.leave(connection);
-        self.timers.leave(connection, &mut self.table);
-        self.step(|shard, turn| shard.leave(|it| it == peer(connection), turn));
+    pub(super) fn remove_connection(&mut self, connection: u64) {
+        self.routes.remove_connection(connection);
+        self.timers.fail_ticks_of_worker(connection, &mut self.routes);
+        self.update_actors(|shard, turn| {
+            shard.leave(|candidate| candidate == peer(connection), turn);
+        });
     }
 
-    /// Applies a declaration, which is the JSON of a pattern and a mode, and starts the timers that it needs.
+    /// Applies a service declaration, which is the JSON of a subject pattern and its mode. Starts the timers for the existing subscribers of a timed push.
     fn declare(&mut self, payload: &[u8]) -> Result<(), String> {
-        let (pattern, mode): (String, Mode) = json::decode(payload).map_err(|it| it.to_string())?;
+        let (pattern, mode): (String, Mode) =
+            json::decode(payload).map_err(|error| error.to_string())?;
         self.services.check(&pattern, &mode)?;
         let is_new = self.services.get(&pattern).is_none();
         self.services.set(&pattern, Some(mode));
 
         // Subscribers may have come before the declaration.
-        for filter in if is_new { self.table.plain_filters(&pattern) } else { Vec::new() } {
+        for filter in if is_new { self.routes.ungrouped_filters(&pattern) } else { Vec::new() } {
             if self.is_timed(&filter) {
-                self.timers.join(&filter, None, self.now_ms(), &mut self.table);
+                self.timers.add_subscriber(&filter, None, self.now_ms(), &mut self.routes);
             }
         }
         Ok(())
@@ -139,25 +150,28 @@ impl Switch {
             && subjects::is_subject(filter)
     }
 
-    /// Runs what is due. Returns the pause until the next tick.
+    /// Runs the actor timeouts and timed pushes that are due. Returns the pause until the next tick.
     pub(super) fn tick(&mut self) -> Duration {
-        self.step(Shard::tick);
-        self.timers.tick(self.now_ms(), &self.services, &mut self.table);
-        self.tick_ms = self.due_ms();
-        Duration::from_millis(self.tick_ms.saturating_sub(self.now_ms()).try_into().unwrap_or(0))
+        self.update_actors(Shard::tick);
+        self.timers.tick(self.now_ms(), &self.services, &mut self.routes);
+        self.next_tick_ms = self.next_due_ms();
+        Duration::from_millis(
+            self.next_tick_ms.saturating_sub(self.now_ms()).try_into().unwrap_or(0),
+        )
     }
 
-    /// Whether a change has made something due before the planned tick.
-    pub(super) fn is_due_earlier(&mut self) -> bool {
-        let planned_ms = self.tick_ms;
-        let due_ms = self.due_ms();
-        self.tick_ms = planned_ms.min(due_ms);
+    /// Moves the planned tick forward if a change has made something due before it. Returns whether it has.
+    pub(super) fn bring_tick_forward(&mut self) -> bool {
+        let planned_ms = self.next_tick_ms;
+        let due_ms = self.next_due_ms();
+        self.next_tick_ms = planned_ms.min(due_ms);
         due_ms < planned_ms
     }
 
-    fn due_ms(&self) -> i64 {
+    fn next_due_ms(&self) -> i64 {
         let now_ms = self.now_ms();
-        let actors_ms = self.shard.next_tick(now_ms, self.clock.wall_ms()).map(|it| now_ms + it);
+        let actors_ms =
+            self.actors.next_tick(now_ms, self.clock.wall_ms()).map(|delay_ms| now_ms + delay_ms);
         actors_ms.into_iter().chain(self.timers.due_ms()).min().unwrap_or(i64::MAX)
     }
 

@@ -11,14 +11,14 @@ use serde::Deserialize;
 use subjects::{Message, Peer, Router, codec};
 
 use crate::limits::SUBSCRIPTION_BYTES_MAX;
-use crate::wire::Outbox;
+use crate::wire::SendBuffer;
 
 #[derive(Default)]
-pub(super) struct Table {
+pub(super) struct RoutingTable {
     pub router: Router<Route>,
     connections: HashMap<u64, Connection>,
     subscriptions: HashMap<u64, Subscription>,
-    bytes: usize,
+    subscription_bytes: usize,
     last_id: u64,
     /// Counts the choices among the members of a group.
     choices: Cell<u64>,
@@ -42,8 +42,8 @@ pub(super) struct ClientCapabilities {
 }
 
 struct Connection {
-    outbox: Arc<Outbox>,
-    abilities: ClientCapabilities,
+    send_buffer: Arc<SendBuffer>,
+    capabilities: ClientCapabilities,
     sids: HashMap<Box<[u8]>, u64>,
 }
 
@@ -66,31 +66,40 @@ pub(super) fn hash(value: impl Hash) -> usize {
     BuildHasherDefault::<DefaultHasher>::new().hash_one(value) as usize
 }
 
-impl Table {
-    pub(super) fn join(&mut self, outbox: Arc<Outbox>) -> u64 {
+impl RoutingTable {
+    pub(super) fn add_connection(&mut self, send_buffer: Arc<SendBuffer>) -> u64 {
         self.last_id += 1;
-        let new =
-            Connection { outbox, abilities: ClientCapabilities::default(), sids: HashMap::new() };
-        self.connections.insert(self.last_id, new);
+        let connection = Connection {
+            send_buffer,
+            capabilities: ClientCapabilities::default(),
+            sids: HashMap::new(),
+        };
+        self.connections.insert(self.last_id, connection);
         self.last_id
     }
 
-    pub(super) fn describe(&mut self, connection: u64, abilities: ClientCapabilities) {
-        self.connections.entry(connection).and_modify(|it| it.abilities = abilities);
+    pub(super) fn set_capabilities(&mut self, connection: u64, capabilities: ClientCapabilities) {
+        self.connections
+            .entry(connection)
+            .and_modify(|connection| connection.capabilities = capabilities);
     }
 
-    pub(super) fn leave(&mut self, connection: u64) {
-        let sids = self.connections.remove(&connection).map(|it| it.sids).unwrap_or_default();
-        sids.into_values().for_each(|id| self.remove(id));
+    pub(super) fn remove_connection(&mut self, connection: u64) {
+        let sids = self
+            .connections
+            .remove(&connection)
+            .map(|connection| connection.sids)
+            .unwrap_or_default();
+        sids.into_values().for_each(|id| self.remove_subscription(id));
     }
 
     /// Ends each connection after its unsent bytes. Returns whether all have left.
-    pub(super) fn close(&self) -> bool {
-        self.connections.values().for_each(|it| it.outbox.close());
+    pub(super) fn close_all(&self) -> bool {
+        self.connections.values().for_each(|connection| connection.send_buffer.close());
         self.connections.is_empty()
     }
 
-    /// Adds a subscription. Returns `None` if the connection uses this sid already. An error has the words of nats-server.
+    /// Adds a NATS subscription. Returns `None` if the connection is gone, or uses this sid already. An error has the words of nats-server.
     pub(super) fn subscribe(
         &mut self,
         connection: u64,
@@ -103,8 +112,10 @@ impl Table {
         }
 
         let owner = self.connections.get_mut(&connection);
-        let Some(owner) = owner.filter(|it| !it.sids.contains_key(sid)) else { return Ok(None) };
-        let new = Subscription {
+        let Some(owner) = owner.filter(|connection| !connection.sids.contains_key(sid)) else {
+            return Ok(None);
+        };
+        let subscription = Subscription {
             connection,
             sid: sid.into(),
             filter: filter.into(),
@@ -112,84 +123,90 @@ impl Table {
             delivered: 0,
             delivered_max: u64::MAX,
         };
-        if self.bytes + new.size() > SUBSCRIPTION_BYTES_MAX {
+        if self.subscription_bytes + subscription.size() > SUBSCRIPTION_BYTES_MAX {
             return Err("Maximum Subscriptions Exceeded");
         }
 
-        self.bytes += new.size();
+        self.subscription_bytes += subscription.size();
         self.last_id += 1;
         let route = Route { id: self.last_id, connection };
         owner.sids.insert(sid.into(), route.id);
         self.router.insert(filter, group, peer(route.id), route);
-        self.subscriptions.insert(route.id, new);
+        self.subscriptions.insert(route.id, subscription);
         Ok(Some(route))
     }
 
-    /// Ends a subscription once it has had `max` messages.
+    /// Ends a NATS subscription once it has had `max` messages, which may be at once.
     pub(super) fn unsubscribe(&mut self, connection: u64, sid: &[u8], max: u64) {
-        let Some(&id) = self.connections.get(&connection).and_then(|it| it.sids.get(sid)) else {
+        let Some(&id) =
+            self.connections.get(&connection).and_then(|connection| connection.sids.get(sid))
+        else {
             return;
         };
         match self.subscriptions.get_mut(&id) {
-            Some(it) if it.delivered < max => it.delivered_max = max,
-            _ => self.remove(id),
+            Some(subscription) if subscription.delivered < max => subscription.delivered_max = max,
+            _ => self.remove_subscription(id),
         }
     }
 
-    fn remove(&mut self, id: u64) {
-        let Some(old) = self.subscriptions.remove(&id) else { return };
-        self.bytes -= old.size();
-        self.router.remove(&old.filter, old.group.as_deref(), peer(id));
-        self.connections.get_mut(&old.connection).map(|it| it.sids.remove(&old.sid));
+    fn remove_subscription(&mut self, id: u64) {
+        let Some(subscription) = self.subscriptions.remove(&id) else { return };
+        self.subscription_bytes -= subscription.size();
+        self.router.remove(&subscription.filter, subscription.group.as_deref(), peer(id));
+        self.connections
+            .get_mut(&subscription.connection)
+            .map(|connection| connection.sids.remove(&subscription.sid));
     }
 
     /// The filters within a pattern that have a subscriber outside of a group.
-    pub(super) fn plain_filters(&self, pattern: &str) -> Vec<Box<str>> {
-        let plain = self.subscriptions.values().filter(|it| it.group.is_none());
+    pub(super) fn ungrouped_filters(&self, pattern: &str) -> Vec<Box<str>> {
+        let plain = self.subscriptions.values().filter(|subscription| subscription.group.is_none());
         plain
-            .filter(|it| subjects::covers(pattern, &it.filter))
-            .map(|it| it.filter.clone())
+            .filter(|subscription| subjects::covers(pattern, &subscription.filter))
+            .map(|subscription| subscription.filter.clone())
             .collect()
     }
 
-    /// A number that chooses a member of a group. It is hashed, because a plain counter would always choose the same member if as many
-    /// other messages lay between.
-    pub(super) fn next_turn(&self) -> usize {
+    /// A number that chooses a member of a queue group. It is hashed, because a plain counter would always choose the same member if as many other messages lay between.
+    pub(super) fn next_member_seed(&self) -> usize {
         hash(self.choices.replace(self.choices.get() + 1))
     }
 
     /// The members of all queue groups of a subject. Each call begins with another member.
     pub(super) fn workers(&self, subject: &str) -> impl Iterator<Item = Route> {
-        self.router.select(subject).members(None, None, self.next_turn()).copied()
+        self.router.select(subject).members(None, None, self.next_member_seed()).copied()
     }
 
-    /// Sends a message to the plain subscribers, and to the member of each group that `turn` chooses. Returns whether
-    /// anybody got it.
+    /// Sends a message to all subscribers outside of queue groups, and to the member of each queue group that `member_seed` chooses. Skips the connection `from` if it has turned echo off. Returns whether anybody got it.
     pub(super) fn broadcast(
         &mut self,
         from: Option<u64>,
         message: &Message<'_>,
-        turn: usize,
+        member_seed: usize,
     ) -> bool {
-        let has_no_echo =
-            |id: &u64| self.connections.get(id).is_some_and(|it| it.abilities.echo == Some(false));
-        let deaf = from.filter(has_no_echo);
-        let listens = |it: &&Route| Some(it.connection) != deaf;
+        let has_no_echo = |id: &u64| {
+            self.connections
+                .get(id)
+                .is_some_and(|connection| connection.capabilities.echo == Some(false))
+        };
+        let excluded_connection = from.filter(has_no_echo);
+        let is_eligible = |route: &&Route| Some(route.connection) != excluded_connection;
         let selection = self.router.select(message.subject);
         let members = selection.groups().into_iter();
-        let members =
-            members.filter_map(|it| selection.members(Some(it), None, turn).find(listens));
-        let routes = Vec::from_iter(selection.plain().filter(listens).chain(members).copied());
+        let members = members.filter_map(|group| {
+            selection.members(Some(group), None, member_seed).find(is_eligible)
+        });
+        let routes = Vec::from_iter(selection.plain().filter(is_eligible).chain(members).copied());
         drop(selection);
-        routes.iter().for_each(|it| self.deliver(*it, message));
+        routes.iter().for_each(|route| self.deliver(*route, message));
         !routes.is_empty()
     }
 
-    /// Sends a message to the plain subscribers of one connection, or of all.
+    /// Sends a message to the subscribers outside of queue groups, on one connection or on all.
     pub(super) fn notify(&mut self, connection: Option<u64>, message: &Message<'_>) {
         let mut routes = Vec::from_iter(self.router.select(message.subject).plain().copied());
-        routes.retain(|it| connection.is_none_or(|id| id == it.connection));
-        routes.into_iter().for_each(|it| self.deliver(it, message));
+        routes.retain(|route| connection.is_none_or(|id| id == route.connection));
+        routes.into_iter().for_each(|route| self.deliver(route, message));
     }
 
     /// Sends the hub's own reply to a request, if that wants one.
@@ -200,9 +217,12 @@ impl Table {
     }
 
     /// Tells a connection that nobody has received its request, if it has asked for that.
-    pub(super) fn no_responders(&mut self, connection: u64, subject: &str) {
+    pub(super) fn send_no_responders(&mut self, connection: u64, subject: &str) {
         if subjects::is_subject(subject)
-            && self.connections.get(&connection).is_some_and(|it| it.abilities.no_responders)
+            && self
+                .connections
+                .get(&connection)
+                .is_some_and(|connection| connection.capabilities.no_responders)
         {
             let headers = subjects::headers::NO_RESPONDERS;
             self.notify(Some(connection), &Message { subject, headers, ..Message::default() });
@@ -218,12 +238,14 @@ impl Table {
             return;
         };
 
-        let headers = if connection.abilities.headers { message.headers } else { &[] };
+        let headers = if connection.capabilities.headers { message.headers } else { &[] };
         let message = Message { headers, ..*message };
-        connection.outbox.put(|out| codec::put_message(out, Some(&subscription.sid), &message));
+        connection
+            .send_buffer
+            .put(|out| codec::put_message(out, Some(&subscription.sid), &message));
         subscription.delivered += 1;
         if subscription.delivered >= subscription.delivered_max {
-            self.remove(route.id);
+            self.remove_subscription(route.id);
         }
     }
 }

@@ -12,81 +12,82 @@ use subjects::headers;
 use subjects::service::{Mode, Services};
 use subjects::{Message, Owned};
 
-use super::table::{Route, Table};
+use super::table::{Route, RoutingTable};
 use crate::limits::{LAST_VALUE_BYTES_MAX, TICK_MS_MAX, TIMERS_MAX};
 
-/// The answers to ticks go to subjects that begin with this.
-pub(super) const TICKS: &str = "_CALL.tick.";
+/// The replies to ticks go to subjects that begin with this.
+pub(super) const TICK_REPLY_PREFIX: &str = "_CALL.tick.";
 
 #[derive(Default)]
-pub(super) struct Timers {
+pub(super) struct PushTimers {
     timers: HashMap<Arc<str>, Timer>,
     /// Each timer once, at its next tick.
     schedule: Deadlines<i64, Arc<str>>,
-    /// By number, which is also the order of their deadlines.
-    running: BTreeMap<u64, Tick>,
-    last_number: u64,
+    /// By id, which is also the order of their deadlines.
+    running_ticks: BTreeMap<u64, Tick>,
+    last_tick_id: u64,
 }
 
 struct Timer {
     due_ms: i64,
-    running: Option<u64>,
-    last: Option<Owned>,
+    running_tick: Option<u64>,
+    last_value: Option<Owned>,
 }
 
 struct Tick {
     subject: Arc<str>,
     worker: u64,
-    until_ms: i64,
+    deadline_ms: i64,
     mutes_empty: bool,
 }
 
-impl Timers {
-    /// Starts a subject's timer, or gives a further subscriber its last value. Returns false if there is no room.
-    pub(super) fn join(
+impl PushTimers {
+    /// Adds a subscriber to a timed push: a subject whose value a worker computes at intervals. Starts the subject's timer for the first subscriber, and gives a further one the last value. Returns false at the limit of timers.
+    pub(super) fn add_subscriber(
         &mut self,
         subject: &str,
         subscriber: Option<Route>,
         now_ms: i64,
-        table: &mut Table,
+        table: &mut RoutingTable,
     ) -> bool {
         let has_other_subscribers = table.router.exactly(subject).plain().nth(1).is_some();
         if has_other_subscribers && let Some(timer) = self.timers.get(subject) {
-            if let (Some(route), Some(last)) = (subscriber, &timer.last) {
-                table.deliver(route, &last.view());
+            if let (Some(route), Some(last_value)) = (subscriber, &timer.last_value) {
+                table.deliver(route, &last_value.view());
             }
             return true;
         }
 
         // A timer may have outlived its last subscriber, and its value is then too old.
-        self.end(subject);
-        let has_room = self.timers.len() < TIMERS_MAX;
-        if has_room {
+        self.remove_timer(subject);
+        let has_capacity = self.timers.len() < TIMERS_MAX;
+        if has_capacity {
             let subject = Arc::<str>::from(subject);
             self.schedule.set(now_ms, subject.clone());
-            self.timers.insert(subject, Timer { due_ms: now_ms, running: None, last: None });
+            self.timers
+                .insert(subject, Timer { due_ms: now_ms, running_tick: None, last_value: None });
         }
-        has_room
+        has_capacity
     }
 
     pub(super) fn due_ms(&self) -> Option<i64> {
-        let deadline_ms = self.running.first_key_value().map(|it| it.1.until_ms);
-        self.schedule.first().map(|it| it.0).into_iter().chain(deadline_ms).min()
+        let deadline_ms = self.running_ticks.first_key_value().map(|(_, tick)| tick.deadline_ms);
+        self.schedule.first().map(|(due_ms, _)| due_ms).into_iter().chain(deadline_ms).min()
     }
 
-    /// Fails the ticks that have timed out, and calls a worker for each timer that is due.
-    pub(super) fn tick(&mut self, now_ms: i64, services: &Services, table: &mut Table) {
-        while let Some((&number, _)) =
-            self.running.first_key_value().filter(|it| it.1.until_ms <= now_ms)
+    /// Drives the timed pushes, whose values a worker computes at intervals for the subscribers of a subject. Fails the worker calls that have timed out, and calls a worker for each timer that is due. A timer without subscribers ends.
+    pub(super) fn tick(&mut self, now_ms: i64, services: &Services, table: &mut RoutingTable) {
+        while let Some((&tick_id, _)) =
+            self.running_ticks.first_key_value().filter(|(_, tick)| tick.deadline_ms <= now_ms)
         {
-            self.fail(number, "The worker has not answered in time.", table);
+            self.fail_tick(tick_id, "The worker has not answered in time.", table);
         }
         while let Some(((due_ms, subject), ())) = self.schedule.pop_due(now_ms) {
-            let is_wanted = table.router.exactly(&subject).plain().next().is_some();
+            let has_subscribers = table.router.exactly(&subject).plain().next().is_some();
             let (true, Some((_, &Mode::Timed { every_ms, mutes_empty })), Some(timer)) =
-                (is_wanted, services.of(&subject), self.timers.get_mut(&subject))
+                (has_subscribers, services.of(&subject), self.timers.get_mut(&subject))
             else {
-                self.end(&subject);
+                self.remove_timer(&subject);
                 continue;
             };
 
@@ -94,7 +95,7 @@ impl Timers {
             let next_ms = due_ms.saturating_add_unsigned(every_ms);
             timer.due_ms = if next_ms > now_ms { next_ms } else { now_ms + (next_ms - due_ms) };
             self.schedule.set(timer.due_ms, subject.clone());
-            if timer.running.is_some() {
+            if timer.running_tick.is_some() {
                 continue;
             }
 
@@ -108,66 +109,67 @@ impl Timers {
                 continue;
             };
 
-            self.last_number += 1;
-            timer.running = Some(self.last_number);
-            let reply = &format!("{TICKS}{}", self.last_number);
+            self.last_tick_id += 1;
+            timer.running_tick = Some(self.last_tick_id);
+            let reply = &format!("{TICK_REPLY_PREFIX}{}", self.last_tick_id);
             table.deliver(worker, &Message { subject: &subject, reply, ..Message::default() });
-            let until_ms = now_ms + TICK_MS_MAX;
-            let tick = Tick { subject, worker: worker.connection, until_ms, mutes_empty };
-            self.running.insert(self.last_number, tick);
+            let deadline_ms = now_ms + TICK_MS_MAX;
+            let tick = Tick { subject, worker: worker.connection, deadline_ms, mutes_empty };
+            self.running_ticks.insert(self.last_tick_id, tick);
         }
     }
 
-    /// Pushes a worker's answer to the tick `number` to the subscribers. It ignores an answer from any other connection.
-    pub(super) fn answer(
+    /// Pushes a worker's reply to the timer call `tick_id` to the subject's subscribers, unless the service mutes empty values. Ignores a reply from any other connection than the worker's.
+    pub(super) fn handle_reply(
         &mut self,
         from: u64,
-        number: &str,
-        answer: &Message<'_>,
-        table: &mut Table,
+        tick_id: &str,
+        reply: &Message<'_>,
+        table: &mut RoutingTable,
     ) {
-        let is_own = |it: &u64| self.running.get(it).is_some_and(|it| it.worker == from);
-        let number = number.parse().ok().filter(is_own);
-        let Some((tick, timer)) = number.and_then(|it| self.finish(it)) else { return };
-        let block = headers::of_answer(answer.headers);
-        let is_error = headers::get(answer.headers, headers::ERROR_CODE).is_some();
-        if is_error || !(tick.mutes_empty && answer.payload.is_empty()) {
-            timer.push(&tick.subject, &block, answer.payload, table);
+        let is_from_worker =
+            |id: &u64| self.running_ticks.get(id).is_some_and(|tick| tick.worker == from);
+        let tick_id = tick_id.parse().ok().filter(is_from_worker);
+        let Some((tick, timer)) = tick_id.and_then(|id| self.finish_tick(id)) else { return };
+        let header_block = headers::of_answer(reply.headers);
+        let is_error = headers::get(reply.headers, headers::ERROR_CODE).is_some();
+        if is_error || !(tick.mutes_empty && reply.payload.is_empty()) {
+            timer.push(&tick.subject, &header_block, reply.payload, table);
         }
     }
 
-    pub(super) fn leave(&mut self, connection: u64, table: &mut Table) {
-        let lost = self.running.iter().filter(|it| it.1.worker == connection);
-        for number in Vec::from_iter(lost.map(|it| *it.0)) {
-            self.fail(number, "The worker has left during the call.", table);
+    pub(super) fn fail_ticks_of_worker(&mut self, connection: u64, table: &mut RoutingTable) {
+        let lost = self.running_ticks.iter().filter(|(_, tick)| tick.worker == connection);
+        for tick_id in Vec::from_iter(lost.map(|(id, _)| *id)) {
+            self.fail_tick(tick_id, "The worker has left during the call.", table);
         }
     }
 
-    fn fail(&mut self, number: u64, reason: &str, table: &mut Table) {
-        if let Some((tick, timer)) = self.finish(number) {
+    fn fail_tick(&mut self, tick_id: u64, reason: &str, table: &mut RoutingTable) {
+        if let Some((tick, timer)) = self.finish_tick(tick_id) {
             timer.push(&tick.subject, &headers::error(504, reason), &[], table);
         }
     }
 
-    fn finish(&mut self, number: u64) -> Option<(Tick, &mut Timer)> {
-        let tick = self.running.remove(&number)?;
+    fn finish_tick(&mut self, tick_id: u64) -> Option<(Tick, &mut Timer)> {
+        let tick = self.running_ticks.remove(&tick_id)?;
         let timer = self.timers.get_mut(&tick.subject)?;
-        timer.running = None;
+        timer.running_tick = None;
         Some((tick, timer))
     }
 
-    fn end(&mut self, subject: &str) {
+    fn remove_timer(&mut self, subject: &str) {
         if let Some((subject, timer)) = self.timers.remove_entry(subject) {
             self.schedule.cancel(timer.due_ms, subject);
-            timer.running.map(|it| self.running.remove(&it));
+            timer.running_tick.map(|tick_id| self.running_ticks.remove(&tick_id));
         }
     }
 }
 
 impl Timer {
-    fn push(&mut self, subject: &str, headers: &[u8], payload: &[u8], table: &mut Table) {
+    fn push(&mut self, subject: &str, headers: &[u8], payload: &[u8], table: &mut RoutingTable) {
         let push = Message { subject, reply: "", headers, payload };
-        self.last = (push.size() <= LAST_VALUE_BYTES_MAX).then(|| push.owned());
+        self.last_value = (push.size() <= LAST_VALUE_BYTES_MAX).then(|| push.owned());
         table.notify(None, &push);
     }
 }

@@ -4,37 +4,39 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use super::listing::Listing;
+use super::info::ServiceInfo;
 use crate::bus::Bus;
 use crate::client::feed::Feed;
 use crate::client::sink::Event;
 use crate::error::Error;
 
-pub(crate) struct Intake {
+pub(crate) struct WorkerInbox {
     feed: Feed,
-    pub listing: Arc<Listing>,
+    pub service_info: Arc<ServiceInfo>,
     /// `None` once the service stops.
     stop: Option<oneshot::Receiver<()>>,
     is_drained: bool,
 }
 
-impl Intake {
-    /// Joins the queue group. Dropping the sender leaves it.
+impl WorkerInbox {
+    /// Subscribes a worker to the calls on `filter` in its queue group, and, if permitted, to `notice_subject` and to the NATS service discovery subjects. Dropping the returned sender stops the worker.
     pub(crate) async fn open(
         bus: &Bus,
         filter: &str,
-        notices: Option<&str>,
-    ) -> Result<(Intake, oneshot::Sender<()>), Error> {
+        notice_subject: Option<&str>,
+    ) -> Result<(WorkerInbox, oneshot::Sender<()>), Error> {
         let mut feed = Feed::open(bus, filter, Some(bus.group())).await?;
-        let listing = Arc::new(Listing::new(bus, filter));
-        for filter in notices.map(str::to_owned).into_iter().chain(listing.filters()) {
+        let service_info = Arc::new(ServiceInfo::new(bus, filter));
+        for filter in
+            notice_subject.map(str::to_owned).into_iter().chain(service_info.discovery_filters())
+        {
             feed.add_if_allowed(&filter).await?;
         }
         let (sender, stop) = oneshot::channel();
-        Ok((Intake { feed, listing, stop: Some(stop), is_drained: false }, sender))
+        Ok((WorkerInbox { feed, service_info, stop: Some(stop), is_drained: false }, sender))
     }
 
-    /// The next call, notice or loss of the connection. `None` after the last one.
+    /// Returns the worker's next call, notice or loss of the connection, and replies to NATS service discovery (`$SRV`) meanwhile. Once the service stops, it unsubscribes, and returns `None` after the calls that were on their way.
     pub(crate) async fn next(&mut self) -> Option<Event> {
         loop {
             let event = match &mut self.stop {
@@ -53,11 +55,11 @@ impl Intake {
                 }
             };
             match event? {
-                Event::Message(it) if it.subject.starts_with("$SRV.") => {
-                    self.listing.answer(&it).await;
+                Event::Message(request) if request.subject.starts_with("$SRV.") => {
+                    self.service_info.reply_to_discovery(&request).await;
                 }
                 Event::Failed(error) => {
-                    tracing::warn!(service = self.listing.filter, %error, "misses calls");
+                    tracing::warn!(service = self.service_info.filter, %error, "misses calls");
                 }
                 event => return Some(event),
             }

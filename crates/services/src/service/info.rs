@@ -9,46 +9,47 @@ use serde_json::{Value, json};
 use subjects::Owned;
 use subjects::headers::Block;
 
-use super::reply::{Outcome, answer};
+use super::reply::{CallOutcome, send_reply};
 use crate::bus::Bus;
 use crate::client::random_name;
 
-pub(crate) struct Listing {
+pub(crate) struct ServiceInfo {
     pub bus: Bus,
     pub filter: String,
     name: String,
     id: String,
     started: jiff::Timestamp,
-    figures: Mutex<Figures>,
+    stats: Mutex<CallStats>,
 }
 
 #[derive(Default)]
-struct Figures {
+struct CallStats {
     calls: u64,
     errors: u64,
     last_error: String,
-    busy: Duration,
+    processing_time: Duration,
 }
 
-impl Listing {
+impl ServiceInfo {
     /// Describes a service that starts now. Its name is made of the words in `filter`, joined by hyphens.
-    pub(super) fn new(bus: &Bus, filter: &str) -> Listing {
-        let words = filter.split(|it: char| !it.is_ascii_alphanumeric() && it != '_');
-        let name = format!("{:.128}", Vec::from_iter(words.filter(|it| !it.is_empty())).join("-"));
-        Listing {
+    pub(super) fn new(bus: &Bus, filter: &str) -> ServiceInfo {
+        let words = filter.split(|symbol: char| !symbol.is_ascii_alphanumeric() && symbol != '_');
+        let name =
+            format!("{:.128}", Vec::from_iter(words.filter(|word| !word.is_empty())).join("-"));
+        ServiceInfo {
             bus: bus.clone(),
             filter: filter.to_owned(),
             name: if name.is_empty() { "service".to_owned() } else { name },
             id: random_name(bus.env()),
             started: jiff::Timestamp::from_millisecond(bus.env().clock.wall_ms())
                 .unwrap_or_default(),
-            figures: Mutex::default(),
+            stats: Mutex::default(),
         }
     }
 
-    /// The questions to all services, to those of this name, and to this worker.
-    pub(super) fn filters(&self) -> [String; 3] {
-        let Listing { name, id, .. } = self;
+    /// The subjects of discovery requests to all services, to those of this name, and to this worker.
+    pub(super) fn discovery_filters(&self) -> [String; 3] {
+        let ServiceInfo { name, id, .. } = self;
         ["$SRV.*".to_owned(), format!("$SRV.*.{name}"), format!("$SRV.*.{name}.{id}")]
     }
 
@@ -57,24 +58,25 @@ impl Listing {
     }
 
     /// Counts a call that has ended.
-    pub(crate) fn count(&self, began: Duration, outcome: &Outcome) {
-        let mut figures = self.figures.lock();
-        figures.calls += 1;
-        figures.busy += self.now() - began;
+    pub(crate) fn record_call(&self, started_at: Duration, outcome: &CallOutcome) {
+        let mut stats = self.stats.lock();
+        stats.calls += 1;
+        stats.processing_time += self.now() - started_at;
         if let Err(failure) = outcome {
-            figures.errors += 1;
-            figures.last_error = format!("{}:{:.1000}", failure.code, failure.text);
+            stats.errors += 1;
+            stats.last_error = format!("{}:{:.1000}", failure.code, failure.text);
         }
     }
 
-    pub(super) async fn answer(&self, question: &Owned) {
-        if let Some(reply) = question.subject.split('.').nth(1).and_then(|it| self.describe(it)) {
+    pub(super) async fn reply_to_discovery(&self, request: &Owned) {
+        if let Some(reply) = request.subject.split('.').nth(1).and_then(|verb| self.describe(verb))
+        {
             let outcome = Ok((Block::default(), reply.to_string().into_bytes()));
-            answer(&self.bus, &question.reply, outcome, Block::default()).await;
+            send_reply(&self.bus, &request.reply, outcome, Block::default()).await;
         }
     }
 
-    /// The answer to `$SRV.PING`, `$SRV.INFO` or `$SRV.STATS`. `None` for any other verb.
+    /// The reply to the NATS service discovery requests `$SRV.PING`, `$SRV.INFO` and `$SRV.STATS`. `None` for any other verb.
     fn describe(&self, verb: &str) -> Option<Value> {
         let kind = format!("io.nats.micro.v1.{}_response", verb.to_ascii_lowercase());
         let mut reply = json!({
@@ -90,14 +92,15 @@ impl Listing {
                 endpoint["metadata"] = json!({});
             }
             "STATS" => {
-                let figures = self.figures.lock();
-                let busy_ns = u64::try_from(figures.busy.as_nanos()).unwrap_or(u64::MAX);
+                let stats = self.stats.lock();
+                let processing_ns =
+                    u64::try_from(stats.processing_time.as_nanos()).unwrap_or(u64::MAX);
                 reply["started"] = json!(self.started.to_string());
-                endpoint["num_requests"] = json!(figures.calls);
-                endpoint["num_errors"] = json!(figures.errors);
-                endpoint["last_error"] = json!(figures.last_error);
-                endpoint["processing_time"] = json!(busy_ns);
-                endpoint["average_processing_time"] = json!(busy_ns / figures.calls.max(1));
+                endpoint["num_requests"] = json!(stats.calls);
+                endpoint["num_errors"] = json!(stats.errors);
+                endpoint["last_error"] = json!(stats.last_error);
+                endpoint["processing_time"] = json!(processing_ns);
+                endpoint["average_processing_time"] = json!(processing_ns / stats.calls.max(1));
             }
             _ => return None,
         }

@@ -1,4 +1,4 @@
-//! Reads a call, guards its handler against a panic, and sends the answer.
+//! Decodes a call, guards its handler against a panic, and sends the reply.
 
 use std::panic::AssertUnwindSafe;
 
@@ -12,35 +12,41 @@ use crate::error::{Error, Failure};
 use crate::json;
 
 /// The headers and the payload of a result, or a failure.
-pub(crate) type Outcome = Result<(Block, Vec<u8>), Failure>;
+pub(crate) type CallOutcome = Result<(Block, Vec<u8>), Failure>;
 
 /// Decodes the payload of a call. A wrong one is the caller's fault.
-pub(crate) fn read_call<Q: DeserializeOwned>(payload: &[u8]) -> Result<Q, Failure> {
-    json::decode(payload).map_err(|it| Failure::new(400, it.to_string()))
+pub(crate) fn decode_call<Q: DeserializeOwned>(payload: &[u8]) -> Result<Q, Failure> {
+    json::decode(payload).map_err(|error| Failure::new(400, error.to_string()))
 }
 
 /// Runs the program's code, and turns its panic into a failure.
-pub(crate) async fn guarded<T>(handler: impl Future<Output = T>) -> Result<T, Failure> {
+pub(crate) async fn catch_panic<T>(handler: impl Future<Output = T>) -> Result<T, Failure> {
     let caught = AssertUnwindSafe(handler).catch_unwind().await;
     caught.map_err(|_| Failure::new(500, "The handler has panicked."))
 }
 
-/// Sends an outcome, if a reply is wanted. A failure also gets the headers of `on_failure`.
-pub(crate) async fn answer(bus: &Bus, subject: &str, outcome: Outcome, on_failure: Block) {
+/// Sends the outcome of a call to the reply `subject`, unless that is empty. A result that is too large becomes a failure. A failure also gets `failure_headers`.
+pub(crate) async fn send_reply(
+    bus: &Bus,
+    subject: &str,
+    outcome: CallOutcome,
+    failure_headers: Block,
+) {
     if subject.is_empty() {
         return;
     }
 
-    let send = async |block: Block, payload: &[u8]| {
-        let message = Message { subject, reply: "", headers: &block.finish(), payload };
+    let send = async |header_block: Block, payload: &[u8]| {
+        let message = Message { subject, reply: "", headers: &header_block.finish(), payload };
         bus.client().publish(message, bus.timeout).await
     };
     let failure = match outcome {
-        Ok((block, payload)) => match send(block, &payload).await {
+        Ok((header_block, payload)) => match send(header_block, &payload).await {
             Err(error @ Error::TooLarge { .. }) => Failure::from(error),
+            // A reply is sent at most once. If it is lost, the caller times out.
             _ => return,
         },
         Err(failure) => failure,
     };
-    let _ = send(failure.block().with_those(&on_failure.finish(), |_| true), &[]).await;
+    let _ = send(failure.to_headers().with_those(&failure_headers.finish(), |_| true), &[]).await;
 }
