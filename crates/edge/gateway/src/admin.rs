@@ -35,7 +35,7 @@ pub trait AdminRequest: Serialize + DeserializeOwned + Send + 'static {
     /// Its name in JSON, which never changes.
     const NAME: &'static str;
 
-    /// Performs the request for the agent's caller. Returns the [`json`] of its outcome.
+    /// Performs the request for the agent's caller. Returns the result, encoded with [`json`].
     fn handle(self, agent: Agent) -> impl Future<Output = Vec<u8>> + Send;
 
     /// Encodes the request as the body of an Envelope request.
@@ -44,40 +44,51 @@ pub trait AdminRequest: Serialize + DeserializeOwned + Send + 'static {
     }
 }
 
-/// [`AdminRequest::encode`] for a caller that cannot name the type of the request.
+/// Encodes a request as the body of an Envelope request: a fixed prefix, then `{name: request}` in JSON.
+///
+/// This is [`AdminRequest::encode`] for a caller that cannot name the type of the request.
 pub fn encode(name: &str, request: &impl Serialize) -> Vec<u8> {
-    let named = BTreeMap::from([(name, request)]);
-    [ADMINISTERED, &serde_json::to_vec(&named).unwrap_or_default()].concat()
+    let request_by_name = BTreeMap::from([(name, request)]);
+    [ADMINISTERED, &serde_json::to_vec(&request_by_name).unwrap_or_default()].concat()
 }
 
-/// Encodes the outcome of a request for the command line.
-pub fn json<T: Serialize>(outcome: &Result<T>) -> Vec<u8> {
-    serde_json::to_vec(outcome).unwrap_or_default()
+/// Encodes the result of a request as JSON for the command line.
+#[deprecated = "RN:pub:5431778:json:encode_response"]
+pub fn json<T: Serialize>(result: &Result<T>) -> Vec<u8> {
+    serde_json::to_vec(result).unwrap_or_default()
 }
 
-/// Decodes an outcome that [`json`] has encoded.
-pub fn read<T: DeserializeOwned>(answer: &[u8]) -> Result<T> {
-    serde_json::from_slice(answer).map_err(|error| {
+/// Decodes a response that [`json`] has encoded.
+#[deprecated = "RN:pub:5925536:read:decode_response"]
+pub fn read<T: DeserializeOwned>(response: &[u8]) -> Result<T> {
+    serde_json::from_slice(response).map_err(|error| {
         Kind::Failed.because(format_args!("The node's answer cannot be read: {error}"))
     })?
 }
 
-type PendingAnswer = BoxFuture<'static, Vec<u8>>;
-type Handler = fn(&str, Agent) -> serde_json::Result<PendingAnswer>;
+type ResponseFuture = BoxFuture<'static, Vec<u8>>;
+type Handler = fn(&str, Agent) -> serde_json::Result<ResponseFuture>;
 
 /// The handlers of a gateway, by the names of their requests.
 #[derive(Default)]
-struct Handlers(RwLock<BTreeMap<&'static str, Handler>>);
+struct Handlers {
+    by_name: RwLock<BTreeMap<&'static str, Handler>>,
+}
 
 impl Gateway {
     /// Registers the handler for requests of type `A`.
+    #[deprecated = "RN:pub:605192:administer:register_admin_handler"]
     pub fn administer<A: AdminRequest>(&self) {
-        let handler: Handler =
-            |text, agent| Ok(serde_json::from_str::<A>(text)?.handle(agent).boxed());
-        self.part_or(Handlers::default).0.write().insert(A::NAME, handler);
+        let handler: Handler = |arguments_json, agent| {
+            Ok(serde_json::from_str::<A>(arguments_json)?.handle(agent).boxed())
+        };
+        self.part_or(Handlers::default).by_name.write().insert(A::NAME, handler);
     }
 
-    /// Starts to serve the requests of other nodes and of the command line. Attach all protocols before calling this.
+    /// Registers the built-in admin handlers, and starts to serve the requests of other nodes and of the command line.
+    ///
+    /// Attach all protocols before calling this.
+    #[deprecated = "RN:pub:140849:open:start_serving"]
     pub fn open(self: &Arc<Gateway>) {
         self.administer::<finding::FindRequest>();
         self.administer::<GetStampPolicy>();
@@ -93,10 +104,10 @@ impl Gateway {
 
         self.router.link().complete_handlers();
         let gateway = Arc::downgrade(self);
-        self.count_letters_of_queues();
+        self.register_dead_letter_queue_lookup();
         let inbox = self.broker.inbox();
         inbox.administer_with(move |caller, request| {
-            Some(begin(gateway.upgrade()?, caller, request).unwrap_or_else(|error| {
+            Some(dispatch_request(gateway.upgrade()?, caller, request).unwrap_or_else(|error| {
                 let error = Kind::Unsupported
                     .because(format_args!("The node does not know this request: {error}"));
                 std::future::ready(json::<()>(&Err(error))).boxed()
@@ -106,26 +117,27 @@ impl Gateway {
 }
 
 /// Decodes a request of the form `{name: arguments}`, and calls the handler for its name. Fails if there is no such handler.
-fn begin(
+fn dispatch_request(
     gateway: Arc<Gateway>,
     caller: Caller,
     request: &[u8],
-) -> serde_json::Result<PendingAnswer> {
-    let named: BTreeMap<&str, &RawValue> = serde_json::from_slice(request)?;
+) -> serde_json::Result<ResponseFuture> {
+    let arguments_by_name: BTreeMap<&str, &RawValue> = serde_json::from_slice(request)?;
     let handlers = gateway.part::<Handlers>();
-    let known = named
+    let matching_handler = arguments_by_name
         .iter()
-        .find_map(|(name, arguments)| Some((*handlers.0.read().get(name)?, arguments.get())));
-    let unknown = || serde::de::Error::custom("it is older, or built without that protocol");
-    let (handler, text) = known.ok_or_else(unknown)?;
-    handler(text, Agent::new(gateway, caller, CLIENT_ID.into()))
+        .find_map(|(name, arguments)| Some((*handlers.by_name.read().get(name)?, arguments.get())));
+    let unknown_request_error =
+        || serde::de::Error::custom("it is older, or built without that protocol");
+    let (handler, arguments_json) = matching_handler.ok_or_else(unknown_request_error)?;
+    handler(arguments_json, Agent::new(gateway, caller, CLIENT_ID.into()))
 }
 
 impl AdminRequest for finding::FindRequest {
     const NAME: &'static str = "find";
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
-        json(&agent.find_here(self).await)
+        json(&agent.handle_find_request(self).await)
     }
 }
 

@@ -37,9 +37,10 @@ pub struct ClientOverrides<'a> {
     pub cert: Option<&'a Path>,
 }
 
-/// Works out how to connect from a client's properties file and `overrides`. Reads the files for TLS.
+/// Resolves the connection settings from a client's properties file and `overrides`. Reads the files for TLS.
 ///
-/// Returns an `Env` whose connections use TLS if the settings ask for it, and the SASL credentials if there are any.
+/// Returns an `Env` whose connections use TLS if the settings require it, and the SASL credentials if there are any.
+#[deprecated = "RN:pub:4751246:resolve:resolve_connection_settings"]
 pub fn resolve(
     env: &Env,
     file: &ClientFile,
@@ -47,7 +48,10 @@ pub fn resolve(
 ) -> Result<(Env, Option<Login>), ClientSettingsError> {
     let protocol = match file.get("security.protocol") {
         Some(name) => Security::named(name).ok_or_else(|| {
-            file.unknown_value("security.protocol", "PLAINTEXT, SSL, SASL_PLAINTEXT and SASL_SSL")
+            file.unsupported_value_error(
+                "security.protocol",
+                "PLAINTEXT, SSL, SASL_PLAINTEXT and SASL_SSL",
+            )
         })?,
         None if overrides.user.is_some() => Security::SaslTls,
         None if overrides.ca.is_some() || overrides.cert.is_some() => Security::Tls,
@@ -55,55 +59,63 @@ pub fn resolve(
     };
     let login = protocol
         .has_sasl()
-        .then(|| login(env, file, overrides.user, overrides.password))
+        .then(|| sasl_credentials(env, file, overrides.user, overrides.password))
         .transpose()?;
     if !protocol.has_tls() {
         return Ok((env.clone(), login));
     }
 
-    let store = |path: Option<&Path>| path.map(|it| Store::File(it.to_owned(), Secret::default()));
-    let tls = tls::settings(env, file, "")?;
+    let file_store =
+        |path: Option<&Path>| path.map(|path| Store::File(path.to_owned(), Secret::default()));
+    let tls = tls::read_settings(env, file, "")?;
     let tls = TlsSettings {
-        trust: store(overrides.ca).or(tls.trust),
-        keys: store(overrides.cert).or(tls.keys),
+        trust: file_store(overrides.ca).or(tls.trust),
+        keys: file_store(overrides.cert).or(tls.keys),
         ..tls
     };
     Ok((dial_with_tls(env, &tls).map_err(ClientSettingsError::Tls)?, login))
 }
 
 /// Builds the SASL credentials. A `user` from the command line overrides the user and password in `file`.
-fn login(
+fn sasl_credentials(
     env: &Env,
     file: &ClientFile,
     user: Option<&str>,
     password: Option<Secret>,
 ) -> Result<Login, ClientSettingsError> {
     if user.is_none() {
-        file.refuse_kerberos()?;
+        file.reject_kerberos()?;
     }
 
     let mechanism = match file.get("sasl.mechanism") {
         Some(name) => Mechanism::named(name).ok_or_else(|| {
-            file.unknown_value(
+            file.unsupported_value_error(
                 "sasl.mechanism",
                 "PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 and OAUTHBEARER",
             )
         })?,
         None => Mechanism::Scram(Hash::Sha512),
     };
-    file.check_handler()?;
+    file.check_login_handler()?;
 
-    let is_given = user.is_some();
+    let has_user_override = user.is_some();
     let (user, password) = match user {
         Some(user) => (user.to_owned(), password),
         None => (file.user().unwrap_or_default(), file.password().or(password)),
     };
     // A user named on the command line sends its own token, and not one from the file's OAuth client.
-    if mechanism == Mechanism::OauthBearer && !is_given {
-        return oauth::login(env, file, user, password);
+    if mechanism == Mechanism::OauthBearer && !has_user_override {
+        return oauth::oauth_credentials(env, file, user, password);
     }
 
     let password = password.ok_or_else(|| ClientSettingsError::NoPassword(user.clone()))?;
-    let is_token = file.jaas_option("tokenauth").is_some_and(|it| it == "true");
-    Ok(Login { mechanism, user, password, is_token, tokens: None, extensions: Vec::new() })
+    let is_delegation_token = file.jaas_option("tokenauth").is_some_and(|value| value == "true");
+    Ok(Login {
+        mechanism,
+        user,
+        password,
+        is_token: is_delegation_token,
+        tokens: None,
+        extensions: Vec::new(),
+    })
 }

@@ -11,10 +11,10 @@ use client::ClientError;
 use serde::{Deserialize, Serialize};
 use wire::ErrorCode;
 
-/// The outcome of an operation.
+/// The result of a gateway operation.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// What a front end needs to choose its own error code.
+/// The category of an error, from which each protocol chooses its own error code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "i32", into = "i32")]
 pub enum Kind {
@@ -52,15 +52,14 @@ pub enum Kind {
     Failed,
     /// A leader is missing or changing. The gateway retries a request only after this kind of error.
     Unavailable,
-    /// The replicas did not answer in time. The operation may have happened.
+    /// The replicas did not respond in time. The operation may have happened.
     TimedOut,
     /// The node does not know the request, because it lacks that protocol or runs an older release.
     Unsupported,
 }
 
-/// The number of each kind in an answer. A mirror reads those of another cluster, whose release may
-/// differ, so the numbers never change.
-const NUMBERS: [(Kind, i32); 19] = [
+/// The wire code of each error kind. A mirror reads the codes of another cluster, whose release may differ, so they never change.
+const WIRE_CODES: [(Kind, i32); 19] = [
     (Kind::Invalid, 40000),
     (Kind::BadGroup, 40003),
     (Kind::Ended, 40008),
@@ -84,13 +83,19 @@ const NUMBERS: [(Kind, i32); 19] = [
 
 impl From<i32> for Kind {
     fn from(number: i32) -> Kind {
-        NUMBERS.iter().find(|(_, known)| *known == number).map_or(Kind::Failed, |(kind, _)| *kind)
+        WIRE_CODES
+            .iter()
+            .find(|(_, wire_code)| *wire_code == number)
+            .map_or(Kind::Failed, |(kind, _)| *kind)
     }
 }
 
 impl From<Kind> for i32 {
     fn from(kind: Kind) -> i32 {
-        NUMBERS.iter().find(|(known, _)| *known == kind).map_or(0, |(_, number)| *number)
+        WIRE_CODES
+            .iter()
+            .find(|(listed_kind, _)| *listed_kind == kind)
+            .map_or(0, |(_, number)| *number)
     }
 }
 
@@ -112,7 +117,7 @@ impl From<link::CallError> for Error {
     }
 }
 
-/// A failure.
+/// The error of a gateway operation.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Error {
     /// Its kind.
@@ -122,20 +127,22 @@ pub struct Error {
 }
 
 impl Kind {
-    /// A failure of this kind.
+    /// Creates an error of this kind.
+    #[deprecated = "RN:pub:5328413:because:error"]
     pub fn because(self, message: impl Display) -> Error {
         Error { kind: self, message: message.to_string() }
     }
 
-    /// Fails with this kind unless a condition holds.
-    pub fn unless(self, holds: bool, message: impl Display) -> Result<()> {
-        if holds { Ok(()) } else { Err(self.because(message)) }
+    /// Fails with an error of this kind if `condition` is false.
+    #[deprecated = "RN:pub:5416779:unless:ensure"]
+    pub fn unless(self, condition: bool, message: impl Display) -> Result<()> {
+        if condition { Ok(()) } else { Err(self.because(message)) }
     }
 
     /// Maps a Kafka error code to a kind.
     ///
     /// An unknown topic counts as `Unavailable`: callers have found the topic in this node's metadata, so the other node is only behind.
-    fn of(code: ErrorCode) -> Kind {
+    fn from_kafka_code(code: ErrorCode) -> Kind {
         use ErrorCode as Kafka;
         match code {
             Kafka::GroupIdNotFound => Kind::NotFound,
@@ -151,7 +158,8 @@ impl Kind {
 }
 
 impl Error {
-    /// Logs and counts the error if a limit caused it. A front end calls this when it reports the error to its client.
+    /// Logs and counts the error if a limit caused it. A protocol calls this when it reports the error to its client.
+    #[deprecated = "RN:pub:4462099:note_limit:record_if_limit_exceeded"]
     pub fn note_limit(&self, protocol: &'static str) {
         if matches!(self.kind, Kind::TooLarge | Kind::Busy) {
             broker::refusals::note(protocol, &self.message);
@@ -165,40 +173,42 @@ impl Error {
     }
 }
 
-/// A failure after which the request may be repeated.
-pub fn unavailable(why: impl Display) -> Error {
-    Kind::Unavailable.because(why)
+/// Creates a retriable error of kind [`Kind::Unavailable`].
+pub fn unavailable(reason: impl Display) -> Error {
+    Kind::Unavailable.because(reason)
 }
 
-/// The failure to find something by its name.
-pub fn no_such(what: &str, name: impl Display) -> Error {
-    Kind::NotFound.because(format_args!("There is no {what} '{name}'."))
+/// Creates the error for a resource that does not exist.
+#[deprecated = "RN:pub:6028204:no_such:not_found"]
+pub fn no_such(resource_type: &str, name: impl Display) -> Error {
+    Kind::NotFound.because(format_args!("There is no {resource_type} '{name}'."))
 }
 
-/// The error for a reply that has the wrong type or lacks a requested part.
+/// Creates the error for a response that has the wrong type or lacks a requested part.
 #[must_use]
+#[deprecated = "RN:pub:2752244:incomplete:incomplete_response"]
 pub fn incomplete() -> Error {
     Kind::Failed.because("A node left out a part of its answer.")
 }
 
-/// Turns the error code in a node's answer into an error.
-pub(crate) fn check(code: i16, message: Option<&str>) -> Result<()> {
+/// Converts the Kafka error code in a node's response into a result.
+pub(crate) fn check_error_code(code: i16, message: Option<&str>) -> Result<()> {
     ErrorCode::from_wire(code)
         .ok()
-        .map_err(|code| Kind::of(code).because(message.unwrap_or(code.message())))
+        .map_err(|code| Kind::from_kafka_code(code).because(message.unwrap_or(code.message())))
 }
 
 impl From<ClientError> for Error {
     fn from(error: ClientError) -> Error {
-        let code = match &error {
+        let kind = match &error {
             ClientError::UnknownTopic { .. } | ClientError::UnknownPartition { .. } => {
                 Kind::NotFound
             }
             ClientError::RecordTooLarge { .. } => Kind::TooLarge,
             ClientError::Encode { .. } => Kind::Invalid,
-            other => other.code().map_or(Kind::Unavailable, Kind::of),
+            other => other.code().map_or(Kind::Unavailable, Kind::from_kafka_code),
         };
-        code.because(error)
+        kind.because(error)
     }
 }
 
@@ -220,20 +230,20 @@ impl From<QuorumUnavailable> for Error {
 }
 
 impl From<broker::admin::ClusterRefusal> for Error {
-    fn from(refusal: broker::admin::ClusterRefusal) -> Error {
+    fn from(cause: broker::admin::ClusterRefusal) -> Error {
         use broker::admin::ClusterRefusal::{Declined, Unavailable};
-        match refusal {
+        match cause {
             Declined(Refusal::UnknownBroker { node }) => no_such("node", node),
             Declined(Refusal::UnknownTopic { name }) => no_such("topic", name),
-            Declined(refusal) => Kind::Invalid.because(refusal),
+            Declined(cause) => Kind::Invalid.because(cause),
             Unavailable(error) => error.into(),
         }
     }
 }
 
 impl From<TopicRefusal> for Error {
-    fn from(refusal: TopicRefusal) -> Error {
-        let code = match &refusal {
+    fn from(error: TopicRefusal) -> Error {
+        let kind = match &error {
             TopicRefusal::Declined(Refusal::TopicExists { .. })
             | TopicRefusal::DeletionDisabled => Kind::Conflict,
             TopicRefusal::Declined(
@@ -242,22 +252,22 @@ impl From<TopicRefusal> for Error {
             TopicRefusal::Declined(_) | TopicRefusal::Config(_) => Kind::Invalid,
             TopicRefusal::Unavailable(_) => Kind::Unavailable,
         };
-        code.because(refusal)
+        kind.because(error)
     }
 }
 
 impl From<broker::AlterRefusal> for Error {
-    fn from(refusal: broker::AlterRefusal) -> Error {
-        let kind = match &refusal {
+    fn from(error: broker::AlterRefusal) -> Error {
+        let kind = match &error {
             broker::AlterRefusal::Declined(Refusal::UnknownTopic { .. }) => Kind::NotFound,
             broker::AlterRefusal::Unavailable(_) => Kind::Unavailable,
             _ => Kind::Invalid,
         };
-        kind.because(refusal)
+        kind.because(error)
     }
 }
 
-/// The node that took the call knew the partition, so the metadata of one of the two nodes is behind.
+/// Retriable: the calling node has the partition in its metadata, so the metadata of one of the two nodes is stale.
 impl From<PartitionError> for Error {
     fn from(error: PartitionError) -> Error {
         unavailable(error)
@@ -265,8 +275,8 @@ impl From<PartitionError> for Error {
 }
 
 impl From<AppendRefusal> for Error {
-    fn from(refusal: AppendRefusal) -> Error {
-        match refusal {
+    fn from(error: AppendRefusal) -> Error {
+        match error {
             AppendRefusal::Log(
                 AppendError::BatchTooLarge { .. } | AppendError::LargerThanSegment { .. },
             ) => Kind::TooLarge,
@@ -280,13 +290,13 @@ impl From<AppendRefusal> for Error {
             | AppendRefusal::NotEnoughReplicas { .. }
             | AppendRefusal::NotLeader => Kind::Unavailable,
         }
-        .because(refusal)
+        .because(error)
     }
 }
 
 impl From<ReadRefusal> for Error {
-    fn from(refusal: ReadRefusal) -> Error {
-        match refusal {
+    fn from(error: ReadRefusal) -> Error {
+        match error {
             ReadRefusal::Partition(_)
             | ReadRefusal::NotInMemory
             | ReadRefusal::Repairing
@@ -298,7 +308,7 @@ impl From<ReadRefusal> for Error {
                 Kind::Failed
             }
         }
-        .because(refusal)
+        .because(error)
     }
 }
 
@@ -314,15 +324,15 @@ impl From<SettleError> for Error {
 }
 
 impl From<PendingRefusal> for Error {
-    fn from(refusal: PendingRefusal) -> Error {
-        match refusal {
-            PendingRefusal::Append(refusal) => return refusal.into(),
+    fn from(error: PendingRefusal) -> Error {
+        match error {
+            PendingRefusal::Append(error) => return error.into(),
             PendingRefusal::Unavailable(_) => Kind::Unavailable,
             PendingRefusal::Full | PendingRefusal::NoShare => Kind::Busy,
             PendingRefusal::NotWaiting => Kind::Invalid,
             PendingRefusal::Ended(_) => Kind::Ended,
         }
-        .because(refusal)
+        .because(error)
     }
 }
 
@@ -343,13 +353,13 @@ impl From<GroupError> for Error {
 }
 
 impl From<TopologyRefusal> for Error {
-    fn from(objection: TopologyRefusal) -> Error {
-        match objection {
+    fn from(error: TopologyRefusal) -> Error {
+        match error {
             TopologyRefusal::NotFound(_) => Kind::NotFound,
             TopologyRefusal::Forbidden(_) => Kind::Denied,
             TopologyRefusal::Locked(_) => Kind::NotHeld,
             TopologyRefusal::Refused(_) => Kind::Conflict,
         }
-        .because(objection)
+        .because(error)
     }
 }

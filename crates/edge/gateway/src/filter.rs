@@ -20,8 +20,15 @@ pub(crate) use self::properties::Properties;
 use crate::error::{Kind, Result};
 use crate::limits::FILTER_BYTES_MAX;
 
+/// The variant of SQL-92 in which a filter is written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Dialect {
+    Jms,
+    RocketMq,
+}
+
 /// The `kind` of an expression in SQL.
-const SQL: i32 = 2;
+const SQL_KIND: i32 = 2;
 
 /// A filter as a consumer has written it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -33,7 +40,7 @@ pub struct Expression {
 }
 
 impl Expression {
-    /// Fails if the filter cannot be read.
+    /// Fails if the filter cannot be parsed.
     pub fn check(&self) -> Result<()> {
         Filter::parse(self).map(drop)
     }
@@ -43,9 +50,9 @@ impl Expression {
 pub struct Selector(Filter);
 
 impl Selector {
-    /// Fails if the text cannot be read.
+    /// Parses a JMS selector.
     pub fn parse(text: &str) -> Result<Selector> {
-        Filter::selector(text).map(Selector)
+        Filter::parse_selector(text).map(Selector)
     }
 
     /// Whether its condition is true for a message.
@@ -56,7 +63,7 @@ impl Selector {
 
 impl Filter {
     /// Parses a JMS selector. An empty one matches every message.
-    fn selector(text: &str) -> Result<Filter> {
+    fn parse_selector(text: &str) -> Result<Filter> {
         Kind::BadFilter.unless(
             text.len() <= FILTER_BYTES_MAX,
             format_args!("a selector can have at most {FILTER_BYTES_MAX} bytes"),
@@ -64,8 +71,7 @@ impl Filter {
         if text.trim().is_empty() {
             Ok(Filter::Constant(Value::Boolean(true)))
         } else {
-            let is_jms = true;
-            parse::sql(text, is_jms)
+            parse::sql(text, Dialect::Jms)
         }
     }
 
@@ -78,13 +84,12 @@ impl Filter {
         if matches!(expression.trim(), "" | "*") {
             return Ok(Filter::Constant(Value::Boolean(true)));
         }
-        if *kind == SQL {
-            let is_jms = false;
-            return parse::sql(expression, is_jms);
+        if *kind == SQL_KIND {
+            return parse::sql(expression, Dialect::RocketMq);
         }
 
         let tags = expression.split("||").map(str::trim).filter(|tag| !tag.is_empty());
-        // Such a filter would skip every message for good.
+        // A filter that can never match would skip every message permanently.
         let can_match = tags.clone().next().is_some() && !tags.clone().any(|tag| tag.contains('|'));
         Kind::BadFilter.unless(can_match, "a tag filter is *, or tags with || between them")?;
         let tags = tags.map(|tag| Filter::Constant(Value::Text(tag.to_owned().into()))).collect();

@@ -1,4 +1,4 @@
-//! What a search by key or id asks for, and what it finds.
+//! The requests and results of a search by key or message id.
 
 use crate::stored::Response;
 use std::ops::{Range, RangeInclusive};
@@ -13,9 +13,12 @@ use crate::stored::Stored;
 
 /// The hexadecimal digits of the offset at the end of a derived id.
 const OFFSET_DIGITS: usize = 12;
+/// The index of the first hexadecimal digit of the timestamp in a derived id.
+const TIMESTAMP_START: usize = 8;
 
-/// What a record must have.
+/// The key or id that a search matches.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[deprecated = "RN:pub:1744833:Term:SearchTerm"]
 pub enum Term {
     /// A record key, or one of the keys of a RocketMQ message.
     Key(Vec<u8>),
@@ -41,7 +44,7 @@ pub struct SearchQuery {
 pub struct SearchResult {
     /// The newest matching records, newest first.
     pub messages: Vec<Stored>,
-    /// False if the time ran out before all was searched, a partition failed, or the records were too large for one answer.
+    /// False if the time ran out before all was searched, a partition failed, or the records were too large for one response.
     pub is_complete: bool,
 }
 
@@ -60,6 +63,7 @@ pub struct SearchRange {
 
 /// The result of some steps through partitions.
 #[derive(Debug, Default, Serialize, Deserialize)]
+#[deprecated = "RN:pub:210260:Page:SearchPage"]
 pub struct Page {
     /// The matches of each partition, in the order of its search.
     pub messages: Vec<Stored>,
@@ -67,7 +71,7 @@ pub struct Page {
     pub rest: Vec<SearchRange>,
 }
 
-/// The request of the command line. Its answer is a [`Page`], or `None` if the topic has no index.
+/// The request of the command line. Its response is a [`Page`], or `None` if the topic has no index.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct FindRequest {
     /// The topic.
@@ -80,8 +84,7 @@ pub struct FindRequest {
 
 /// One step of a search, at the leader of a partition.
 ///
-/// The reply's `offset` is the new bound of the range: its end in a backward search, and otherwise its start. The reply `is_early` if the
-/// step has read as many bytes as a step may.
+/// The response's `offset` is the new bound of the range: its end in a backward search, and otherwise its start. The response has `is_early` set if the step has reached its byte limit.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SearchStep {
     /// The topic's name and id. The name alone could refer to a topic that was deleted and created again.
@@ -93,6 +96,7 @@ pub(crate) struct SearchStep {
 impl SearchQuery {
     /// A search for up to `count` records with any timestamp.
     #[must_use]
+    #[deprecated = "RN:pub:2872288:ever:for_all_time"]
     pub fn ever(term: Term, count: usize) -> SearchQuery {
         SearchQuery { term, times: i64::MIN..=i64::MAX, count }
     }
@@ -100,7 +104,7 @@ impl SearchQuery {
 
 impl Term {
     /// The bytes to look up in the key index. `None` if the index may lack some matches.
-    pub(crate) fn indexed(&self) -> Option<&[u8]> {
+    pub(crate) fn index_key(&self) -> Option<&[u8]> {
         match self {
             Term::Key(key) => Some(key),
             Term::Id(id) => Some(id.as_bytes()),
@@ -108,34 +112,44 @@ impl Term {
         }
     }
 
-    /// The offset that this term encodes, if it is an id derived from a record's position in this topic and partition.
-    pub(crate) fn place_in(&self, topic: &str, partition: i32) -> Option<i64> {
+    /// The offset that this term encodes, if it is a message id that the broker derived from a record in this topic and partition.
+    ///
+    /// Such an id ends with the record's timestamp, partition and offset in hexadecimal.
+    pub(crate) fn encoded_offset(&self, topic: &str, partition: i32) -> Option<i64> {
         let (Term::Id(id) | Term::Any(id)) = self else { return None };
         let id = without_checksum(id);
-        let (before, digits) = id.split_at_checked(id.len().checked_sub(OFFSET_DIGITS)?)?;
-        let offset = i64::from_str_radix(digits, 16).ok().filter(|offset| *offset >= 0)?;
-        let time = before.strip_suffix(&format!("{partition:04X}"))?.get(8..)?;
-        let time = u64::from_str_radix(time, 16).ok()?.cast_signed();
-        (derived_id(topic, partition, offset, time) == id).then_some(offset)
+        let (prefix, offset_digits) = id.split_at_checked(id.len().checked_sub(OFFSET_DIGITS)?)?;
+        let offset = i64::from_str_radix(offset_digits, 16).ok().filter(|offset| *offset >= 0)?;
+        let timestamp = prefix.strip_suffix(&format!("{partition:04X}"))?.get(TIMESTAMP_START..)?;
+        let timestamp = u64::from_str_radix(timestamp, 16).ok()?.cast_signed();
+        (derived_id(topic, partition, offset, timestamp) == id).then_some(offset)
     }
 
-    /// Whether a record has this key or id. `derived` computes the id of a record that has no id header.
-    pub(crate) fn is_in(
+    /// Whether a record has this key or id. `derive_id` computes the id of a record that has no id header.
+    pub(crate) fn matches_record(
         &self,
         record: &Record<'_>,
-        derived: impl FnOnce() -> Option<String>,
+        derive_id: impl FnOnce() -> Option<String>,
     ) -> bool {
-        let values = |name: &'static str| {
-            record.headers.filter(move |it| it.0 == name.as_bytes()).filter_map(|it| it.1)
+        let header_values = |name: &'static str| {
+            record
+                .headers
+                .filter(move |(header_name, _)| *header_name == name.as_bytes())
+                .filter_map(|(_, value)| value)
         };
-        let has_key = |key| record.key == Some(key) || values(KEY_HEADER).any(|it| it == key);
-        let has_id = |id| match values(ID_HEADER).filter_map(|it| str::from_utf8(it).ok()).last() {
-            Some(own) => own == id,
+        let has_key =
+            |key| record.key == Some(key) || header_values(KEY_HEADER).any(|value| value == key);
+        let has_id = |id| match header_values(ID_HEADER)
+            .filter_map(|value| str::from_utf8(value).ok())
+            .last()
+        {
+            Some(header_id) => header_id == id,
             None => {
                 let id = without_checksum(id);
-                let first = values(FIRST_ID).filter_map(|it| str::from_utf8(it).ok());
-                first.map(without_checksum).any(|it| it == id)
-                    || derived().is_some_and(|derived| derived == id)
+                let original_ids =
+                    header_values(FIRST_ID).filter_map(|value| str::from_utf8(value).ok());
+                original_ids.map(without_checksum).any(|original_id| original_id == id)
+                    || derive_id().is_some_and(|derive_id| derive_id == id)
             }
         };
 
@@ -143,8 +157,11 @@ impl Term {
             Term::Key(key) => has_key(key),
             Term::Id(id) => has_id(id.as_str()),
             Term::Any(text) => {
-                let is_given = |name| values(name).any(|it| it == text.as_bytes());
-                has_key(text.as_bytes()) || GIVEN_IDS.into_iter().any(is_given) || has_id(text)
+                let header_equals_text =
+                    |name| header_values(name).any(|value| value == text.as_bytes());
+                has_key(text.as_bytes())
+                    || GIVEN_IDS.into_iter().any(header_equals_text)
+                    || has_id(text)
             }
         }
     }
@@ -164,13 +181,13 @@ mod tests {
     fn a_derived_id_names_its_place_and_no_other() {
         for (partition, offset, time) in [(0, 0, 0), (7, 99, 1 << 41), (70_000, 1 << 40, -1)] {
             let term = Term::Id(derived_id("t", partition, offset, time));
-            assert_eq!(term.place_in("t", partition), Some(offset));
-            assert_eq!(term.place_in("t", partition + 1), None);
-            assert_eq!(term.place_in("u", partition), None);
+            assert_eq!(term.encoded_offset("t", partition), Some(offset));
+            assert_eq!(term.encoded_offset("t", partition + 1), None);
+            assert_eq!(term.encoded_offset("u", partition), None);
         }
         for id in ["", "7", "ääääääääääääääääää7", "000000000000000000000000-00000000001"]
         {
-            assert_eq!(Term::Id(id.to_owned()).place_in("t", 0), None);
+            assert_eq!(Term::Id(id.to_owned()).encoded_offset("t", 0), None);
         }
     }
 

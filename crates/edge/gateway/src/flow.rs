@@ -1,6 +1,6 @@
-//! The messages of a client that can wait, on their way to their partitions.
+//! Backpressure for the writes of one client.
 //!
-//! An append is *held* while a disk of its partition is full: it is retried without a time limit, as the same batch of the same
+//! An append is *blocked* while a disk of its partition is full: it is retried without a time limit, as the same batch of the same
 //! producer. The client's connection stops reading when its buffer is full, so the client gets backpressure and loses nothing.
 
 use std::pin::pin;
@@ -19,34 +19,35 @@ use crate::producer::Producer;
 use crate::router::{RequestDeadlines, Router};
 use crate::stored::Response;
 
-/// The writes of one client, which wait while a disk is full. Clones share their state.
+/// Tracks the writes of one client, which block while a disk is full. Clones share their state.
 #[derive(Clone)]
+#[deprecated = "RN:pub:5319769:Flow:WriteFlow"]
 pub struct Flow(Arc<Inner>);
 
 struct Inner {
     router: Arc<Router>,
     epoch: link::NodeEpoch,
-    /// The number of its appends that are held.
-    held: AtomicUsize,
-    /// A flow that also counts this flow's held appends.
+    /// The number of appends that are blocked on a full disk.
+    blocked_appends: AtomicUsize,
+    /// A flow that also counts this flow's blocked appends.
     parent: Option<Flow>,
 }
 
-/// Counts an append as held until the guard is dropped.
-struct HeldGuard<'a>(&'a Flow);
+/// Counts an append as blocked until the guard is dropped.
+struct BlockedGuard<'a>(&'a Flow);
 
-impl<'a> HeldGuard<'a> {
-    fn new(flow: &'a Flow) -> HeldGuard<'a> {
-        for counter in flow.held_counters() {
+impl<'a> BlockedGuard<'a> {
+    fn new(flow: &'a Flow) -> BlockedGuard<'a> {
+        for counter in flow.blocked_counters() {
             counter.fetch_add(1, Relaxed);
         }
-        HeldGuard(flow)
+        BlockedGuard(flow)
     }
 }
 
-impl Drop for HeldGuard<'_> {
+impl Drop for BlockedGuard<'_> {
     fn drop(&mut self) {
-        for counter in self.0.held_counters() {
+        for counter in self.0.blocked_counters() {
             counter.fetch_sub(1, Relaxed);
         }
     }
@@ -56,65 +57,79 @@ impl Flow {
     /// Creates a flow that takes writes until the node's current epoch ends.
     pub(crate) fn new(router: Arc<Router>) -> Flow {
         let epoch = router.link().epoch();
-        Flow(Arc::new(Inner { router, epoch, held: 0.into(), parent: None }))
+        Flow(Arc::new(Inner { router, epoch, blocked_appends: 0.into(), parent: None }))
     }
 
-    /// Creates a child flow. While an append of the child is held, this flow counts as held too.
+    /// Creates a child flow. While an append of the child is blocked, this flow counts as blocked too.
     #[must_use]
+    #[deprecated = "RN:pub:2213719:part:child"]
     pub fn part(&self) -> Flow {
         let router = self.0.router.clone();
         let epoch = self.0.epoch;
-        Flow(Arc::new(Inner { router, epoch, held: 0.into(), parent: Some(self.clone()) }))
+        Flow(Arc::new(Inner {
+            router,
+            epoch,
+            blocked_appends: 0.into(),
+            parent: Some(self.clone()),
+        }))
     }
 
-    /// Whether an append waits for disk space. The answer changes only while the append is polled or dropped.
+    /// Whether an append waits for disk space. The result changes only while the append is polled or dropped.
     #[must_use]
+    #[deprecated = "RN:pub:8326055:is_held:is_blocked"]
     pub fn is_held(&self) -> bool {
-        self.0.held.load(Relaxed) > 0
+        self.0.blocked_appends.load(Relaxed) > 0
     }
 
-    /// Runs the last work of a connection. Returns `None` after `time`. That timeout restarts while an append is held.
-    pub async fn finish<T>(&self, time: Duration, work: impl Future<Output = T>) -> Option<T> {
+    /// Runs the final work of a closing connection. Returns `None` after `time_limit`, which restarts while an append is blocked on a full disk.
+    #[deprecated = "RN:pub:5087565:finish:finish_with_timeout"]
+    pub async fn finish<T>(
+        &self,
+        time_limit: Duration,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
         let mut work = pin!(work);
-        let mut left = time;
-        while !left.is_zero() {
-            if let Some(outcome) = timeout(HELD_AFTER.min(left), &mut work).await {
+        let mut remaining = time_limit;
+        while !remaining.is_zero() {
+            if let Some(outcome) = timeout(HELD_AFTER.min(remaining), &mut work).await {
                 return Some(outcome);
             }
-            left = if self.is_held() { time } else { left.saturating_sub(HELD_AFTER) };
+            remaining =
+                if self.is_held() { time_limit } else { remaining.saturating_sub(HELD_AFTER) };
         }
         None
     }
 
     /// Fails once the cluster has fenced this node, because the flow's client may have moved on to another node.
+    #[deprecated = "RN:pub:2396281:require_epoch:require_not_fenced"]
     pub fn require_epoch(&self) -> Result<()> {
         self.0.router.require_epoch(self.0.epoch)
     }
 
-    /// The node's epoch in which the flow has begun.
+    /// The node epoch in which the flow was created.
     #[must_use]
     pub fn epoch(&self) -> link::NodeEpoch {
         self.0.epoch
     }
 
-    /// Appends a batch exactly once to `place`, which is a topic and a partition number.
+    /// Appends a batch to a partition exactly once. Blocks while a disk of the partition is full.
     #[env::boxed]
     pub async fn append(
         &self,
         producer: &Producer,
-        place: (&TopicImage, i32),
+        topic_partition: (&TopicImage, i32),
         batch: Bytes,
         is_delayed: bool,
     ) -> Result<Response> {
-        let (topic, partition) = place;
-        let write = |deadlines| producer.append(place, batch, is_delayed, deadlines);
+        let (topic, partition) = topic_partition;
+        let write = |deadlines| producer.append(topic_partition, batch, is_delayed, deadlines);
         self.write((&topic.name, partition), write).await
     }
 
-    /// Runs a write to a partition. The write times out after `CALL_TIME_MAX`, unless it is held.
+    /// Runs a write to a partition. It times out after `CALL_TIME_MAX`, unless a replica's disk is full: then it waits without a limit.
     pub async fn write<T, F: Future<Output = Result<T>>>(
         &self,
-        place: (&str, i32),
+        topic_partition: (&str, i32),
         write: impl FnOnce(RequestDeadlines) -> F,
     ) -> Result<T> {
         self.require_epoch()?;
@@ -124,38 +139,43 @@ impl Flow {
             if let Some(outcome) = timeout(HELD_AFTER, &mut write).await {
                 return outcome;
             }
-            if self.lacks_room(place) {
-                // The write stays held after space is freed, while the replicas catch up.
-                let _held = HeldGuard::new(self);
+            if self.lacks_room(topic_partition) {
+                // The write counts as blocked even after space is freed, while the replicas catch up.
+                let _blocked = BlockedGuard::new(self);
                 return write.await;
             }
         }
         Err(Kind::TimedOut.because("the partition has no leader, or its replicas did not answer"))
     }
 
-    /// The counters of held appends of this flow and its ancestors.
-    fn held_counters(&self) -> impl Iterator<Item = &AtomicUsize> {
-        std::iter::successors(Some(self), |flow| flow.0.parent.as_ref()).map(|flow| &flow.0.held)
+    /// The counters of blocked appends of this flow and its ancestors.
+    fn blocked_counters(&self) -> impl Iterator<Item = &AtomicUsize> {
+        std::iter::successors(Some(self), |flow| flow.0.parent.as_ref())
+            .map(|flow| &flow.0.blocked_appends)
     }
 
-    /// Whether a replica of `place`, a topic name and a partition number, is on a disk that is full or has failed.
+    /// Whether a replica of the partition is on a disk that is full or has failed.
     #[must_use]
-    pub fn lacks_room(&self, place: (&str, i32)) -> bool {
-        let (name, number) = place;
-        let here = &self.0.router.here;
-        let local_replica =
-            here.replicas.topic(TopicRef::Name(name)).ok().and_then(|topic| topic.replica(number));
-        let image = here.node.image();
+    #[deprecated = "RN:pub:9764226:lacks_room:has_full_or_failed_disk"]
+    pub fn lacks_room(&self, topic_partition: (&str, i32)) -> bool {
+        let (topic_name, partition_index) = topic_partition;
+        let local = &self.0.router.local;
+        let local_replica = local
+            .replicas
+            .topic(TopicRef::Name(topic_name))
+            .ok()
+            .and_then(|topic| topic.replica(partition_index));
+        let image = local.node.image();
 
         // A single node does not report its disks to the metadata.
         if local_replica.is_some_and(|replica| replica.storage().dir.is_full()) {
             return true;
         }
 
-        let Some(topic) = image.topic(name) else { return false };
-        let Some(partition) = topic.partition(number) else { return false };
+        let Some(topic) = image.topic(topic_name) else { return false };
+        let Some(partition) = topic.partition(partition_index) else { return false };
         let is_on_bad_disk = |node: NodeId| {
-            let directory = image.directory_of(topic, number, node);
+            let directory = image.directory_of(topic, partition_index, node);
             directory.is_some_and(|directory| image.ailing(node).contains(&directory))
         };
         partition.replicas.iter().any(|node| is_on_bad_disk(*node))

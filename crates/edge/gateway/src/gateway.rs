@@ -1,4 +1,4 @@
-//! The gateway of one node: its parts, and what a front end may know without a caller.
+//! The gateway of one node: its components, and the state that a protocol may read without a caller.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -13,98 +13,107 @@ use monitor::metrics::Metric;
 use parking_lot::Mutex;
 
 use crate::error::{Kind, Result};
-use crate::leader::{self, Leader};
-use crate::peers::{OwnClients, Peers};
+use crate::leader::{self, RequestHandler};
+use crate::peers::{KafkaClientPool, OwnClients};
 use crate::remote::Remote;
 use crate::router::Router;
 use crate::surveyor::Surveyor;
 
-/// The gateway of a node. One without a listener for a protocol needs it too, for the requests of other nodes.
+/// The gateway of a node. A node without a listener for a protocol needs it too, to serve the requests of other nodes.
 pub struct Gateway {
     pub(crate) broker: Arc<Broker>,
     pub(crate) router: Arc<Router>,
-    pub(crate) peers: Arc<Peers>,
-    remote: Arc<Remote>,
-    surveyor: Arc<Surveyor>,
+    pub(crate) kafka_clients: Arc<KafkaClientPool>,
+    internal_client: Arc<Remote>,
+    stats_collector: Arc<Surveyor>,
     /// The state that protocols have attached on this node, at most one value of each type.
-    parts: ArcSwap<Vec<Arc<dyn Any + Send + Sync>>>,
+    extensions: ArcSwap<Vec<Arc<dyn Any + Send + Sync>>>,
     metrics: Mutex<Vec<&'static Metric>>,
 }
 
 impl Gateway {
-    /// Starts the gateway. `pipes` lead to this node's Kafka listener, with a node's rights. [`Gateway::open`] lets others reach it.
+    /// Builds the gateway and registers its handlers for the requests of other nodes. [`Gateway::open`] then starts to serve them.
+    ///
+    /// `pipes` are in-process connections to this node's Kafka listener, with a node's permissions.
     #[must_use]
     pub fn start(broker: Arc<Broker>, pipes: Pipes) -> Arc<Gateway> {
         let node = broker.member();
         let replicas = broker.replicas().clone();
         let drivers = broker.drivers().clone();
-        let here = Arc::new(Leader::new(node.clone(), replicas, drivers));
-        here.serve();
+        let local = Arc::new(RequestHandler::new(node.clone(), replicas, drivers));
+        local.register_handlers();
         node.link()
             .serve(&broker, |broker, monitor::GetReport, _| monitor::Report::encoded(broker));
 
-        let router = Arc::new(Router { here });
-        let remote = Arc::new(Remote::new(router.clone(), broker.guard().clone()));
+        let router = Arc::new(Router { local });
+        let internal_client = Arc::new(Remote::new(router.clone(), broker.guard().clone()));
 
-        let peers = Arc::new(Peers::new(node.clone(), pipes));
-        let surveyor = Arc::new(Surveyor::new(broker.clone(), peers.clone(), remote.clone()));
+        let kafka_clients = Arc::new(KafkaClientPool::new(node.clone(), pipes));
+        let stats_collector =
+            Arc::new(Surveyor::new(broker.clone(), kafka_clients.clone(), internal_client.clone()));
         Arc::new(Gateway {
             broker,
             router,
-            peers,
-            remote,
-            surveyor,
-            parts: ArcSwap::default(),
+            kafka_clients,
+            internal_client,
+            stats_collector,
+            extensions: ArcSwap::default(),
             metrics: Mutex::default(),
         })
     }
 
     /// Stops the tasks of the gateway and of the protocols. The listeners must be stopped first.
     pub async fn stop(&self) {
-        self.remote.stop().await;
+        self.internal_client.stop().await;
     }
 
-    /// The cluster with a node's rights, for the driver of a protocol.
+    /// The client that a protocol's background tasks use. It has a node's permissions.
     #[must_use]
+    #[deprecated = "RN:pub:6774470:remote:internal_client"]
     pub fn remote(&self) -> &Arc<Remote> {
-        &self.remote
+        &self.internal_client
     }
 
-    /// Opens clients of this cluster with a node's rights, for a driver that needs Kafka's administrative requests.
+    /// A factory for Kafka clients of this cluster with a node's permissions, for tasks that need Kafka's admin requests.
     #[must_use]
+    #[deprecated = "RN:pub:4557912:own_clients:kafka_client_factory"]
     pub fn own_clients(&self) -> OwnClients {
-        OwnClients(self.peers.clone())
+        OwnClients(self.kafka_clients.clone())
     }
 
     /// Stores a protocol's state, which [`Gateway::part`] finds by its type. The state must not hold a reference to the gateway.
-    pub fn attach<T: Any + Send + Sync>(&self, part: &Arc<T>) {
-        self.parts.rcu(|all| [&all[..], &[part.clone() as _]].concat());
+    #[deprecated = "RN:pub:5517429:attach:attach_extension"]
+    pub fn attach<T: Any + Send + Sync>(&self, extension: &Arc<T>) {
+        self.extensions.rcu(|attached| [&attached[..], &[extension.clone() as _]].concat());
     }
 
     /// The attached value of a type, if there is one.
     #[must_use]
+    #[deprecated = "RN:pub:9467613:find_part:find_extension"]
     pub fn find_part<T: Any + Send + Sync>(&self) -> Option<Arc<T>> {
-        self.parts.load().iter().find(|it| it.is::<T>())?.clone().downcast().ok()
+        self.extensions.load().iter().find(|extension| extension.is::<T>())?.clone().downcast().ok()
     }
 
     /// The value of a type that a protocol has attached. Panics if the protocol is used before it is attached.
     #[must_use]
+    #[deprecated = "RN:pub:5433734:part:extension"]
     pub fn part<T: Any + Send + Sync>(&self) -> Arc<T> {
         self.find_part().expect("a protocol is attached before it is used")
     }
 
-    /// The attached value of a type. On first use, creates it with `new` and attaches it.
-    pub fn part_or<T: Any + Send + Sync>(&self, new: impl FnOnce() -> T) -> Arc<T> {
+    /// The attached value of a type. On first use, creates it with `create` and attaches it.
+    #[deprecated = "RN:pub:4656519:part_or:extension_or_init"]
+    pub fn part_or<T: Any + Send + Sync>(&self, create: impl FnOnce() -> T) -> Arc<T> {
         self.find_part().unwrap_or_else(|| {
-            self.attach(&Arc::new(new()));
+            self.attach(&Arc::new(create()));
             // If two tasks create a value at once, both get the one that was attached first.
             self.part()
         })
     }
 
     /// Adds rows to the table of metrics.
-    pub fn add_metrics(&self, rows: &'static [Metric]) {
-        self.metrics.lock().extend(rows);
+    pub fn add_metrics(&self, new_metrics: &'static [Metric]) {
+        self.metrics.lock().extend(new_metrics);
     }
 
     /// The metrics that the protocols have added.
@@ -121,6 +130,7 @@ impl Gateway {
 
     /// The id of this node.
     #[must_use]
+    #[deprecated = "RN:pub:9313070:node:node_id"]
     pub fn node(&self) -> NodeId {
         self.broker.node()
     }
@@ -157,8 +167,9 @@ impl Gateway {
 
     /// The source of cluster-wide statistics.
     #[must_use]
+    #[deprecated = "RN:pub:8776722:surveyor:stats_collector"]
     pub fn surveyor(&self) -> &Arc<Surveyor> {
-        &self.surveyor
+        &self.stats_collector
     }
 
     /// The cluster as this node sees it.
@@ -167,14 +178,16 @@ impl Gateway {
         self.broker.cluster()
     }
 
-    /// What keeps the cluster from working.
+    /// The health of the cluster: the problems that keep it from working.
     #[must_use]
+    #[deprecated = "RN:pub:5468794:condition:cluster_health"]
     pub fn condition(&self) -> Condition {
         self.broker.cluster().condition()
     }
 
-    /// What slows this node down, if anything does.
+    /// The problem that slows this node down, if there is one.
     #[must_use]
+    #[deprecated = "RN:pub:5434533:slowness:slowdown_cause"]
     pub fn slowness(&self) -> Option<broker::Problem> {
         self.broker.cluster().own_slowness()
     }
@@ -194,16 +207,17 @@ impl Gateway {
     /// The settings of a topic, once this node has applied it.
     #[must_use]
     pub fn topic_config(&self, id: TopicId) -> Option<Arc<broker::config::TopicConfig>> {
-        self.broker.topic(TopicRef::Id(id)).ok().map(|it| it.config())
+        self.broker.topic(TopicRef::Id(id)).ok().map(|topic| topic.config())
     }
 
-    /// How many resets and deletions of groups this node has heard of.
+    /// The number of group resets and deletions that this node has seen.
     #[must_use]
+    #[deprecated = "RN:pub:2394676:queues_forgotten:group_reset_count"]
     pub fn queues_forgotten(&self) -> u64 {
         self.broker.queues().queues_forgotten()
     }
 
-    /// The memory for requests and answers in flight.
+    /// The memory budget for requests and responses in flight.
     #[must_use]
     pub fn budget(&self) -> &broker::budget::Budget {
         self.broker.budget()
@@ -211,7 +225,7 @@ impl Gateway {
 
     /// A topic by its name.
     pub fn topic(&self, name: &str) -> Result<Arc<TopicImage>> {
-        leader::topic(self.broker.member(), name)
+        leader::find_topic(self.broker.member(), name)
     }
 
     /// The settings of a topic. Waits if the topic is so new that this node has not applied it.
@@ -223,12 +237,13 @@ impl Gateway {
         self.topic_config(id).ok_or_else(|| Kind::NoTopic.because("The topic was deleted."))
     }
 
-    /// A topic as it is now. Fails if it was deleted.
+    /// Looks a topic up by id in the current metadata. Fails if it was deleted.
+    #[deprecated = "RN:pub:7613445:current:topic_by_id"]
     pub fn current(&self, id: TopicId) -> Result<Arc<TopicImage>> {
-        self.peers.current(id)
+        self.kafka_clients.current(id)
     }
 
-    /// Whether the node has been cut off for so long that its clients should look for another one.
+    /// Whether the node has been partitioned from the cluster for so long that its clients should move to another node.
     #[must_use]
     pub fn is_isolated(&self) -> bool {
         self.broker.member().is_isolated()
@@ -236,14 +251,15 @@ impl Gateway {
 
     /// The reason why this node cannot serve clients, or `None` if it can.
     #[must_use]
+    #[deprecated = "RN:pub:440220:obstacle:unavailable_reason"]
     pub fn obstacle(&self) -> Option<&'static str> {
-        let has_no_disk = self.broker.log_dirs().dirs().all(|it| it.fenced().is_some());
-        let obstacles = [
+        let has_no_disk = self.broker.log_dirs().dirs().all(|log_dir| log_dir.fenced().is_some());
+        let checks = [
             (self.broker.member().quorum.is_cut_off_by_hung_disk(), "A disk of the node hangs."),
             (self.broker.member().is_cut_off(), "The node cannot reach a majority of the cluster."),
             (!self.image().is_alive(self.node()), "The cluster has not admitted the node."),
             (has_no_disk, "All log directories have failed."),
         ];
-        obstacles.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
+        checks.into_iter().find(|(applies, _)| *applies).map(|(_, reason)| reason)
     }
 }

@@ -19,38 +19,44 @@ use crate::stored::TopicAndPartition;
 pub struct IdempotencyKey {
     key: Secret,
     content: u32,
-    /// How often the topic had grown when the records were assigned to partitions.
+    /// How many times partitions had been added to the topic when the records were assigned to partitions.
     growths: i16,
 }
 
 impl IdempotencyKey {
-    /// Scopes a client's key to a principal, so that others can use the same key. `content` is a checksum of the request.
-    pub(crate) fn new(principal: &str, key: &[u8], content: u32) -> IdempotencyKey {
-        IdempotencyKey { key: Hash::Sha256.sign(&Secret::new(principal), key), content, growths: 0 }
+    /// Scopes a client's key to a principal, so that others can use the same key. `checksum` is a checksum of the request.
+    pub(crate) fn new(principal: &str, key: &[u8], checksum: u32) -> IdempotencyKey {
+        IdempotencyKey {
+            key: Hash::Sha256.sign(&Secret::new(principal), key),
+            content: checksum,
+            growths: 0,
+        }
     }
 
     /// Bytes from which to choose a partition. Every retry of a request gets the same bytes.
     #[must_use]
+    #[deprecated = "RN:pub:8465131:seed:partitioning_seed"]
     pub fn seed(&self) -> &[u8] {
         self.key.expose()
     }
 
-    /// The key for records that are assigned to the partitions which a topic had after `growths`.
+    /// The key for records that are assigned to the partitions which the topic had after `expansion_count` increases of its partition count.
     #[must_use]
-    pub fn after_growths(&self, growths: usize) -> IdempotencyKey {
-        IdempotencyKey { growths: growths.try_into().unwrap_or(i16::MAX), ..self.clone() }
+    #[deprecated = "RN:pub:7829807:after_growths:with_expansion_count"]
+    pub fn after_growths(&self, expansion_count: usize) -> IdempotencyKey {
+        IdempotencyKey { growths: expansion_count.try_into().unwrap_or(i16::MAX), ..self.clone() }
     }
 
-    /// The producer of the request's batch with this `number` in a partition, and its first sequence number.
-    pub(crate) fn producer(&self, number: usize) -> (ProducerId, ProducerEpoch, i32) {
-        let digest = Hash::Sha256.sign(&self.key, &number.to_be_bytes());
+    /// Derives the producer id, epoch and first sequence number of the request's `batch_index`th batch in a partition.
+    pub(crate) fn derive_producer(&self, batch_index: usize) -> (ProducerId, ProducerEpoch, i32) {
+        let digest = Hash::Sha256.sign(&self.key, &batch_index.to_be_bytes());
         let id = ProducerId::of_key(digest.expose().first_chunk().copied().unwrap_or_default());
         (id, ProducerEpoch(self.growths), (self.content >> 2).cast_signed())
     }
 
-    /// Gives the batch with this `number` its producer.
-    pub(crate) fn stamp(&self, batch: &[u8], number: usize) -> Result<Bytes> {
-        let (id, epoch, sequence) = self.producer(number);
+    /// Writes the derived producer id, epoch and sequence number into the header of the request's `batch_index`th batch.
+    pub(crate) fn set_producer(&self, batch: &[u8], batch_index: usize) -> Result<Bytes> {
+        let (id, epoch, sequence) = self.derive_producer(batch_index);
         records::batch::with_producer(batch, id, epoch, sequence)
             .map_err(|error| Kind::Invalid.because(error))
     }

@@ -12,6 +12,7 @@ mod writing;
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker::groups::delay::End;
 use broker::groups::queue::{LastAttempt, Lease};
 use broker::{Drivers, Node, Partition, Replicas, TopicImage, TopicRef};
 use futures_util::FutureExt;
@@ -22,6 +23,34 @@ use crate::relays::Relays;
 use crate::request::{Pull, Read, Request};
 use crate::stored::{Response, TopicAndPartition};
 
+/// Whether a batch is part of a transaction.
+#[derive(Clone, Copy)]
+enum AppendKind {
+    Idempotent,
+    Transactional,
+}
+
+/// Whether consumers may see a batch at once, or only at its delivery time.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Delivery {
+    Immediate,
+    Delayed,
+}
+
+impl Delivery {
+    /// Decodes the `is_delayed` field of a request.
+    fn from_delayed(is_delayed: bool) -> Delivery {
+        if is_delayed { Delivery::Delayed } else { Delivery::Immediate }
+    }
+}
+
+/// Whether an earlier attempt of a request may have taken effect.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    First,
+    Retry,
+}
+
 /// The message that a request expects at an offset.
 struct ExpectedMessage {
     id: String,
@@ -29,57 +58,68 @@ struct ExpectedMessage {
     owner: Option<String>,
 }
 
-/// The parts of this node that serve the gateway's requests.
-pub(crate) struct Leader {
+/// Serves gateway requests on this node, as the leader of a partition or the coordinator of a group.
+pub(crate) struct RequestHandler {
     pub node: Arc<Node>,
     pub replicas: Arc<Replicas>,
     pub drivers: Arc<Drivers>,
-    pub relays: Relays,
+    pub response_pools: Relays,
 }
 
 /// Looks a topic up by name in the node's metadata.
-pub(crate) fn topic(node: &Node, name: &str) -> Result<Arc<TopicImage>> {
+pub(crate) fn find_topic(node: &Node, name: &str) -> Result<Arc<TopicImage>> {
     let topic = node.image().topic(name).cloned();
     topic.ok_or_else(|| Kind::NoTopic.because(format_args!("there is no topic {name}")))
 }
 
-impl Leader {
-    pub(crate) fn new(node: Arc<Node>, replicas: Arc<Replicas>, drivers: Arc<Drivers>) -> Leader {
-        Leader { relays: Relays::new(replicas.clone()), node, replicas, drivers }
+impl RequestHandler {
+    pub(crate) fn new(
+        node: Arc<Node>,
+        replicas: Arc<Replicas>,
+        drivers: Arc<Drivers>,
+    ) -> RequestHandler {
+        RequestHandler { response_pools: Relays::new(replicas.clone()), node, replicas, drivers }
     }
 
-    /// Begins to serve the requests that gateways send to this node, such as appends and reads.
-    pub(crate) fn serve(self: &Arc<Leader>) {
+    /// Registers the handlers for the requests that gateways send to this node, such as appends and reads.
+    pub(crate) fn register_handlers(self: &Arc<RequestHandler>) {
         let link = self.node.link();
-        link.serve(self, |leader, request, validity| leader.perform(request, validity.sender));
-        link.serve(self, async |leader: Arc<Leader>, request: Read, validity: link::Validity| {
-            let read = || leader.clone().read(request.clone());
-            leader.relays.read(validity.sender, Response::messages, read).await
+        link.serve(self, |handler, request, context| {
+            handler.handle_request(request, context.sender)
         });
-        link.serve(self, |leader, request, _| leader.append_unless(request));
-        link.serve(self, async |leader: Arc<Leader>, request, _| leader.find_batches(&request));
-        link.serve(self, |leader, request, _| leader.await_records(request));
-        link.serve(self, |leader, request, _| leader.find(request));
-        link.serve(self, |leader, request, _| leader.transact(request));
+        link.serve(
+            self,
+            async |handler: Arc<RequestHandler>, request: Read, context: link::Validity| {
+                let read = || handler.clone().read_committed(request.clone());
+                handler.response_pools.read(context.sender, Response::messages, read).await
+            },
+        );
+        link.serve(self, |handler, request, _| handler.append_unless_conflict(request));
+        link.serve(self, async |handler: Arc<RequestHandler>, request, _| {
+            handler.find_batches(&request)
+        });
+        link.serve(self, |handler, request, _| handler.await_records(request));
+        link.serve(self, |handler, request, _| handler.search_partition(request));
+        link.serve(self, |handler, request, _| handler.handle_transaction_step(request));
     }
 
-    /// Performs a request of `sender`, within the memory for messages to that node.
-    async fn perform(
-        self: Arc<Leader>,
+    /// Handles a request of the node `sender`. Requests that return messages are limited by the memory pool for responses to that node.
+    async fn handle_request(
+        self: Arc<RequestHandler>,
         request: Request,
         sender: broker::NodeId,
     ) -> Result<Response> {
         match request {
             Request::Pull { .. } | Request::Repeat { .. } => {
-                let read = || self.perform_as(None, request.clone());
-                Box::pin(self.relays.read(sender, Response::messages, read)).await
+                let read = || self.dispatch(None, request.clone());
+                Box::pin(self.response_pools.read(sender, Response::messages, read)).await
             }
             Request::Lease { .. } => {
-                // The lease's time begins once there is room.
-                let leasing = async { self.perform_as(None, request).await };
-                Box::pin(self.relays.lease(sender, leasing)).await
+                // The async block defers the start of the lease's duration until memory is available.
+                let acquire = async { self.dispatch(None, request).await };
+                Box::pin(self.response_pools.lease(sender, acquire)).await
             }
-            _ => self.perform_as(None, request).await,
+            _ => self.dispatch(None, request).await,
         }
     }
 
@@ -87,42 +127,59 @@ impl Leader {
         self.node.env.clock.monotonic()
     }
 
-    /// The partition at `place`. Fails unless this node leads it.
-    pub(crate) fn led(&self, place: &TopicAndPartition) -> Result<Arc<Partition>> {
-        let (topic, number) = place;
-        Ok(self.replicas.topic(TopicRef::Name(topic))?.partition(*number)?)
+    /// Looks up a partition. Fails unless this node leads it.
+    pub(crate) fn leader_partition(
+        &self,
+        topic_partition: &TopicAndPartition,
+    ) -> Result<Arc<Partition>> {
+        let (topic, partition_index) = topic_partition;
+        Ok(self.replicas.topic(TopicRef::Name(topic))?.partition(*partition_index)?)
     }
 
     /// Dispatches a request to its handler. With an `owner`, an `End` or a `Recall` touches only that owner's message.
-    fn perform_as(
-        &self,
-        owner: Option<String>,
-        request: Request,
-    ) -> BoxFuture<'_, Result<Response>> {
+    fn dispatch(&self, owner: Option<String>, request: Request) -> BoxFuture<'_, Result<Response>> {
         match request {
-            Request::Owned { owner, task } => self.perform_as(Some(owner), *task),
-            Request::Store { place, topic, batch, is_delayed } => {
-                let is_transactional = false;
-                self.append(place, Some(topic), batch, is_delayed, is_transactional).boxed()
+            Request::Owned { owner, task: inner_request } => {
+                self.dispatch(Some(owner), *inner_request)
             }
-            Request::Prepare { place, batch, check_after_ms } => {
-                let is_repeated = false;
-                self.prepare(place, batch, check_after_ms, is_repeated).boxed()
+            Request::Store { place: topic_partition, topic, batch, is_delayed } => self
+                .append(
+                    topic_partition,
+                    Some(topic),
+                    batch,
+                    Delivery::from_delayed(is_delayed),
+                    AppendKind::Idempotent,
+                )
+                .boxed(),
+            Request::Prepare { place: topic_partition, batch, check_after_ms } => self
+                .prepare_half_message(topic_partition, batch, check_after_ms, Attempt::First)
+                .boxed(),
+            Request::PrepareAgain { place: topic_partition, batch, check_after_ms } => self
+                .prepare_half_message(topic_partition, batch, check_after_ms, Attempt::Retry)
+                .boxed(),
+            Request::End { place: topic_partition, offset, message_id, commits } => {
+                let decision = if commits { End::Committed } else { End::RolledBack };
+                self.end_half_message(
+                    topic_partition,
+                    offset,
+                    ExpectedMessage { id: message_id, owner },
+                    decision,
+                )
+                .boxed()
             }
-            Request::PrepareAgain { place, batch, check_after_ms } => {
-                let is_repeated = true;
-                self.prepare(place, batch, check_after_ms, is_repeated).boxed()
-            }
-            Request::End { place, offset, message_id, commits } => {
-                self.end(place, offset, ExpectedMessage { id: message_id, owner }, commits).boxed()
-            }
-            Request::Recall { place, offset, message_id, due } => {
-                self.recall(place, offset, ExpectedMessage { id: message_id, owner }, due).boxed()
+            Request::Recall { place: topic_partition, offset, message_id, due: deliver_at_ms } => {
+                self.recall_delayed_message(
+                    topic_partition,
+                    offset,
+                    ExpectedMessage { id: message_id, owner },
+                    deliver_at_ms,
+                )
+                .boxed()
             }
             Request::Lease {
                 source,
                 token,
-                time,
+                time: lease_duration,
                 is_sequential,
                 may_dead_letter,
                 count,
@@ -130,30 +187,43 @@ impl Leader {
             } => {
                 let last_attempt =
                     if may_dead_letter { LastAttempt::Counts } else { LastAttempt::Repeats };
-                let lease = Lease::new(token, self.now().saturating_add(time), is_sequential);
-                self.lease(source, lease.with_last_attempt(last_attempt), count, filter).boxed()
+                let lease =
+                    Lease::new(token, self.now().saturating_add(lease_duration), is_sequential);
+                self.lease_messages(source, lease.with_last_attempt(last_attempt), count, filter)
+                    .boxed()
             }
-            Request::Repeat { source, token } => self.repeat(source, token).boxed(),
+            Request::Repeat { source, token } => self.reread_leased(source, token).boxed(),
             Request::Wait { source } if source.lite_topics.is_some() => {
-                self.wait_for_lite(source).boxed()
+                self.wait_for_lite_topics(source).boxed()
             }
-            Request::Wait { source } => self.wait(source).boxed(),
-            Request::Seek { place, group, key, start } => {
-                self.seek(place, group, key, start).boxed()
+            Request::Wait { source } => self.wait_for_messages(source).boxed(),
+            Request::Seek { place: topic_partition, group, key, start } => {
+                self.seek_key(topic_partition, group, key, start).boxed()
             }
 
-            Request::Settle { place, group, offset, token, disposition } => {
-                self.settle(place, group, offset, token, disposition).boxed()
+            Request::Settle { place: topic_partition, group, offset, token, disposition } => {
+                self.settle_lease(topic_partition, group, offset, token, disposition).boxed()
             }
-            Request::Pull { place, offset, count, filter, wait } => {
-                self.pull(Pull { place, offset, count, bytes: usize::MAX, filter, wait }).boxed()
+            Request::Pull { place: topic_partition, offset, count, filter, wait } => self
+                .pull(Pull {
+                    place: topic_partition,
+                    offset,
+                    count,
+                    bytes: usize::MAX,
+                    filter,
+                    wait,
+                })
+                .boxed(),
+            Request::Locate { place: topic_partition, at: position } => {
+                self.resolve_offset(topic_partition, position).boxed()
             }
-            Request::Locate { place, at } => self.locate(place, at).boxed(),
-            Request::Register { group, topic } => self.register(group, topic).boxed(),
-            Request::CommitOffset { group, place, offset } => {
-                self.commit_offset(group, place, offset).boxed()
+            Request::Register { group, topic } => self.register_share_topic(group, topic).boxed(),
+            Request::CommitOffset { group, place: topic_partition, offset } => {
+                self.commit_offset(group, topic_partition, offset).boxed()
             }
-            Request::FetchOffset { group, place } => self.fetch_offset(group, place).boxed(),
+            Request::FetchOffset { group, place: topic_partition } => {
+                self.fetch_offset(group, topic_partition).boxed()
+            }
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Kafka requests to the nodes of the cluster, with a node's rights: for whole batches, and for administration. They run the checks
-//! of Kafka's handlers.
+//! Sends Kafka requests to the nodes of the cluster, with a node's permissions: for whole batches, and for administration. They pass
+//! the checks of Kafka's handlers.
 //!
 //! This node is reached through a pipe, because its advertised address may not work from inside a container. A connection carries one
-//! request at a time, so a waiting fetch holds up nobody.
+//! request at a time, so a waiting fetch blocks no other request.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -16,35 +16,38 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wire::Request;
 use wire::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 
-use crate::error::{Kind, Result, check, incomplete, no_such};
-use crate::limits::{NODE_WAIT, RETRY_WAIT};
+use crate::error::{Kind, Result, check_error_code, incomplete, no_such};
+use crate::limits::{NODE_WAIT, RETRY_TIMEOUT};
 
 /// Unused connections that are kept for each node.
-const IDLE_MAX: usize = 32;
+const IDLE_CONNECTIONS_MAX: usize = 32;
 
-/// The fetches of streams that one node answers at a time.
+/// The most streaming fetches in flight to one node.
 const FETCHES_MAX: usize = 4;
 
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The timestamp that asks for the start of a log.
+#[deprecated = "RN:pub:4734810:START:EARLIEST_TIMESTAMP"]
 pub const START: i64 = -2;
 /// The timestamp that asks for the end of a log.
+#[deprecated = "RN:pub:2268206:END:LATEST_TIMESTAMP"]
 pub const END: i64 = -1;
 
 /// An offset for each partition of a topic.
 pub type Offsets = BTreeMap<i32, i64>;
 
-pub(crate) struct Peers {
+pub(crate) struct KafkaClientPool {
     node: Arc<Node>,
     options: ClientOptions,
-    idle: Mutex<HashMap<NodeId, Vec<Connection>>>,
-    fetches: Mutex<HashMap<NodeId, Arc<Semaphore>>>,
+    idle_connections: Mutex<HashMap<NodeId, Vec<Connection>>>,
+    fetch_permits: Mutex<HashMap<NodeId, Arc<Semaphore>>>,
 }
 
 /// See [`crate::Gateway::own_clients`].
 #[derive(Clone)]
-pub struct OwnClients(pub(crate) Arc<Peers>);
+#[deprecated = "RN:pub:8846416:OwnClients:KafkaClientFactory"]
+pub struct OwnClients(pub(crate) Arc<KafkaClientPool>);
 
 impl OwnClients {
     /// A new client.
@@ -53,29 +56,36 @@ impl OwnClients {
     }
 }
 
-impl Peers {
-    pub fn new(node: Arc<Node>, pipes: Pipes) -> Peers {
+impl KafkaClientPool {
+    pub fn new(node: Arc<Node>, pipes: Pipes) -> KafkaClientPool {
         let options = ClientOptions {
             connect_timeout: Duration::from_secs(3),
             request_timeout: NODE_WAIT,
-            shortcut: node.address_of(node.id).map(|own_address| (own_address, pipes)),
-            // Open brokers exempt such client ids from quotas. The caller was charged already.
+            shortcut: node.address_of(node.id).map(|local_address| (local_address, pipes)),
+            // Brokers without authentication exempt such client ids from quotas. The caller was charged already.
             ..ClientOptions::named("walser-broker-http")
         };
-        Peers { node, options, idle: Mutex::default(), fetches: Mutex::default() }
+        KafkaClientPool {
+            node,
+            options,
+            idle_connections: Mutex::default(),
+            fetch_permits: Mutex::default(),
+        }
     }
 
     /// A client for one request that needs coordinators. It starts with empty caches.
     #[env::boxed]
+    #[deprecated = "RN:pub:5674863:cluster:connect_to_cluster"]
     pub async fn cluster(&self) -> Result<Cluster> {
-        let own_address = self.address(self.node.id)?;
-        Ok(Box::pin(Cluster::connect(&self.node.env, &own_address, self.options.clone())).await?)
+        let local_address = self.address(self.node.id)?;
+        Ok(Box::pin(Cluster::connect(&self.node.env, &local_address, self.options.clone())).await?)
     }
 
     /// Sends a Kafka request to a node over a pooled or new connection, and returns the connection to the pool after a response.
+    #[deprecated = "RN:pub:6360247:ask:send_request"]
     pub async fn ask<R: Request>(&self, node: NodeId, request: &R) -> Result<R::Response> {
-        let idle = self.idle.lock().get_mut(&node).and_then(|idle| {
-            idle.retain(|it| !it.is_lost());
+        let idle = self.idle_connections.lock().get_mut(&node).and_then(|idle| {
+            idle.retain(|connection| !connection.is_lost());
             idle.pop()
         });
         let connection = match idle {
@@ -86,9 +96,9 @@ impl Peers {
         };
 
         let response = connection.send(request).await?;
-        let mut all = self.idle.lock();
-        let idle = all.entry(node).or_default();
-        if idle.len() < IDLE_MAX {
+        let mut pools = self.idle_connections.lock();
+        let idle = pools.entry(node).or_default();
+        if idle.len() < IDLE_CONNECTIONS_MAX {
             idle.push(connection);
         }
         Ok(response)
@@ -96,21 +106,23 @@ impl Peers {
 
     /// Waits for one of the `FETCHES_MAX` permits for fetches from `node`.
     #[env::boxed]
+    #[deprecated = "RN:pub:2163872:fetch_turn:acquire_fetch_permit"]
     pub async fn fetch_turn(&self, node: NodeId) -> Option<OwnedSemaphorePermit> {
-        let turns = self
-            .fetches
+        let semaphore = self
+            .fetch_permits
             .lock()
             .entry(node)
             .or_insert_with(|| Arc::new(Semaphore::new(FETCHES_MAX)))
             .clone();
-        turns.acquire_owned().await.ok()
+        semaphore.acquire_owned().await.ok()
     }
 
     fn address(&self, node: NodeId) -> Result<String> {
         self.node.address_of(node).ok_or_else(|| no_such("node", node))
     }
 
-    /// A topic as it is now. Fails if it was deleted.
+    /// Looks a topic up by id in the current metadata. Fails if it was deleted.
+    #[deprecated = "RN:pub:4712069:current:topic_by_id"]
     pub fn current(&self, id: TopicId) -> Result<Arc<TopicImage>> {
         self.node
             .image()
@@ -130,26 +142,30 @@ impl Peers {
         })
     }
 
-    /// Looks up [`START`], [`END`] or a time. A time after the last record stands for the end.
+    /// Looks up the offsets of partitions at `timestamp`, which may be [`START`] or [`END`]. A time after the last record gives the end.
     #[env::boxed]
+    #[deprecated = "RN:pub:4753264:offsets:list_offsets"]
     pub async fn offsets(
         &self,
         topic: &TopicImage,
         partitions: &[i32],
-        at: i64,
+        timestamp: i64,
         isolation: Isolation,
     ) -> Result<Offsets> {
         // Look up the end first, so that a record which arrives between the two look-ups is not skipped.
-        let mut found = insist(|| self.list(topic, partitions, at.min(END), isolation)).await?;
-        if at > END {
-            let timed = insist(|| self.list(topic, partitions, at, isolation)).await?;
-            found.extend(timed.into_iter().filter(|(_, offset)| *offset >= 0));
+        let mut offsets =
+            insist(|| self.list_offsets_once(topic, partitions, timestamp.min(END), isolation))
+                .await?;
+        if timestamp > END {
+            let offsets_at_timestamp =
+                insist(|| self.list_offsets_once(topic, partitions, timestamp, isolation)).await?;
+            offsets.extend(offsets_at_timestamp.into_iter().filter(|(_, offset)| *offset >= 0));
         }
-        Ok(found)
+        Ok(offsets)
     }
 
-    /// Sends one `ListOffsets` request to each leader of `partitions`. Fails unless every partition gets an answer.
-    async fn list(
+    /// Sends one `ListOffsets` request to each leader of `partitions`. Fails unless the responses cover every partition.
+    async fn list_offsets_once(
         &self,
         topic: &TopicImage,
         partitions: &[i32],
@@ -158,12 +174,15 @@ impl Peers {
     ) -> Result<Offsets> {
         let mut by_leader = BTreeMap::<_, Vec<_>>::new();
         for &partition_index in partitions {
-            let wanted =
+            let partition_request =
                 ListOffsetsPartition { partition_index, current_leader_epoch: -1, timestamp };
-            by_leader.entry(self.leader(topic.id, partition_index)?).or_default().push(wanted);
+            by_leader
+                .entry(self.leader(topic.id, partition_index)?)
+                .or_default()
+                .push(partition_request);
         }
 
-        let mut found = Offsets::new();
+        let mut offsets = Offsets::new();
         for (leader, partitions) in by_leader {
             let request = ListOffsetsRequest {
                 replica_id: -1,
@@ -171,30 +190,35 @@ impl Peers {
                 topics: vec![ListOffsetsTopic { name: (&*topic.name).into(), partitions }],
                 ..Default::default()
             };
-            for answer in
-                self.ask(leader, &request).await?.topics.iter().flat_map(|it| &it.partitions)
+            for result in self
+                .ask(leader, &request)
+                .await?
+                .topics
+                .iter()
+                .flat_map(|topic_response| &topic_response.partitions)
             {
-                check(answer.error_code, None)?;
-                found.insert(answer.partition_index, answer.offset);
+                check_error_code(result.error_code, None)?;
+                offsets.insert(result.partition_index, result.offset);
             }
         }
 
-        if partitions.iter().all(|it| found.contains_key(it)) {
-            Ok(found)
+        if partitions.iter().all(|partition| offsets.contains_key(partition)) {
+            Ok(offsets)
         } else {
             Err(incomplete())
         }
     }
 }
 
-/// Retries `attempt` for up to `RETRY_WAIT` while it fails with [`Kind::Unavailable`].
+/// Retries `attempt` for up to `RETRY_TIMEOUT` while it fails with [`Kind::Unavailable`].
+#[deprecated = "RN:pub:4130655:insist:retry_while_unavailable"]
 pub async fn insist<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -> Result<T> {
-    let until = Deadline::after(RETRY_WAIT);
+    let deadline = Deadline::after(RETRY_TIMEOUT);
     loop {
         match attempt().await {
-            Err(error) if error.kind == Kind::Unavailable && !until.has_passed() => {}
+            Err(error) if error.kind == Kind::Unavailable && !deadline.has_passed() => {}
             outcome => return outcome,
         }
-        env::clock::sleep(RETRY_PAUSE).await;
+        env::clock::sleep(RETRY_BACKOFF).await;
     }
 }

@@ -1,7 +1,7 @@
 //! Keeps an acknowledgement from confirming a record that a recovery has discarded.
 //!
 //! A request with several appends is answered after the last. If an operator recovers a partition meanwhile, an earlier append
-//! to it may be gone. Its outcome is then unknown, as if the answer had been lost.
+//! to it may be gone. Its outcome is then unknown, as if the response had been lost.
 
 use broker::{Node, TopicId};
 use records::LeaderEpoch;
@@ -13,22 +13,29 @@ use crate::error::{Kind, Result};
 pub struct RecoveryCheck {
     topic: TopicId,
     partition: i32,
-    recovery: Option<LeaderEpoch>,
+    recovery_epoch: Option<LeaderEpoch>,
 }
 
 impl RecoveryCheck {
-    /// Notes an append that has just ended.
+    /// Records the epoch of the partition's last forced recovery. Call this when an append has just ended.
     #[must_use]
+    #[deprecated = "RN:pub:2825869:now:capture"]
     pub fn now(node: &Node, topic: TopicId, partition: i32) -> RecoveryCheck {
         let image = node.image();
-        let known = image.topic_by_id(topic).and_then(|it| it.partition(partition));
-        RecoveryCheck { topic, partition, recovery: known.map(|it| it.safety.forced_epoch()) }
+        let partition_image =
+            image.topic_by_id(topic).and_then(|topic_image| topic_image.partition(partition));
+        RecoveryCheck {
+            topic,
+            partition,
+            recovery_epoch: partition_image.map(|metadata| metadata.safety.forced_epoch()),
+        }
     }
 
-    /// Fails if the partition was recovered since.
+    /// Fails if the partition has had a forced recovery since this check was created, which may have discarded the append.
+    #[deprecated = "RN:pub:2741684:confirm:require_no_recovery_since"]
     pub fn confirm(&self, node: &Node) -> Result<()> {
-        let is_recovered =
-            RecoveryCheck::now(node, self.topic, self.partition).recovery > self.recovery;
+        let is_recovered = RecoveryCheck::now(node, self.topic, self.partition).recovery_epoch
+            > self.recovery_epoch;
         Kind::Unavailable.unless(!is_recovered, "a recovery may have discarded its messages")
     }
 }

@@ -13,7 +13,8 @@ use parking_lot::Mutex;
 use crate::error::Result;
 use crate::stored::{self, Response, Stored};
 
-/// The pools of all other nodes.
+/// The memory pools for responses to other nodes, one for each node.
+#[deprecated = "RN:pub:3294730:Relays:ResponsePools"]
 pub struct Relays {
     replicas: Arc<Replicas>,
     pools: Mutex<BTreeMap<NodeId, Deliveries>>,
@@ -24,13 +25,14 @@ impl Relays {
         Relays { replicas, pools: Mutex::default() }
     }
 
+    /// The memory pool for responses to `node`, created on first use. `None` for this node.
     fn pool(&self, node: NodeId) -> Option<Deliveries> {
         let new_pool = || self.replicas.budget.new_relay();
         (node != self.replicas.node.id)
             .then(|| self.pools.lock().entry(node).or_insert_with(new_pool).clone())
     }
 
-    /// Runs a read for `node`. If the pool cannot hold its `messages`, waits and reads again.
+    /// Runs a read for `node`. If that node's memory pool cannot hold the result's `messages`, waits and reads again.
     pub async fn read<T, F: Future<Output = Result<T>>>(
         &self,
         node: NodeId,
@@ -43,20 +45,20 @@ impl Relays {
         }
     }
 
-    /// Runs a lease for `node`. It cannot be repeated, so it first waits until the pool has room.
+    /// Leases messages for `node`, and charges them to that node's memory pool. A lease cannot be retried, so this first waits for free memory.
     pub async fn lease(
         &self,
         node: NodeId,
-        leasing: impl Future<Output = Result<Response>>,
+        acquire: impl Future<Output = Result<Response>>,
     ) -> Result<Response> {
-        let Some(pool) = self.pool(node) else { return leasing.await };
+        let Some(pool) = self.pool(node) else { return acquire.await };
         pool.until_room().await;
 
-        let mut response = leasing.await?;
-        // A reservation that holds a byte already is never refused.
-        let mut room = pool.room();
-        room.count(1);
-        stored::keep(&mut room, &mut response.messages);
+        let mut response = acquire.await?;
+        // Reserve one byte first: a non-empty reservation may always grow, so the messages are accepted.
+        let mut reservation = pool.room();
+        reservation.count(1);
+        stored::keep(&mut reservation, &mut response.messages);
         Ok(response)
     }
 }

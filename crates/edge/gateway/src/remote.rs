@@ -1,4 +1,4 @@
-//! What the driver of a protocol works with: this node, and the router to the others. It acts with a node's rights.
+//! The client that a protocol's background tasks use: this node, and the router to the others. It has a node's permissions.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -24,7 +24,8 @@ use crate::request::{Position, Pull, PullResult, Request};
 use crate::router::{RequestDeadlines, Router, Rpc};
 use crate::stored::{PartitionId, Response, TopicAndPartition};
 
-/// The cluster as a node may use it. It checks no permission, so the code of a connection never gets it.
+/// A client of the cluster with a node's permissions. It checks no ACL, so the code of a connection never gets it.
+#[deprecated = "RN:pub:4652238:Remote:InternalClient"]
 pub struct Remote {
     /// Sends requests to other nodes.
     pub router: Arc<Router>,
@@ -36,10 +37,12 @@ pub struct Remote {
     pub replicas: Arc<Replicas>,
     /// The groups, queues and delayed messages of this node.
     pub drivers: Arc<Drivers>,
-    /// The permits for subscribers that are behind: the first semaphore for reads from disk, the second for reads from the bucket.
-    pub(crate) reads: [Semaphore; 2],
+    /// The permits for lagging subscribers that read from the local disk.
+    pub(crate) local_read_permits: Semaphore,
+    /// The permits for lagging subscribers that read from tiered storage.
+    pub(crate) remote_read_permits: Semaphore,
     /// Serializes the creation of topics, because many clients may find a topic missing at once.
-    creating: tokio::sync::Mutex<()>,
+    topic_creation_lock: tokio::sync::Mutex<()>,
     /// `None` once the gateway has stopped.
     tasks: Mutex<Option<JoinSet<()>>>,
 }
@@ -59,7 +62,7 @@ impl<T> Future for AbortOnDrop<Result<T>> {
     type Output = Result<T>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<T>> {
-        self.0.poll_unpin(context).map(|it| it.map_err(unavailable)?)
+        self.0.poll_unpin(context).map(|joined| joined.map_err(unavailable)?)
     }
 }
 
@@ -74,11 +77,14 @@ impl Remote {
         Remote {
             producer: Arc::new(Producer::new(router.clone())),
             guard,
-            replicas: router.here.replicas.clone(),
-            drivers: router.here.drivers.clone(),
-            reads: [const { Semaphore::const_new(CATCH_UP_READS_MAX) }; 2],
-            creating: tokio::sync::Mutex::new(()),
-            tasks: Mutex::new(Some(JoinSet::supervised(&router.here.replicas.node.env.supervisor))),
+            replicas: router.local.replicas.clone(),
+            drivers: router.local.drivers.clone(),
+            local_read_permits: Semaphore::const_new(CATCH_UP_READS_MAX),
+            remote_read_permits: Semaphore::const_new(CATCH_UP_READS_MAX),
+            topic_creation_lock: tokio::sync::Mutex::new(()),
+            tasks: Mutex::new(Some(JoinSet::supervised(
+                &router.local.replicas.node.env.supervisor,
+            ))),
             router,
         }
     }
@@ -86,11 +92,12 @@ impl Remote {
     /// This node.
     #[must_use]
     pub fn node(&self) -> &Node {
-        &self.router.here.node
+        &self.router.local.node
     }
 
     /// The timestamp for a new message.
     #[must_use]
+    #[deprecated = "RN:pub:5078209:stamp_ms:message_timestamp_ms"]
     pub fn stamp_ms(&self) -> i64 {
         self.node().env.clock.latest_ms()
     }
@@ -106,6 +113,7 @@ impl Remote {
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> Option<AbortHandle> {
         let mut tasks = self.tasks.lock();
         let tasks = tasks.as_mut()?;
+        // Reap the finished tasks, so that the set does not grow without bound.
         while tasks.try_join_next().is_some() {}
         Some(tasks.spawn(Box::pin(task)))
     }
@@ -117,19 +125,21 @@ impl Remote {
 
     /// The memory for messages on their way to consumers.
     #[must_use]
+    #[deprecated = "RN:pub:5864715:deliveries:delivery_budget"]
     pub fn deliveries(&self) -> &broker::budget::Deliveries {
         self.replicas.budget.deliveries()
     }
 
     /// Returns a topic, and runs `create` first if it is missing.
+    #[deprecated = "RN:pub:1733917:ensure:ensure_topic"]
     pub async fn ensure<T>(
         &self,
         name: &str,
         create: impl Future<Output = T>,
     ) -> Result<Arc<TopicImage>> {
-        let find = || self.topic(name).map_err(|it| unavailable(it.message));
+        let find = || self.topic(name).map_err(|error| unavailable(error.message));
         if find().is_err() {
-            let _turn = self.creating.lock().await;
+            let _creation_guard = self.topic_creation_lock.lock().await;
             if find().is_err() {
                 // Ignore the outcome, because another node may create the topic first.
                 drop(Box::pin(create).await);
@@ -139,20 +149,23 @@ impl Remote {
     }
 
     /// Runs a state machine over the partitions of its topic that this node leads, until the gateway stops.
+    #[deprecated = "RN:pub:7563332:run:run_coordinator"]
     pub fn run<M: Machine>(&self, coordinator: &Arc<Coordinator<M>>) {
         self.drivers.register(coordinator);
         self.spawn(coordinator.clone().keep_time());
     }
 
     /// Calls `evict` whenever the cluster has fenced this node. The node's existing connections can store nothing after that.
+    #[deprecated = "RN:pub:8096957:when_given_up:on_fenced"]
     pub fn when_given_up(&self, evict: impl Fn() + Send + 'static) {
-        let here = self.router.here.clone();
+        let local = self.router.local.clone();
         self.spawn(async move {
-            let mut applied = here.node.applied.subscribe();
-            let mut known = here.node.link().epoch();
-            while applied.changed().await.is_ok() {
-                let before = std::mem::replace(&mut known, here.node.link().epoch());
-                if before != known && !before.has_ended() {
+            let mut metadata_updates = local.node.applied.subscribe();
+            let mut current_epoch = local.node.link().epoch();
+            while metadata_updates.changed().await.is_ok() {
+                let previous_epoch = current_epoch;
+                current_epoch = local.node.link().epoch();
+                if previous_epoch != current_epoch && !previous_epoch.has_ended() {
                     evict();
                 }
             }
@@ -161,78 +174,99 @@ impl Remote {
 
     /// A topic by its name.
     pub fn topic(&self, name: &str) -> Result<Arc<TopicImage>> {
-        leader::topic(self.node(), name)
+        leader::find_topic(self.node(), name)
     }
 
     /// A partition that this node leads.
-    pub fn led(&self, place: &TopicAndPartition) -> Result<Arc<Partition>> {
-        self.router.here.led(place)
+    #[deprecated = "RN:pub:8774308:led:leader_partition"]
+    pub fn led(&self, topic_partition: &TopicAndPartition) -> Result<Arc<Partition>> {
+        self.router.local.leader_partition(topic_partition)
     }
 
     /// Reads from a partition that this node leads.
     #[env::boxed]
+    #[deprecated = "RN:pub:2872896:read_led:read_leader_partition"]
     pub async fn read_led(&self, pull: Pull) -> Result<PullResult> {
-        self.router.here.read_from(pull).await
+        self.router.local.read_filtered(pull).await
     }
 
-    pub(crate) fn place_of(&self, partition: PartitionId) -> Result<TopicAndPartition> {
-        let name = self.node().image().topic_by_id(partition.topic_id()).map(|it| it.name.clone());
+    /// The topic name and partition number for a partition id. Fails if the topic was deleted.
+    pub(crate) fn topic_partition_of(&self, partition: PartitionId) -> Result<TopicAndPartition> {
+        let name =
+            self.node().image().topic_by_id(partition.topic_id()).map(|topic| topic.name.clone());
         Ok((name.ok_or_else(|| Kind::NoTopic.because("The topic was deleted."))?, partition.number))
     }
 
-    /// [`Router::at_leader`] for a partition with an id.
+    /// Sends a request to the leader of a partition, and retries through a failover until `timeout`.
+    #[deprecated = "RN:pub:7858561:at:call_leader"]
     pub async fn at<R: Rpc>(
         &self,
         partition: PartitionId,
         request: &R,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<R::Reply> {
-        self.router.at_leader(&self.place_of(partition)?, request, self.router.within(within)).await
+        self.router
+            .at_leader(&self.topic_partition_of(partition)?, request, self.router.within(timeout))
+            .await
     }
 
-    /// The offset of a position.
+    /// Asks the partition's leader for the offset of a position (start, end or timestamp).
     #[env::boxed]
     pub async fn offset_at(
         &self,
-        place: &TopicAndPartition,
-        at: Position,
-        within: Duration,
+        topic_partition: &TopicAndPartition,
+        position: Position,
+        timeout: Duration,
     ) -> Result<i64> {
-        let request = Request::Locate { place: place.clone(), at };
-        Ok(self.router.at_leader(place, &request, self.router.within(within)).await?.offset)
+        let request = Request::Locate { place: topic_partition.clone(), at: position };
+        Ok(self
+            .router
+            .at_leader(topic_partition, &request, self.router.within(timeout))
+            .await?
+            .offset)
     }
 
     /// The offset that a group has committed. Fails with [`Kind::NoOffset`] if it has none.
     #[env::boxed]
+    #[deprecated = "RN:pub:8584396:committed:committed_offset"]
     pub async fn committed(
         &self,
         group: &Arc<str>,
-        place: TopicAndPartition,
-        within: Duration,
+        topic_partition: TopicAndPartition,
+        timeout: Duration,
     ) -> Result<i64> {
-        let request = Request::FetchOffset { group: group.clone(), place };
-        Ok(self.router.at_coordinator(group, &request, self.router.within(within)).await?.offset)
+        let request = Request::FetchOffset { group: group.clone(), place: topic_partition };
+        Ok(self.router.at_coordinator(group, &request, self.router.within(timeout)).await?.offset)
     }
 
-    /// Appends a batch that has its own producer id.
+    /// Appends a batch that already has a producer id, and retries through a failover unless the topic is deleted.
     #[env::boxed]
+    #[deprecated = "RN:pub:3240107:store:append_with_producer_id"]
     pub async fn store(
         &self,
         partition: PartitionId,
         batch: Bytes,
         deadlines: RequestDeadlines,
     ) -> Result<Response> {
-        let place = self.place_of(partition)?;
-        let topic = partition.topic_id();
-        let request = Request::Store { place: place.clone(), topic, batch, is_delayed: false };
-        let epoch = self.router.link().epoch();
+        let topic_partition = self.topic_partition_of(partition)?;
+        let topic_id = partition.topic_id();
+        let request = Request::Store {
+            place: topic_partition.clone(),
+            topic: topic_id,
+            batch,
+            is_delayed: false,
+        };
+        let node_epoch = self.router.link().epoch();
         self.router
-            .repeat(&place, &request, deadlines, epoch, || self.router.require_topic(topic))
+            .repeat(&topic_partition, &request, deadlines, node_epoch, || {
+                self.router.require_topic_exists(topic_id)
+            })
             .await
     }
 
     /// Waits until all live nodes have the metadata that this one has.
     #[env::boxed]
+    #[deprecated = "RN:pub:5911319:spread_metadata:wait_for_metadata_propagation"]
     pub async fn spread_metadata(&self) {
         self.node().spread_metadata().await;
     }

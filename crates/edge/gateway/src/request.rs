@@ -19,6 +19,7 @@ pub type LiteTopics = Arc<BTreeSet<Arc<str>>>;
 
 /// A group, and partitions of a topic that one node leads.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[deprecated = "RN:pub:1866631:Source:LeaseSource"]
 pub struct Source {
     /// The group.
     pub group: Arc<str>,
@@ -139,7 +140,7 @@ impl link::Request for Request {
             | Request::Wait { .. }
             | Request::Locate { .. }
             | Request::FetchOffset { .. } => Effect::Read,
-            // These name their lease or their message.
+            // These apply only to the lease or the message that they name.
             Request::Lease { .. }
             | Request::Settle { .. }
             | Request::End { .. }
@@ -182,7 +183,7 @@ pub struct AppendUnless {
 
 link::request!(AppendUnless, "gateway.append_unless", IdempotentWrite, Data => Result<Option<crate::stored::Stored>>);
 
-/// Waits until one of some partitions has records at its offset. The answer is false after a timeout.
+/// Waits until one of the partitions has records at its fetch offset. The response is false after a timeout.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct AwaitRecords {
     pub topic: TopicId,
@@ -193,49 +194,50 @@ pub(crate) struct AwaitRecords {
 
 link::request!(AwaitRecords, "gateway.await_records", Read, Data => Result<bool>);
 
-/// What a [`Step`] has led to.
+/// The result of a [`TransactionStep`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum StepOutcome {
     Done,
-    /// For [`Step::End`].
+    /// For [`TransactionStep::End`].
     Committed,
-    /// For [`Step::End`], also if the step has asked for a commit.
+    /// For [`TransactionStep::End`], also if the step has asked for a commit.
     Aborted,
 }
 
-/// A step of a gateway's transaction. Each may be repeated.
+/// A step of a gateway's transaction. Each may be retried.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Step {
+pub(crate) enum TransactionStep {
     /// Ends once the partition takes writes.
     Probe(TopicAndPartition),
     /// Tells the coordinator all partitions of the transaction.
     Begin { producer: i64, epoch: i16, timeout: Duration, places: Vec<TopicAndPartition> },
     /// A [`Request::Store`] of a transactional batch.
     Store { place: TopicAndPartition, topic: TopicId, batch: Bytes, is_delayed: bool },
-    /// Asks the coordinator to commit or abort. The offset of the answer is 1 if the transaction is committed, and 0 if it is aborted.
+    /// Asks the coordinator to commit or abort. The response says which has happened.
     End { producer: i64, epoch: i16, commits: bool },
     /// Ends once the coordinator has written all markers of this producer.
     AwaitMarkers(i64),
 }
 
-impl link::Request for Step {
+impl link::Request for TransactionStep {
     const NAME: &'static str = "gateway.transaction";
     type Response = Result<StepOutcome>;
 
     fn effect(&self) -> Effect {
         match self {
-            Step::Probe(_) | Step::AwaitMarkers(_) => Effect::Read,
+            TransactionStep::Probe(_) | TransactionStep::AwaitMarkers(_) => Effect::Read,
             // A fenced node still aborts its transactions, so that their readers need not wait.
-            Step::End { commits: false, .. } => Effect::Conditional,
-            Step::Begin { .. } | Step::Store { .. } | Step::End { commits: true, .. } => {
-                Effect::IdempotentWrite
-            }
+            TransactionStep::End { commits: false, .. } => Effect::Conditional,
+            TransactionStep::Begin { .. }
+            | TransactionStep::Store { .. }
+            | TransactionStep::End { commits: true, .. } => Effect::IdempotentWrite,
         }
     }
 }
 
 /// Where a group begins to read a key.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[deprecated = "RN:pub:3417686:Start:KeySeekTarget"]
 pub enum Start {
     /// At the start, at the end, or at a time.
     At(Position),

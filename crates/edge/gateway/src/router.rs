@@ -10,15 +10,15 @@ use env::clock::{sleep, timeout};
 use link::{CallError, Link, NodeEpoch, Rejection, Request, Signal, SignalReader};
 
 use crate::error::{Kind, Result, unavailable};
-use crate::leader::{self, Leader};
+use crate::leader::{self, RequestHandler};
 use crate::limits::{CALL_TIME_MAX, SIGNAL_BYTES_MAX};
 use crate::relays::Relays;
 use crate::stored::TopicAndPartition;
 
-/// The first pause before a retry. Each further pause is twice as long.
-const RETRY_MIN: Duration = Duration::from_millis(5);
-/// The longest pause before a retry. A request in flight also checks this often for a new leader.
-const RETRY_MAX: Duration = Duration::from_millis(200);
+/// The first backoff before a retry. Each further one is twice as long.
+const BACKOFF_MIN: Duration = Duration::from_millis(5);
+/// The longest backoff before a retry. A request in flight also checks this often for a new leader.
+const BACKOFF_MAX: Duration = Duration::from_millis(200);
 
 /// A [`Request`] whose handler can fail with the gateway's errors.
 pub trait Rpc: Request<Response = Result<Self::Reply>> {
@@ -34,54 +34,58 @@ impl<T: Send, R: Request<Response = Result<T>>> Rpc for R {
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RequestDeadlines {
     /// An attempt times out at this time.
+    #[deprecated = "RN:pub:5223619:until:attempt_deadline"]
     pub until: Duration,
     /// No further attempt begins after this.
+    #[deprecated = "RN:pub:3206619:retries_until:retry_deadline"]
     pub retries_until: Duration,
 }
 
 impl RequestDeadlines {
-    /// The request is retried until its caller leaves, also if the replicas do not answer.
+    /// The request is retried until its caller leaves, also if the replicas do not respond.
+    #[deprecated = "RN:pub:9170770:ENDLESS:UNLIMITED"]
     pub const ENDLESS: RequestDeadlines =
         RequestDeadlines { until: Duration::MAX, retries_until: Duration::MAX };
 
-    pub(crate) fn is_endless(self) -> bool {
+    pub(crate) fn is_unlimited(self) -> bool {
         self.until == Duration::MAX
     }
 }
 
 /// Sends requests to any node, with a node's permissions.
 pub struct Router {
-    pub(crate) here: Arc<Leader>,
+    pub(crate) local: Arc<RequestHandler>,
 }
 
 impl Router {
     /// The monotonic clock.
     #[must_use]
     pub fn now(&self) -> Duration {
-        self.here.node.env.clock.monotonic()
+        self.local.node.env.clock.monotonic()
     }
 
-    /// Deadlines that end both attempts and retries `time` from now.
+    /// Deadlines that end both attempts and retries `timeout` from now.
     #[must_use]
-    pub fn within(&self, time: Duration) -> RequestDeadlines {
-        let until = self.now() + time;
-        RequestDeadlines { until, retries_until: until }
+    #[deprecated = "RN:pub:9387144:within:deadlines_after"]
+    pub fn within(&self, timeout: Duration) -> RequestDeadlines {
+        let deadline = self.now() + timeout;
+        RequestDeadlines { until: deadline, retries_until: deadline }
     }
 
     /// The link to all nodes, including this one.
     #[must_use]
     pub fn link(&self) -> &Arc<Link> {
-        self.here.node.link()
+        self.local.node.link()
     }
 
     /// The memory for messages that a handler returns to another node.
     #[must_use]
+    #[deprecated = "RN:pub:8016736:relays:response_pools"]
     pub fn relays(&self) -> &Relays {
-        &self.here.relays
+        &self.local.response_pools
     }
 
-    /// [`Link::serve`] for a handler that needs nothing but its request. Every node has to serve
-    /// what any node asks.
+    /// [`Link::serve`] for a handler that needs nothing but its request. Every node must serve all requests that any node sends.
     pub fn serve<S, R, F>(&self, server: &Arc<S>, handler: fn(Arc<S>, R) -> F)
     where
         S: Send + Sync + 'static,
@@ -91,30 +95,35 @@ impl Router {
         self.link().serve(server, move |server, request, _| handler(server, request));
     }
 
-    /// Receives the signals with this name from the cluster's nodes. Calls `begin` once for the
-    /// signals that arrive together from a node.
+    /// Registers a receiver for the one-way messages (signals) with this name from the cluster's registered nodes.
+    ///
+    /// Calls `new_reader` once for each batch of signals that arrives from a node.
+    #[deprecated = "RN:pub:9736665:receive:receive_signals"]
     pub fn receive<S: Send + Sync + 'static>(
         &self,
         name: &str,
         server: &Arc<S>,
-        begin: fn(Arc<S>, NodeId) -> SignalReader,
+        new_reader: fn(Arc<S>, NodeId) -> SignalReader,
     ) {
         let server = Arc::downgrade(server);
-        let node = Arc::downgrade(&self.here.node);
+        let node = Arc::downgrade(&self.local.node);
         self.link().receive(name, move |sender| {
             node.upgrade()?.image().broker(sender)?;
-            Some(begin(server.upgrade()?, sender))
+            Some(new_reader(server.upgrade()?, sender))
         });
     }
 
-    /// Sends a signal. Returns how many bytes are queued for the node, or `None` if the queue is
-    /// full. A signal that `may_be_lost` leaves half of the queue to the others.
+    /// Sends a one-way message (signal) to a node. Returns how many bytes are queued for the node, or `None` if the queue is full.
+    ///
+    /// A signal that `may_be_lost` can use only half of the queue.
+    #[deprecated = "RN:pub:5482263:signal:send_signal"]
     pub fn signal(&self, node: NodeId, signal: &impl Signal, may_be_lost: bool) -> Option<usize> {
         let backlog_max = if may_be_lost { SIGNAL_BYTES_MAX / 2 } else { SIGNAL_BYTES_MAX };
         self.link().signal(node, signal, backlog_max)
     }
 
-    /// Runs a request on a node, once.
+    /// Sends a request to a node, without retries.
+    #[deprecated = "RN:pub:7983010:at_node:call_node"]
     pub async fn at_node<R: Rpc>(
         &self,
         node: NodeId,
@@ -124,157 +133,174 @@ impl Router {
         self.link().call(node, request, timeout).await?
     }
 
-    /// Runs a request at the leader of a partition, and retries through a failover.
+    /// Sends a request to the leader of a partition, and retries through a failover.
+    #[deprecated = "RN:pub:2125388:at_leader:call_leader"]
     pub async fn at_leader<R: Rpc>(
         &self,
-        place: &TopicAndPartition,
+        topic_partition: &TopicAndPartition,
         request: &R,
         deadlines: RequestDeadlines,
     ) -> Result<R::Reply> {
-        self.at_leader_then(place, request, request, deadlines).await
+        self.at_leader_then(topic_partition, request, request, deadlines).await
     }
 
-    /// Like [`Router::at_leader`], but sends `retry` in the place of `first` on every retry. They
-    /// differ if the request must change once an earlier attempt may have taken effect.
+    /// Like [`Router::at_leader`], but every retry sends `retry` instead of `first`. They differ if the request must change once an earlier attempt may have taken effect.
+    #[deprecated = "RN:pub:5381243:at_leader_then:call_leader_with_retry_request"]
     pub async fn at_leader_then<R: Rpc>(
         &self,
-        place: &TopicAndPartition,
+        topic_partition: &TopicAndPartition,
         first: &R,
         retry: &R,
         deadlines: RequestDeadlines,
     ) -> Result<R::Reply> {
-        self.with_retries(place, [first, retry], deadlines, self.link().epoch(), &|| Ok(())).await
+        self.call_with_retries(
+            topic_partition,
+            [first, retry],
+            deadlines,
+            self.link().epoch(),
+            &|| Ok(()),
+        )
+        .await
     }
 
-    /// Like [`Router::at_leader`], for a request that has arrived from its client in `epoch`. Calls
-    /// `may_try` before each attempt, and stops at its error.
+    /// Like [`Router::at_leader`], for a request that has arrived from its client in the node epoch `epoch`. Calls `precondition` before each attempt, and stops at its error.
+    #[deprecated = "RN:pub:7518383:repeat:call_leader_with_precondition"]
     pub async fn repeat<R: Rpc>(
         &self,
-        place: &TopicAndPartition,
+        topic_partition: &TopicAndPartition,
         request: &R,
         deadlines: RequestDeadlines,
         epoch: NodeEpoch,
-        may_try: impl Fn() -> Result<()> + Sync,
+        precondition: impl Fn() -> Result<()> + Sync,
     ) -> Result<R::Reply> {
-        self.with_retries(place, [request, request], deadlines, epoch, &may_try).await
+        self.call_with_retries(topic_partition, [request, request], deadlines, epoch, &precondition)
+            .await
     }
 
-    /// Fails for good once the cluster has ended this node's `epoch`.
+    /// Fails permanently once the cluster has fenced this node, which ends its `epoch`.
     pub fn require_epoch(&self, epoch: NodeEpoch) -> Result<()> {
         Kind::Unavailable.unless(epoch.is_current(self.link().epoch()), Rejection::StaleEpoch)
     }
 
     /// Fails once a topic is deleted. Its name could lead to a new topic.
-    pub(crate) fn require_topic(&self, topic: TopicId) -> Result<()> {
-        let exists = self.here.node.image().topic_by_id(topic).is_some();
+    pub(crate) fn require_topic_exists(&self, topic: TopicId) -> Result<()> {
+        let exists = self.local.node.image().topic_by_id(topic).is_some();
         Kind::NoTopic.unless(exists, "The topic was deleted.")
     }
 
-    /// Sends `first` to the leader of a partition, and then `retry` with growing pauses while the partition is unavailable.
-    async fn with_retries<R: Rpc>(
+    /// Sends `first` to the leader of a partition, and then `retry` with exponential backoff while the partition is unavailable.
+    ///
+    /// `precondition` runs before each attempt. A write also fails if this node has been fenced since `epoch`.
+    async fn call_with_retries<R: Rpc>(
         &self,
-        place: &TopicAndPartition,
+        topic_partition: &TopicAndPartition,
         [first, retry]: [&R; 2],
         deadlines: RequestDeadlines,
         epoch: NodeEpoch,
-        may_try: &(dyn Fn() -> Result<()> + Sync),
+        precondition: &(dyn Fn() -> Result<()> + Sync),
     ) -> Result<R::Reply> {
         let mut request = first;
-        let mut pause = RETRY_MIN;
+        let mut backoff = BACKOFF_MIN;
         loop {
             let effect = request.effect();
-            // The order of these two checks matters: a node regains contact only after it has learned that it was fenced.
-            let is_cut_off_write = effect.needs_epoch() && self.here.node.is_cut_off();
+            // Check for a network partition before the epoch: a node regains contact only after it has learned that it was fenced.
+            let is_write_without_quorum = effect.needs_epoch() && self.local.node.is_cut_off();
             if effect.needs_epoch() {
                 self.require_epoch(epoch)?;
             }
-            may_try()?;
+            precondition()?;
 
-            let error = match self.leader(place) {
-                _ if is_cut_off_write => {
+            let error = match self.current_leader(topic_partition) {
+                _ if is_write_without_quorum => {
                     unavailable("the node cannot reach a majority of the cluster")
                 }
-                Ok(leader) => match self.try_leader(place, leader, request, deadlines, epoch).await
+                Ok(leader) => match self
+                    .call_leader_once(topic_partition, leader, request, deadlines, epoch)
+                    .await
                 {
                     Err(error) if retry.effect().may_repeat() => error,
                     outcome => return outcome,
                 },
                 Err(error) => error,
             };
-            if !error.is(Kind::Unavailable) || self.now() + pause >= deadlines.retries_until {
+            if !error.is(Kind::Unavailable) || self.now() + backoff >= deadlines.retries_until {
                 return Err(error);
             }
 
-            sleep(pause).await;
+            sleep(backoff).await;
             request = retry;
-            pause = RETRY_MAX.min(2 * pause);
+            backoff = BACKOFF_MAX.min(2 * backoff);
         }
     }
 
-    /// Runs a request at the coordinator of a group. Creates the offsets topic if it does not exist.
+    /// Sends a request to the coordinator of a group. Creates the offsets topic if it does not exist.
+    #[deprecated = "RN:pub:2174479:at_coordinator:call_coordinator"]
     pub async fn at_coordinator<R: Rpc>(
         &self,
         group: &str,
         request: &R,
         deadlines: RequestDeadlines,
     ) -> Result<R::Reply> {
-        if leader::topic(&self.here.node, OFFSETS_TOPIC).is_err() {
+        if leader::find_topic(&self.local.node, OFFSETS_TOPIC).is_err() {
             // Another call may be creating it.
-            let _ = self.here.replicas.auto_create(OFFSETS_TOPIC).await;
+            let _ = self.local.replicas.auto_create(OFFSETS_TOPIC).await;
         }
 
-        let shard = self.here.drivers.groups.partition_of(group);
-        let shard = shard.ok_or_else(|| unavailable("the group has no coordinator yet"))?;
-        self.at_leader(&(OFFSETS_TOPIC.into(), shard), request, deadlines).await
+        let offsets_partition = self.local.drivers.groups.partition_of(group);
+        let offsets_partition =
+            offsets_partition.ok_or_else(|| unavailable("the group has no coordinator yet"))?;
+        self.at_leader(&(OFFSETS_TOPIC.into(), offsets_partition), request, deadlines).await
     }
 
     /// Makes one attempt at the partition's current leader. Fails at the deadline, or as soon as another node leads.
-    async fn try_leader<R: Rpc>(
+    async fn call_leader_once<R: Rpc>(
         &self,
-        place: &TopicAndPartition,
+        topic_partition: &TopicAndPartition,
         leader: NodeId,
         request: &R,
         deadlines: RequestDeadlines,
         epoch: NodeEpoch,
     ) -> Result<R::Reply> {
         // Each attempt of an endless request has a deadline too. That request is then retried.
-        let is_endless = deadlines.is_endless();
+        let is_endless = deadlines.is_unlimited();
         let now = self.now();
-        let until = if is_endless { now + CALL_TIME_MAX } else { deadlines.until };
+        let deadline = if is_endless { now + CALL_TIME_MAX } else { deadlines.until };
         let timeout_kind = if is_endless { Kind::Unavailable } else { Kind::TimedOut };
-        let timed_out =
+        let timeout_error =
             || timeout_kind.because("the replicas of the partition did not answer in time");
 
-        let validity = self.link().validity_in(epoch, until.saturating_sub(now));
-        let mut reply = pin!(self.link().send(leader, request, validity));
-        let mut next_check = RETRY_MAX.min(until.saturating_sub(now));
+        let validity = self.link().validity_in(epoch, deadline.saturating_sub(now));
+        let mut response = pin!(self.link().send(leader, request, validity));
+        let mut leader_check_interval = BACKOFF_MAX.min(deadline.saturating_sub(now));
         loop {
-            match timeout(next_check, &mut reply).await {
+            match timeout(leader_check_interval, &mut response).await {
                 Some(Ok(outcome)) => return outcome,
                 Some(Err(CallError::OutcomeUnknown(link::Cause::Aborted(Rejection::Expired)))) => {
-                    return Err(timed_out());
+                    return Err(timeout_error());
                 }
-                Some(Err(CallError::Rejected(Rejection::Expired))) if self.now() >= until => {
-                    return Err(timed_out());
+                Some(Err(CallError::Rejected(Rejection::Expired))) if self.now() >= deadline => {
+                    return Err(timeout_error());
                 }
                 Some(Err(error)) => return Err(error.into()),
-                None => next_check = RETRY_MAX.min(until.saturating_sub(self.now())),
+                None => {
+                    leader_check_interval = BACKOFF_MAX.min(deadline.saturating_sub(self.now()));
+                }
             }
 
-            if next_check.is_zero() {
-                return Err(timed_out());
+            if leader_check_interval.is_zero() {
+                return Err(timeout_error());
             }
-            let is_same_leader = self.leader(place)? == leader;
+            let is_same_leader = self.current_leader(topic_partition)? == leader;
             Kind::Unavailable.unless(is_same_leader, "the partition has a new leader")?;
         }
     }
 
     /// The node that leads a partition, according to this node's metadata.
-    fn leader(&self, place: &TopicAndPartition) -> Result<NodeId> {
-        let (topic, number) = place;
-        let topic = leader::topic(&self.here.node, topic)?;
+    fn current_leader(&self, topic_partition: &TopicAndPartition) -> Result<NodeId> {
+        let (topic, partition_index) = topic_partition;
+        let topic = leader::find_topic(&self.local.node, topic)?;
         let partition = topic
-            .partition(*number)
+            .partition(*partition_index)
             .ok_or_else(|| Kind::Invalid.because("the topic has no such queue"))?;
         partition.leader.ok_or_else(|| unavailable("the partition has no leader"))
     }

@@ -13,6 +13,9 @@ use bytes::Bytes;
 use records::{Offset, Timestamp};
 use serde::{Deserialize, Serialize};
 
+/// The delivery count of a record that is read without a lease.
+pub(crate) const FIRST_DELIVERY: i16 = 1;
+
 /// A topic name and a partition number.
 pub type TopicAndPartition = (Arc<str>, i32);
 
@@ -73,13 +76,16 @@ impl From<Offset> for Response {
 
 impl From<Vec<Leased>> for Response {
     fn from(leased: Vec<Leased>) -> Response {
-        let messages = leased.into_iter().map(|it| Stored::new(it.partition, it.count, it.entry));
+        let messages = leased
+            .into_iter()
+            .map(|message| Stored::new(message.partition, message.count, message.entry));
         Response { messages: messages.collect(), ..Response::default() }
     }
 }
 
 /// A record with its partition, its offset and its delivery count.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[deprecated = "RN:pub:8798881:Stored:StoredRecord"]
 pub struct Stored {
     /// Its partition.
     pub partition: i32,
@@ -94,14 +100,14 @@ pub struct Stored {
 }
 
 impl Stored {
-    /// A record of a partition that is delivered for the `count`th time.
+    /// A record of a partition that is delivered for the `delivery_count`th time.
     #[must_use]
-    pub fn new(partition: i32, count: i16, entry: Entry) -> Stored {
+    pub fn new(partition: i32, delivery_count: i16, entry: Entry) -> Stored {
         Stored {
             partition,
             offset: entry.offset.0,
             timestamp: entry.timestamp.0,
-            count,
+            count: delivery_count,
             record: entry.bytes,
         }
     }
@@ -117,30 +123,33 @@ impl Stored {
     }
 }
 
-/// [`DeliveryReservation::keep`] for the messages of a read.
-pub fn keep(room: &mut DeliveryReservation, messages: &mut [Stored]) -> bool {
-    room.keep(messages, |it| &mut it.record)
+/// Reserves memory for the messages of a read. Returns false if there is not enough. See [`DeliveryReservation::keep`].
+#[deprecated = "RN:pub:3432950:keep:try_reserve_memory"]
+pub fn keep(reservation: &mut DeliveryReservation, messages: &mut [Stored]) -> bool {
+    reservation.keep(messages, |message| &mut message.record)
 }
 
-/// Runs `read`, and reserves memory in `room` for the `messages` of its result. If there is not enough, drops the result, waits for
+/// Runs `read`, and reserves memory in `reservation` for the `messages` of its result. If there is not enough, drops the result, waits for
 /// memory and reads again.
+#[deprecated = "RN:pub:6513528:within:read_within_budget"]
 pub async fn within<T, F: Future<Output = Result<T>>>(
-    mut room: DeliveryReservation,
+    mut reservation: DeliveryReservation,
     messages: fn(&mut T) -> &mut [Stored],
     mut read: impl FnMut() -> F,
 ) -> Result<T> {
     loop {
-        let mut found = read().await?;
-        if keep(&mut room, messages(&mut found)) {
-            return Ok(found);
+        let mut result = read().await?;
+        if keep(&mut reservation, messages(&mut result)) {
+            return Ok(result);
         }
-        drop(found);
-        room.turn().await;
+        drop(result);
+        reservation.turn().await;
     }
 }
 
 /// Parses bytes that encode one record. Returns an empty record if they are malformed.
 #[must_use]
+#[deprecated = "RN:pub:4928309:parse:parse_record"]
 pub fn parse(bytes: &[u8]) -> Record<'_> {
-    Records::new(bytes, 1).next().and_then(|it| it.ok()).unwrap_or_default()
+    Records::new(bytes, 1).next().and_then(|record| record.ok()).unwrap_or_default()
 }

@@ -1,7 +1,7 @@
-//! Decides when the cluster is surveyed, and keeps the last survey and the history.
+//! Decides when cluster-wide stats are collected, and keeps the latest stats and their history.
 //!
-//! One task makes all surveys, so their cost does not depend on the number of callers. The larger the cluster, the
-//! longer a survey is used. A large cluster is not surveyed at all while nobody looks.
+//! One task does all collecting, so the cost does not depend on the number of callers. The larger the cluster, the
+//! longer its stats are cached. The stats of a large cluster are not collected at all while nobody requests them.
 
 use std::ops::Range;
 use std::sync::{Arc, Once, OnceLock};
@@ -16,222 +16,250 @@ use parking_lot::Mutex;
 use records::Offset;
 use tokio::sync::{Notify, watch};
 
-use crate::peers::Peers;
+use crate::peers::KafkaClientPool;
 use crate::remote::Remote;
 
-/// Up to this many replicas and committed offsets, a survey takes about a millisecond.
-const SMALL: usize = 2000;
+/// Up to this many replicas and committed offsets, collecting the stats takes about a millisecond.
+const SMALL_CLUSTER_SIZE: usize = 2000;
 
-/// How long a survey is used, for each replica and committed offset. About 200 times what they cost.
+/// How long stats are cached, for each replica and committed offset. About 200 times what they cost.
 const AGE_PER_ITEM: Duration = Duration::from_micros(100);
 const AGE_MIN: Duration = Duration::from_secs(1);
 
-/// The time between two surveys for the history.
-const PERIOD: Duration = Duration::from_secs(10);
+/// The interval between two samples for the history.
+const HISTORY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long the history of a large cluster goes on after the last request.
-const INTEREST: Duration = Duration::from_secs(3600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// How often the leaders are compared.
-const TICK: Duration = Duration::from_secs(1);
+/// How often the metadata is checked for changes of leaders.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The time for another node's report.
-const REPORT_WAIT: Duration = Duration::from_secs(5);
+/// The timeout for another node's report.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a request waits for a new survey if the old one will do.
-const SHORT_WAIT: Duration = Duration::from_millis(100);
+/// How long a request waits for new stats if the cached ones are still usable.
+const REFRESH_WAIT: Duration = Duration::from_millis(100);
 
 /// Lists the topics of the queues that get dead letters, each with the offsets that its consumers have settled, if those are known.
-pub(crate) type SettledLetterLookup = Box<
+pub(crate) type DeadLetterQueueLookup = Box<
     dyn for<'a> Fn(&'a Survey) -> BoxFuture<'a, Vec<(TopicId, Option<Consumed>)>> + Send + Sync,
 >;
 
-/// Caches the statistics of the whole cluster. They name all topics and groups, so a front end has to filter them.
+/// Caches the statistics of the whole cluster. They name all topics and groups, so a protocol has to filter them.
+#[deprecated = "RN:pub:7417228:Surveyor:StatsCollector"]
 pub struct Surveyor {
     broker: Arc<Broker>,
-    peers: Arc<Peers>,
-    remote: Arc<Remote>,
+    kafka_clients: Arc<KafkaClientPool>,
+    internal_client: Arc<Remote>,
     has_started: Once,
-    pub(crate) letter_queues: OnceLock<SettledLetterLookup>,
-    last: watch::Sender<Arc<Survey>>,
-    wanted: Notify,
+    pub(crate) dead_letter_queue_lookup: OnceLock<DeadLetterQueueLookup>,
+    latest: watch::Sender<Arc<Survey>>,
+    refresh_requested: Notify,
     times: Mutex<Times>,
-    /// The figures of the last hour.
+    /// The stats of the last hour.
     pub history: Mutex<History>,
 }
 
 /// Times on the monotonic clock.
 #[derive(Clone, Copy, Default)]
 struct Times {
-    asked: Option<Duration>,
-    /// Surveys from before this time lack a change that callers must see.
-    changed: Duration,
+    last_requested_at: Option<Duration>,
+    /// Stats from before this time lack a change that callers must see.
+    invalidated_at: Duration,
 }
 
 impl Surveyor {
-    pub(crate) fn new(broker: Arc<Broker>, peers: Arc<Peers>, remote: Arc<Remote>) -> Surveyor {
+    pub(crate) fn new(
+        broker: Arc<Broker>,
+        kafka_clients: Arc<KafkaClientPool>,
+        internal_client: Arc<Remote>,
+    ) -> Surveyor {
         let has_started = Once::new();
         Surveyor {
             broker,
-            peers,
-            remote,
+            kafka_clients,
+            internal_client,
             has_started,
-            letter_queues: Default::default(),
-            last: Default::default(),
-            wanted: Default::default(),
+            dead_letter_queue_lookup: Default::default(),
+            latest: Default::default(),
+            refresh_requested: Default::default(),
             times: Default::default(),
             history: Default::default(),
         }
     }
 
-    /// Begins the history. The first request for a survey does so too.
+    /// Starts the background task, which records the history. The first request for stats does so too.
     pub fn start(self: &Arc<Surveyor>) {
-        self.has_started.call_once(|| _ = self.remote.spawn(run(self.clone())));
+        self.has_started.call_once(|| _ = self.internal_client.spawn(run_collector(self.clone())));
     }
 
-    /// Makes the next request wait for a survey that includes a change just made. A large cluster does so only if it `is_urgent`.
+    /// Makes the next request wait for stats that include a change just made. A large cluster does so only if it `is_urgent`.
+    #[deprecated = "RN:pub:3388493:note_change:record_change"]
     pub fn note_change(&self, is_urgent: bool) {
-        if is_urgent || self.last.borrow().size <= SMALL {
-            self.times.lock().changed = self.broker.env().clock.monotonic();
+        if is_urgent || self.latest.borrow().size <= SMALL_CLUSTER_SIZE {
+            self.invalidate();
         }
     }
 
-    /// Returns recent statistics of the cluster. Asks for a new survey, and waits a while for it, if the last one is too old.
+    /// Makes the next request wait for stats that include a change just made, whatever the size of the cluster.
+    pub fn invalidate(&self) {
+        self.times.lock().invalidated_at = self.broker.env().clock.monotonic();
+    }
+
+    /// Returns recent stats of the cluster. If the cached ones are stale, requests a refresh and waits a limited time for it.
+    #[deprecated = "RN:pub:7575054:survey:cluster_stats"]
     pub async fn survey(self: &Arc<Surveyor>) -> Arc<Survey> {
         self.start();
         let now = self.broker.env().clock.monotonic();
-        let changed = {
+        let invalidated_at = {
             let mut times = self.times.lock();
-            times.asked = Some(now);
-            times.changed
+            times.last_requested_at = Some(now);
+            times.invalidated_at
         };
 
-        let last = self.last.borrow().clone();
-        let age = now.saturating_sub(last.taken);
-        let age_max = age_max(&last);
-        let is_usable = last.taken > changed && age < 3 * age_max.max(PERIOD);
+        let cached = self.latest.borrow().clone();
+        let age = now.saturating_sub(cached.taken);
+        let age_max = age_max(&cached);
+        let is_usable = cached.taken > invalidated_at && age < 3 * age_max.max(HISTORY_INTERVAL);
         if is_usable && age < age_max {
-            return last;
+            return cached;
         }
 
-        self.wanted.notify_one();
-        let wait = if is_usable { SHORT_WAIT } else { 4 * REPORT_WAIT };
-        let mut newer = self.last.subscribe();
-        timeout(wait, newer.wait_for(|it| it.taken > last.taken.max(changed))).await;
-        self.last.borrow().clone()
+        self.refresh_requested.notify_one();
+        let max_wait = if is_usable { REFRESH_WAIT } else { 4 * REPORT_TIMEOUT };
+        let mut updates = self.latest.subscribe();
+        timeout(max_wait, updates.wait_for(|stats| stats.taken > cached.taken.max(invalidated_at)))
+            .await;
+        self.latest.borrow().clone()
     }
 }
 
-/// How long a survey counts as fresh. That grows with the size of the cluster.
-fn age_max(survey: &Survey) -> Duration {
-    AGE_MIN.max(AGE_PER_ITEM * u32::try_from(survey.size).unwrap_or(u32::MAX))
+/// How long stats count as fresh. That grows with the size of the cluster.
+fn age_max(stats: &Survey) -> Duration {
+    AGE_MIN.max(AGE_PER_ITEM * u32::try_from(stats.size).unwrap_or(u32::MAX))
 }
 
-/// The surveyor's task. Records changes of the metadata in the history, and makes a new survey when one is requested or due.
-async fn run(surveyor: Arc<Surveyor>) {
-    let clock = &surveyor.broker.env().clock;
-    let mut seen = surveyor.broker.image();
+/// The collector's background task. Records metadata changes in the history, and refreshes the cluster stats when they are requested or due.
+///
+/// A large cluster is refreshed periodically only if someone has requested its stats recently.
+async fn run_collector(collector: Arc<Surveyor>) {
+    let clock = &collector.broker.env().clock;
+    let mut last_image = collector.broker.image();
     let mut ledger = None;
     loop {
-        let is_wanted = timeout(TICK, surveyor.wanted.notified()).await.is_some();
-        let image = surveyor.broker.image();
+        let is_requested =
+            timeout(POLL_INTERVAL, collector.refresh_requested.notified()).await.is_some();
+        let image = collector.broker.image();
         let now = clock.monotonic();
-        let times = *surveyor.times.lock();
-        if image.version() != seen.version() {
-            surveyor.history.lock().compare(&seen, &image, clock.wall_ms());
+        let times = *collector.times.lock();
+        if image.version() != last_image.version() {
+            collector.history.lock().compare(&last_image, &image, clock.wall_ms());
         }
 
-        seen = image;
-        let last = surveyor.last.borrow().clone();
-        let age = now.saturating_sub(last.taken);
-        let is_watched = times.asked.is_some_and(|at| now.saturating_sub(at) < INTEREST);
+        last_image = image;
+        let cached = collector.latest.borrow().clone();
+        let age = now.saturating_sub(cached.taken);
+        let was_requested_recently = times
+            .last_requested_at
+            .is_some_and(|requested_at| now.saturating_sub(requested_at) < IDLE_TIMEOUT);
         let is_small = || {
-            last.size.max(seen.topic_count()) <= SMALL
-                && seen.topics().map(|it| it.partitions.len()).sum::<usize>() <= SMALL
+            cached.size.max(last_image.topic_count()) <= SMALL_CLUSTER_SIZE
+                && last_image.topics().map(|topic| topic.partitions.len()).sum::<usize>()
+                    <= SMALL_CLUSTER_SIZE
         };
-        let is_due = if is_wanted {
-            age >= age_max(&last) || last.taken <= times.changed
+        let is_due = if is_requested {
+            age >= age_max(&cached) || cached.taken <= times.invalidated_at
         } else {
-            age >= age_max(&last).max(PERIOD) && (is_watched || is_small())
+            age >= age_max(&cached).max(HISTORY_INTERVAL) && (was_requested_recently || is_small())
         };
         if is_due {
-            renew(&surveyor, now, last, &mut ledger).await;
+            refresh_stats(&collector, now, cached, &mut ledger).await;
         }
     }
 }
 
-/// Makes a survey: joins the reports of all live nodes, counts the open dead letters, and publishes the result.
+/// Refreshes the cluster stats: merges the reports of all live nodes, counts the unsettled dead letters, and publishes the result.
 ///
-/// `ledger` carries the tally of settled dead letters from one survey to the next, with the id of the topic it was read from.
-async fn renew(
-    surveyor: &Arc<Surveyor>,
+/// `ledger` carries the tally of settled (redriven or discarded) dead letters between refreshes, with the id of the topic it was read from.
+async fn refresh_stats(
+    collector: &Arc<Surveyor>,
     now: Duration,
-    last: Arc<Survey>,
+    previous: Arc<Survey>,
     ledger: &mut Option<(TopicId, Tally)>,
 ) {
-    let image = surveyor.broker.image();
-    let live: Vec<_> = image
+    let image = collector.broker.image();
+    let live_nodes: Vec<_> = image
         .brokers()
-        .filter(|it| !it.fenced || it.id == surveyor.broker.node())
-        .map(|it| it.id)
+        .filter(|broker| !broker.fenced || broker.id == collector.broker.node())
+        .map(|broker| broker.id)
         .collect();
-    let reports = join_all(live.iter().map(|node| report(surveyor, *node))).await;
+    let reports = join_all(live_nodes.iter().map(|node| fetch_node_report(collector, *node))).await;
 
-    let broker = surveyor.broker.clone();
-    let reports = live.into_iter().zip(reports).collect();
-    let joining = env::blocking(move || Survey::join(&broker, now, reports, &last));
-    let Ok(mut survey) = joining.await else { return };
-    Box::pin(survey.count_lags_in_messages(&surveyor.remote.replicas)).await;
-    timeout(REPORT_WAIT, Box::pin(read_ledger(surveyor, &survey, ledger))).await;
+    let broker = collector.broker.clone();
+    let reports = live_nodes.into_iter().zip(reports).collect();
+    let merging = env::blocking(move || Survey::join(&broker, now, reports, &previous));
+    let Ok(mut stats) = merging.await else { return };
+    Box::pin(stats.count_lags_in_messages(&collector.internal_client.replicas)).await;
+    timeout(REPORT_TIMEOUT, Box::pin(update_settled_tally(collector, &stats, ledger))).await;
 
-    let none = Tally::default();
-    let tally = ledger.as_ref().map_or(&none, |it| &it.1);
-    let queues = match surveyor.letter_queues.get() {
-        Some(consumed) => consumed(&survey).await,
+    let empty_tally = Tally::default();
+    let tally = ledger.as_ref().map_or(&empty_tally, |(_, tally)| tally);
+    let queues = match collector.dead_letter_queue_lookup.get() {
+        Some(consumed) => consumed(&stats).await,
         None => Vec::new(),
     };
-    let known = queues.into_iter().filter_map(|(id, consumed)| Some((id, consumed?)));
-    let consumed = std::collections::HashMap::<_, _>::from_iter(known);
-    consumed.keys().for_each(|id| survey.mark_letters(*id));
-    survey.count_open_letters(|topic, partition, held| {
-        let open = |it: Range<i64>| tally.open(&topic.0.to_string(), partition, it);
+    let counted_queues = queues.into_iter().filter_map(|(id, consumed)| Some((id, consumed?)));
+    let consumed = std::collections::HashMap::<_, _>::from_iter(counted_queues);
+    consumed.keys().for_each(|id| stats.mark_letters(*id));
+    stats.count_open_letters(|topic, partition, retained| {
+        let count_unsettled =
+            |offsets: Range<i64>| tally.open(&topic.0.to_string(), partition, offsets);
         let in_partition = consumed
             .get(&topic)
             .into_iter()
-            .flat_map(|queue| &queue.offsets)
-            .filter(|it| it.0 == partition);
-        let done = in_partition.map(|(_, it)| it.start.max(held.start)..it.end.min(held.end));
-        open(held.clone()) - done.filter(|it| !it.is_empty()).map(open).sum::<i64>()
+            .flatten()
+            .filter(|(consumed_partition, _)| *consumed_partition == partition);
+        let consumed_ranges = in_partition
+            .map(|(_, range)| range.start.max(retained.start)..range.end.min(retained.end));
+        count_unsettled(retained.clone())
+            - consumed_ranges.filter(|range| !range.is_empty()).map(count_unsettled).sum::<i64>()
     });
 
-    let surveyor = surveyor.clone();
+    let collector = collector.clone();
     let recording = env::blocking(move || {
-        surveyor.history.lock().record(&survey);
-        surveyor.last.send_replace(Arc::new(survey));
+        collector.history.lock().record(&stats);
+        collector.latest.send_replace(Arc::new(stats));
     });
     let _ = recording.await;
 }
 
-/// Reads which dead letters were settled since the last survey. After a failure, they count as open for now.
-async fn read_ledger(
-    surveyor: &Surveyor,
-    survey: &Survey,
+/// Updates the tally of settled (redriven or discarded) dead letters from the new records of the ledger topic, which lists them.
+///
+/// After a failure, they count as unsettled for now.
+async fn update_settled_tally(
+    collector: &Surveyor,
+    stats: &Survey,
     ledger: &mut Option<(TopicId, Tally)>,
 ) -> Option<()> {
-    let id = survey.image.topic(LEDGER).map(|it| it.id);
-    ledger.take_if(|it| Some(it.0) != id);
-    let (id, tally) = ledger.get_or_insert((id?, Tally::default()));
-    let held = survey.topic(*id).extent(0).filter(|it| tally.is_behind(Offset(it.end)))?;
-    let cluster = surveyor.peers.cluster().await.ok()?;
-    tally.catch_up(&cluster, Offset(held.start)..Offset(held.end)).await.ok()
+    let ledger_topic_id = stats.image.topic(LEDGER).map(|topic| topic.id);
+    // Discard the tally if the ledger topic was deleted or recreated.
+    ledger.take_if(|(cached_id, _)| Some(*cached_id) != ledger_topic_id);
+    let (ledger_topic_id, tally) = ledger.get_or_insert((ledger_topic_id?, Tally::default()));
+    let retained = stats
+        .topic(*ledger_topic_id)
+        .extent(0)
+        .filter(|offsets| tally.is_behind(Offset(offsets.end)))?;
+    let cluster = collector.kafka_clients.cluster().await.ok()?;
+    tally.catch_up(&cluster, Offset(retained.start)..Offset(retained.end)).await.ok()
 }
 
-/// Gets the statistics of one node. `None` if it does not answer in time.
-async fn report(surveyor: &Surveyor, node: NodeId) -> Option<Report> {
-    if node == surveyor.broker.node() {
-        return Report::of(&surveyor.broker).await;
+/// Gets the stats of one node. `None` if it does not respond in time.
+async fn fetch_node_report(collector: &Surveyor, node: NodeId) -> Option<Report> {
+    if node == collector.broker.node() {
+        return Report::of(&collector.broker).await;
     }
     let encoded =
-        surveyor.broker.member().link().call(node, &GetReport, REPORT_WAIT).await.ok()??;
+        collector.broker.member().link().call(node, &GetReport, REPORT_TIMEOUT).await.ok()??;
     env::blocking(move || encoded.decode()).await.ok()?
 }

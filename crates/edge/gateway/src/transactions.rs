@@ -17,29 +17,39 @@ use records::{ProducerEpoch, ProducerId};
 use crate::error::{Kind, Result};
 use crate::flow::Flow;
 use crate::leader;
-use crate::limits::{COMMIT_TIMEOUT, MARKERS_WAIT, SLOT_IDLE_MAX};
-use crate::request::{Step, StepOutcome};
+use crate::limits::{COMMIT_TIMEOUT, MARKERS_TIMEOUT, SLOT_IDLE_MAX};
+use crate::request::{StepOutcome, TransactionStep};
 use crate::router::{RequestDeadlines, Router};
 use crate::stored::TopicAndPartition;
+
+/// How often a transaction checks whether the transaction state topic exists yet.
+const COORDINATOR_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Begins transactions for the clients of this node.
 pub struct Transactor {
     router: Arc<Router>,
     /// The free slots. The newest is last.
-    idle: Mutex<Vec<IdleSlot>>,
+    idle_producers: Mutex<Vec<IdleProducer>>,
 }
 
-struct IdleSlot {
+struct IdleProducer {
     producer: Producer,
     /// When the slot's last transaction ended.
-    since: Duration,
+    idle_since: Duration,
 }
 
-/// A transaction that its coordinator knows.
+/// How a transaction is to end.
+#[derive(Clone, Copy)]
+enum Decision {
+    Commit,
+    Abort,
+}
+
+/// A transaction that is registered at its coordinator.
 pub struct Transaction<'a> {
     transactor: &'a Transactor,
     flow: &'a Flow,
-    slot: Producer,
+    producer: Producer,
     coordinator: TopicAndPartition,
     timeout: Duration,
     /// The deadlines for appends, which end with the transaction's timeout.
@@ -50,78 +60,94 @@ impl Transactor {
     /// Creates a transactor that has no transactional id yet.
     #[must_use]
     pub fn new(router: Arc<Router>) -> Transactor {
-        Transactor { router, idle: Mutex::default() }
+        Transactor { router, idle_producers: Mutex::default() }
     }
 
-    /// Waits until a partition takes writes. The flow is held while a disk has no room.
+    /// Waits until a partition accepts writes. The flow counts as blocked while a disk is full.
     #[env::boxed]
-    pub async fn await_writable(&self, flow: &Flow, place: &TopicAndPartition) -> Result<()> {
-        self.write(flow, place, Step::Probe(place.clone())).await.map(drop)
+    pub async fn await_writable(
+        &self,
+        flow: &Flow,
+        topic_partition: &TopicAndPartition,
+    ) -> Result<()> {
+        self.write_step(flow, topic_partition, TransactionStep::Probe(topic_partition.clone()))
+            .await
+            .map(drop)
     }
 
-    /// Begins a transaction over `places`. Fails with [`Kind::Ended`] if the coordinator has aborted or expired the slot's producer id.
+    /// Begins a transaction over `partitions`. Fails with [`Kind::Ended`] if the coordinator has aborted or expired its producer id.
     pub async fn begin<'a>(
         &'a self,
         flow: &'a Flow,
-        places: Vec<TopicAndPartition>,
+        partitions: Vec<TopicAndPartition>,
         timeout: Duration,
     ) -> Result<Transaction<'a>> {
-        let slot = self.take_slot(timeout);
-        let coordinator = self.coordinator_of(slot.id).await?;
-        if flow.lacks_room((&coordinator.0, coordinator.1)) {
+        let producer = self.take_producer(timeout);
+        let coordinator = self.coordinator_of(producer.id).await?;
+        let (state_topic, state_partition) = &coordinator;
+        if flow.lacks_room((state_topic, *state_partition)) {
             self.await_writable(flow, &coordinator).await?;
         }
-        let begin = Step::Begin { producer: slot.id.0, epoch: slot.epoch.0, timeout, places };
-        self.write(flow, &coordinator, begin).await?;
+        let begin = TransactionStep::Begin {
+            producer: producer.id.0,
+            epoch: producer.epoch.0,
+            timeout,
+            places: partitions,
+        };
+        self.write_step(flow, &coordinator, begin).await?;
         let deadlines = self.router.within(timeout);
-        Ok(Transaction { transactor: self, flow, slot, coordinator, timeout, deadlines })
+        Ok(Transaction { transactor: self, flow, producer, coordinator, timeout, deadlines })
     }
 
-    /// Takes an idle slot or creates one. A slot keeps its first timeout, so only slots with the usual timeout are reused.
-    fn take_slot(&self, timeout: Duration) -> Producer {
-        let mut idle = self.idle.lock();
+    /// Takes an idle producer id from the pool, or creates one. A producer id keeps its first timeout, so only those with the default timeout are reused.
+    fn take_producer(&self, timeout: Duration) -> Producer {
+        let mut idle = self.idle_producers.lock();
         let now = self.router.now();
-        let stale = idle.partition_point(|slot| slot.since + SLOT_IDLE_MAX < now);
-        idle.drain(..stale);
+        let expired_count = idle.partition_point(|slot| slot.idle_since + SLOT_IDLE_MAX < now);
+        idle.drain(..expired_count);
 
         if timeout == COMMIT_TIMEOUT
             && let Some(slot) = idle.pop()
         {
             return slot.producer;
         }
-        let id = ProducerId::of_gateway(self.router.here.node.env.random.next_u64());
+        let id = ProducerId::of_gateway(self.router.local.node.env.random.next_u64());
         Producer { id, epoch: ProducerEpoch(0) }
     }
 
     /// The partition of the transaction state topic that coordinates `producer`. Creates that topic and waits for it if it is missing.
     async fn coordinator_of(&self, producer: ProducerId) -> Result<TopicAndPartition> {
-        let here = &self.router.here;
-        if leader::topic(&here.node, TRANSACTION_STATE_TOPIC).is_err() {
+        let local = &self.router.local;
+        if leader::find_topic(&local.node, TRANSACTION_STATE_TOPIC).is_err() {
             // Another call may be creating it.
-            let _ = here.replicas.auto_create(TRANSACTION_STATE_TOPIC).await;
+            let _ = local.replicas.auto_create(TRANSACTION_STATE_TOPIC).await;
         }
 
-        let until = self.router.now() + COMMIT_TIMEOUT;
+        let deadline = self.router.now() + COMMIT_TIMEOUT;
         loop {
-            if let Some(shard) = here.drivers.transactions.partition_of_gateway(producer) {
-                return Ok((TRANSACTION_STATE_TOPIC.into(), shard));
+            if let Some(state_partition) = local.drivers.transactions.partition_of_gateway(producer)
+            {
+                return Ok((TRANSACTION_STATE_TOPIC.into(), state_partition));
             }
             Kind::Unavailable
-                .unless(self.router.now() < until, "transactions have no coordinator yet")?;
-            env::clock::sleep(Duration::from_millis(20)).await;
+                .unless(self.router.now() < deadline, "transactions have no coordinator yet")?;
+            env::clock::sleep(COORDINATOR_POLL_INTERVAL).await;
         }
     }
 
     /// Runs a step at the leader of a partition as a write of `flow`, with retries until the flow's epoch ends.
-    async fn write(
+    async fn write_step(
         &self,
         flow: &Flow,
-        place: &TopicAndPartition,
-        step: Step,
+        topic_partition: &TopicAndPartition,
+        step: TransactionStep,
     ) -> Result<StepOutcome> {
-        let task = &step;
-        let write = |deadlines| self.router.repeat(place, task, deadlines, flow.epoch(), || Ok(()));
-        flow.write((&place.0, place.1), write).await
+        let step = &step;
+        let write = |deadlines| {
+            self.router.repeat(topic_partition, step, deadlines, flow.epoch(), || Ok(()))
+        };
+        let (topic, partition) = topic_partition;
+        flow.write((topic, *partition), write).await
     }
 }
 
@@ -137,14 +163,20 @@ impl Transaction<'_> {
     ) -> Result<()> {
         let (topic, partition) = target;
         let (batch, is_delayed) = batch;
-        let batch = records::batch::in_transaction(&batch, self.slot.id, self.slot.epoch, sequence);
-        let place = (topic.name.clone(), partition);
-        let batch = batch.map_err(|it| Kind::Invalid.because(it))?;
-        let task = Step::Store { place: place.clone(), topic: topic.id, batch, is_delayed };
+        let batch =
+            records::batch::in_transaction(&batch, self.producer.id, self.producer.epoch, sequence);
+        let topic_partition = (topic.name.clone(), partition);
+        let batch = batch.map_err(|error| Kind::Invalid.because(error))?;
+        let step = TransactionStep::Store {
+            place: topic_partition.clone(),
+            topic: topic.id,
+            batch,
+            is_delayed,
+        };
         let router = &self.transactor.router;
         router
-            .repeat(&place, &task, self.deadlines, self.flow.epoch(), || {
-                router.require_topic(topic.id)
+            .repeat(&topic_partition, &step, self.deadlines, self.flow.epoch(), || {
+                router.require_topic_exists(topic.id)
             })
             .await
             .map(drop)
@@ -153,35 +185,46 @@ impl Transaction<'_> {
     /// Commits the transaction. Returns false if the transaction is aborted instead. An error leaves the outcome unknown.
     #[env::boxed]
     pub async fn commit(&self) -> Result<bool> {
-        let ended = self.transactor.write(self.flow, &self.coordinator, self.end(true)).await?;
-        Ok(ended == StepOutcome::Committed)
+        let outcome = self
+            .transactor
+            .write_step(self.flow, &self.coordinator, self.end_step(Decision::Commit))
+            .await?;
+        Ok(outcome == StepOutcome::Committed)
     }
 
     /// Aborts the transaction, so that the consumers of its partitions need not wait for its timeout.
     pub async fn abort(self) {
-        if self.ask_briefly(self.end(false)).await.is_ok() {
+        if self.call_coordinator(self.end_step(Decision::Abort)).await.is_ok() {
             self.close().await;
         }
     }
 
-    /// Waits a while for the markers of a transaction that has ended, after which consumers see its outcome. Then makes the slot
-    /// available for reuse, if possible.
+    /// Waits a limited time for the markers of an ended transaction, after which consumers see its outcome. Then returns its producer id to the pool, if it can be reused.
     pub async fn close(self) {
-        let is_marked = self.ask_briefly(Step::AwaitMarkers(self.slot.id.0)).await.is_ok();
-        let next = self.slot.raised();
+        let are_markers_written =
+            self.call_coordinator(TransactionStep::AwaitMarkers(self.producer.id.0)).await.is_ok();
+        let next_producer = self.producer.raised();
         // The end of the next transaction raises the epoch again.
-        if is_marked && self.timeout == COMMIT_TIMEOUT && !next.raised().is_exhausted() {
-            let mut idle = self.transactor.idle.lock();
-            idle.push(IdleSlot { producer: next, since: self.transactor.router.now() });
+        if are_markers_written
+            && self.timeout == COMMIT_TIMEOUT
+            && !next_producer.raised().is_exhausted()
+        {
+            let mut idle = self.transactor.idle_producers.lock();
+            idle.push(IdleProducer {
+                producer: next_producer,
+                idle_since: self.transactor.router.now(),
+            });
         }
     }
 
-    fn end(&self, commits: bool) -> Step {
-        Step::End { producer: self.slot.id.0, epoch: self.slot.epoch.0, commits }
+    fn end_step(&self, decision: Decision) -> TransactionStep {
+        let commits = matches!(decision, Decision::Commit);
+        TransactionStep::End { producer: self.producer.id.0, epoch: self.producer.epoch.0, commits }
     }
 
-    async fn ask_briefly(&self, step: Step) -> Result<StepOutcome> {
+    /// Sends a step to the transaction coordinator, with a short timeout.
+    async fn call_coordinator(&self, step: TransactionStep) -> Result<StepOutcome> {
         let router = &self.transactor.router;
-        router.at_leader(&self.coordinator, &step, router.within(MARKERS_WAIT)).await
+        router.at_leader(&self.coordinator, &step, router.within(MARKERS_TIMEOUT)).await
     }
 }

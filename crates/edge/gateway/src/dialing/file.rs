@@ -14,7 +14,7 @@ use super::error::ClientSettingsError;
 use super::keys::{self, AllowedValues, Server};
 use super::providers;
 
-/// Parts of the keys whose values are secret.
+/// Substrings of the keys whose values are secret.
 const SECRET_KEYS: [&str; 7] = [
     ".jaas.config",
     ".user.info",
@@ -24,55 +24,55 @@ const SECRET_KEYS: [&str; 7] = [
     ".keystore.key",
     ".key.pem",
 ];
-/// The ends of the keys whose values errors quote.
+/// Suffixes of the keys whose values appear in error messages.
 const QUOTED_KEYS: [&str; 4] = [".servers", ".list", ".url", ".location"];
-/// The longest value that an error calls unknown.
+/// The longest unsupported value that an error message quotes.
 const WORD_BYTES_MAX: usize = 100;
 
 /// The properties of a Kafka client. A setting that both the Java client and librdkafka have is stored under Java's key.
 #[derive(Clone, Default)]
 pub struct ClientFile {
     /// Its path, for errors.
-    shown: String,
+    display_path: String,
     entries: BTreeMap<String, String>,
 }
 
 impl ClientFile {
-    /// Reads a file, and fills in what it takes from the environment and from other files.
+    /// Reads a properties file, and expands its references to environment variables and other files.
     pub fn read(env: &Env, path: &Path) -> Result<ClientFile, ClientSettingsError> {
-        let shown = path.display().to_string();
-        let bytes = env
-            .disk
-            .read(path, STORE_BYTES_MAX)
-            .map_err(|error| ClientSettingsError::File(format!("cannot read {shown}: {error}")))?;
-        ClientFile::parse(env, shown, &bytes, &|name| std::env::var(name).ok())
+        let display_path = path.display().to_string();
+        let bytes = env.disk.read(path, STORE_BYTES_MAX).map_err(|error| {
+            ClientSettingsError::File(format!("cannot read {display_path}: {error}"))
+        })?;
+        ClientFile::parse(env, display_path, &bytes, &|name| std::env::var(name).ok())
     }
 
-    /// Parses the bytes of a client's properties file. `variable` looks a name up in the environment.
+    /// Parses the bytes of a client's properties file. `env_var` looks a name up in the environment.
     pub fn parse(
         env: &Env,
-        shown: String,
+        display_path: String,
         bytes: &[u8],
-        variable: &dyn Fn(&str) -> Option<String>,
+        env_var: &dyn Fn(&str) -> Option<String>,
     ) -> Result<ClientFile, ClientSettingsError> {
-        let unreadable =
+        let to_settings_error =
             |error: broker::config::ConfigError| ClientSettingsError::File(error.to_string());
-        let plain = read_plain_properties(&shown, bytes)
+        let librdkafka_properties = read_plain_properties(&display_path, bytes)
             .ok()
-            .filter(|it| keys::is_of_librdkafka(it.keys()));
-        let written =
-            plain.map_or_else(|| read_properties(&shown, bytes), Ok).map_err(unreadable)?;
-        let mut file = ClientFile { shown, entries: BTreeMap::new() };
+            .filter(|properties| keys::is_librdkafka_file(properties.keys()));
+        let raw_properties = librdkafka_properties
+            .map_or_else(|| read_properties(&display_path, bytes), Ok)
+            .map_err(to_settings_error)?;
+        let mut file = ClientFile { display_path, entries: BTreeMap::new() };
 
-        for (key, value) in &written {
+        for (key, value) in &raw_properties {
             // A stray backslash makes the next line a part of the value.
-            if QUOTED_KEYS.iter().any(|end| key.ends_with(end)) && has_secret_key(value) {
+            if QUOTED_KEYS.iter().any(|suffix| key.ends_with(suffix)) && has_secret_key(value) {
                 return Err(file.fault(format_args!("the line of {key} ends with a backslash")));
             }
 
             let name = keys::java_name(key);
-            let value = if keys::is_read(&name) {
-                providers::expand(env, value, &written, variable)
+            let value = if keys::is_used(&name) {
+                providers::expand(env, value, &raw_properties, env_var)
                     .map_err(|reason| file.fault(format_args!("{key} {reason}")))?
             } else {
                 value.clone()
@@ -95,20 +95,20 @@ impl ClientFile {
     /// The value of a key, unless it is empty.
     #[must_use]
     pub fn get(&self, key: &str) -> Option<&str> {
-        self.entry(key).filter(|value| !value.is_empty())
+        self.get_raw(key).filter(|value| !value.is_empty())
     }
 
     /// The value of a key, even an empty one.
-    pub(super) fn entry(&self, key: &str) -> Option<&str> {
+    pub(super) fn get_raw(&self, key: &str) -> Option<&str> {
         self.entries.get(key).map(String::as_str)
     }
 
     /// Fails at the first security setting for `server` that Walser cannot honour.
     pub(super) fn check_keys(&self, server: Server) -> Result<(), ClientSettingsError> {
         for (key, value) in self.entries.iter().filter(|(_, value)| !value.is_empty()) {
-            match keys::allowed(key, server) {
-                AllowedValues::Only(only) if !value.eq_ignore_ascii_case(only) => {
-                    return Err(self.unknown_value(key, &format!("only {only}")));
+            match keys::allowed_values(key, server) {
+                AllowedValues::Only(supported) if !value.eq_ignore_ascii_case(supported) => {
+                    return Err(self.unsupported_value_error(key, &format!("only {supported}")));
                 }
                 AllowedValues::Nothing(name) => {
                     return Err(self.fault(format_args!(
@@ -121,12 +121,13 @@ impl ClientFile {
         Ok(())
     }
 
-    /// Refuses a file without `security.protocol` that names a protected protocol under another key.
+    /// Fails if a key other than `security.protocol` names a TLS or SASL protocol. Call this if `security.protocol` is absent.
     pub(super) fn require_plaintext(&self) -> Result<(), ClientSettingsError> {
-        let is_protected =
-            |value: &str| Security::named(value).is_some_and(|it| it != Security::Plaintext);
+        let is_secure_protocol = |value: &str| {
+            Security::named(value).is_some_and(|protocol| protocol != Security::Plaintext)
+        };
         let mut entries = self.entries.iter().filter(|(key, _)| !keys::is_ignored(key));
-        match entries.find(|(_, value)| is_protected(value)) {
+        match entries.find(|(_, value)| is_secure_protocol(value)) {
             None => Ok(()),
             Some((key, value)) => Err(self.fault(format_args!(
                 "{key:.100} is {value}, but only the key security.protocol chooses the protocol"
@@ -135,12 +136,13 @@ impl ClientFile {
     }
 
     /// Fails if the file is for Kerberos. That is the default of Kafka's clients, so such a file need not name its mechanism.
-    pub(super) fn refuse_kerberos(&self) -> Result<(), ClientSettingsError> {
+    pub(super) fn reject_kerberos(&self) -> Result<(), ClientSettingsError> {
         let is_kerberos = match self.get("sasl.mechanism") {
             Some(mechanism) => mechanism.eq_ignore_ascii_case("GSSAPI"),
             None => {
-                let has_module =
-                    self.get("sasl.jaas.config").is_some_and(|it| it.contains("Krb5LoginModule"));
+                let has_module = self
+                    .get("sasl.jaas.config")
+                    .is_some_and(|config| config.contains("Krb5LoginModule"));
                 has_module
                     || (self.user().is_none()
                         && self.entries.keys().any(|key| key.starts_with("sasl.kerberos.")))
@@ -153,12 +155,15 @@ impl ClientFile {
     }
 
     /// Fails if the file names a Java login callback handler whose behaviour Walser does not implement.
-    pub(super) fn check_handler(&self) -> Result<(), ClientSettingsError> {
+    pub(super) fn check_login_handler(&self) -> Result<(), ClientSettingsError> {
         const KEY: &str = "sasl.login.callback.handler.class";
-        if self.get(KEY).is_none_or(keys::is_known_handler) {
+        if self.get(KEY).is_none_or(keys::is_supported_login_handler) {
             Ok(())
         } else {
-            Err(self.unknown_value(KEY, "only what the OAuth handlers of Kafka and Strimzi do"))
+            Err(self.unsupported_value_error(
+                KEY,
+                "only what the OAuth handlers of Kafka and Strimzi do",
+            ))
         }
     }
 
@@ -183,27 +188,35 @@ impl ClientFile {
         }
     }
 
-    /// An error that names the file.
+    /// Builds an error whose message begins with the file's path.
+    #[deprecated = "RN:pub:1088623:fault:error"]
     pub fn fault(&self, reason: impl Display) -> ClientSettingsError {
-        ClientSettingsError::File(format!("{}: {reason}", self.shown))
+        ClientSettingsError::File(format!("{}: {reason}", self.display_path))
     }
 
-    /// Builds the error for an unsupported value of `key`. `known` lists the supported values.
+    /// Builds the error for an unsupported value of `key`. `supported` lists the supported values.
     ///
     /// The error quotes the value only if it is one word, because a stray backslash could have joined a line with a secret to it.
-    pub(super) fn unknown_value(&self, key: &str, known: &str) -> ClientSettingsError {
+    pub(super) fn unsupported_value_error(
+        &self,
+        key: &str,
+        supported: &str,
+    ) -> ClientSettingsError {
         let value = self.get(key).unwrap_or_default();
         let is_word = value.len() <= WORD_BYTES_MAX
-            && value.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it));
+            && value
+                .chars()
+                .all(|character| character.is_ascii_alphanumeric() || "._-".contains(character));
         let setting =
             if is_word { format!("{key}={value}") } else { format!("the value of {key}") };
-        self.fault(format_args!("{setting} is not one that Walser knows; it has {known}"))
+        self.fault(format_args!("{setting} is not one that Walser knows; it has {supported}"))
     }
 }
 
 /// Whether `text` contains the key of a secret setting, followed by a key-value separator.
 fn has_secret_key(text: &str) -> bool {
-    let is_separator = |it: char| it == '=' || it == ':' || it.is_whitespace();
+    let is_separator =
+        |character: char| character == '=' || character == ':' || character.is_whitespace();
     SECRET_KEYS
         .iter()
         .any(|key| text.split(key).skip(1).any(|after| after.starts_with(is_separator)))
@@ -211,6 +224,6 @@ fn has_secret_key(text: &str) -> bool {
 
 impl fmt::Debug for ClientFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.shown)
+        f.write_str(&self.display_path)
     }
 }

@@ -4,7 +4,7 @@
 //! without a cause. Keys about anything else are ignored.
 
 /// The prefix of the keys for the schema registry. The keys for its credentials may omit it.
-pub(super) const REGISTRY: &str = "schema.registry.";
+pub(super) const REGISTRY_PREFIX: &str = "schema.registry.";
 
 /// librdkafka's keys, and the keys of Java that mean the same.
 const ALIASES: [(&str, &str); 8] = [
@@ -19,11 +19,11 @@ const ALIASES: [(&str, &str); 8] = [
 ];
 
 /// The prefixes of the security settings for the broker.
-const OF_BROKER: [&str; 6] =
+const BROKER_SECURITY_PREFIXES: [&str; 6] =
     ["ssl.", "sasl.", "security.", "https.", "enable.ssl.", "enable.sasl."];
-const OF_REGISTRY_LOGIN: [&str; 2] = ["basic.auth.", "bearer.auth."];
+const REGISTRY_AUTH_PREFIXES: [&str; 2] = ["basic.auth.", "bearer.auth."];
 
-const READ_FOR_TLS: [&str; 13] = [
+const USED_TLS_KEYS: [&str; 13] = [
     "ssl.certificate.location",
     "ssl.cipher.suites",
     "ssl.enabled.protocols",
@@ -39,7 +39,7 @@ const READ_FOR_TLS: [&str; 13] = [
     "ssl.truststore.password",
 ];
 
-const READ_FOR_BROKER: [&str; 14] = [
+const USED_BROKER_KEYS: [&str; 14] = [
     "https.ca.location",
     "https.ca.pem",
     "sasl.jaas.config",
@@ -56,16 +56,15 @@ const READ_FOR_BROKER: [&str; 14] = [
     "security.protocol",
 ];
 
-const READ_FOR_REGISTRY: [&str; 4] = [
+const USED_REGISTRY_KEYS: [&str; 4] = [
     "basic.auth.credentials.source",
     "basic.auth.user.info",
     "bearer.auth.credentials.source",
     "bearer.auth.token",
 ];
 
-/// The beginnings of keys that change nothing here: formats that Walser recognizes by itself, Java's providers, timings, and
-/// the settings of servers or of mechanisms that the file does not choose.
-const IGNORED: [&str; 28] = [
+/// Prefixes of keys that have no effect here: formats that Walser detects by itself, Java's providers, timings, and the settings of servers or of mechanisms that the file does not choose.
+const IGNORED_PREFIXES: [&str; 28] = [
     "enable.sasl.oauthbearer.unsecure.jwt",
     "sasl.enabled.mechanisms",
     "sasl.kerberos.",
@@ -97,7 +96,7 @@ const IGNORED: [&str; 28] = [
 ];
 
 /// Keys for which Walser supports only one value, each with that value.
-const FIXED: [(&str, &str); 3] = [
+const FIXED_VALUES: [(&str, &str); 3] = [
     ("enable.ssl.certificate.verification", "true"),
     ("sasl.oauthbearer.grant.type", "client_credentials"),
     (
@@ -117,56 +116,59 @@ pub(super) enum Server {
     Registry,
 }
 
-/// Normalizes a key to the name under which a [`ClientFile`] stores it. A key for the registry always begins with [`REGISTRY`].
+/// Normalizes a key to the name under which a [`ClientFile`] stores it. A key for the registry always begins with [`REGISTRY_PREFIX`].
 pub(super) fn java_name(key: &str) -> String {
-    let (server, rest) = split(key);
-    let name = ALIASES.iter().find(|(alias, _)| *alias == rest).map_or(rest, |(_, name)| name);
+    let (server, bare_key) = split_server(key);
+    let name =
+        ALIASES.iter().find(|(alias, _)| *alias == bare_key).map_or(bare_key, |(_, name)| name);
     match server {
         Server::Broker => name.to_owned(),
-        Server::Registry => format!("{REGISTRY}{name}"),
+        Server::Registry => format!("{REGISTRY_PREFIX}{name}"),
     }
 }
 
-/// Whether a file with these keys is one of librdkafka: it has a key that Java's client lacks, and none of Java's for logins.
-pub(super) fn is_of_librdkafka<'a>(mut keys: impl Iterator<Item = &'a String> + Clone) -> bool {
-    const OWN: [&str; 4] =
+/// Whether these keys come from a librdkafka properties file: one is specific to librdkafka, and none needs Java's escapes.
+pub(super) fn is_librdkafka_file<'a>(mut keys: impl Iterator<Item = &'a String> + Clone) -> bool {
+    const LIBRDKAFKA_KEYS: [&str; 4] =
         ["sasl.username", "sasl.password", "ssl.certificate.location", "ssl.key.location"];
-    let is_own =
-        |key: &String| OWN.contains(&key.as_str()) || ALIASES.iter().any(|(alias, _)| alias == key);
+    let is_librdkafka_key = |key: &String| {
+        LIBRDKAFKA_KEYS.contains(&key.as_str()) || ALIASES.iter().any(|(alias, _)| alias == key)
+    };
     // A line of librdkafka cannot hold PEM text, so a file with such a key relies on Java's `\n`.
     let needs_escapes =
         |key: &String| key == "sasl.jaas.config" || key.rsplit('.').next() == Some("pem");
-    keys.clone().any(is_own) && !keys.any(needs_escapes)
+    keys.clone().any(is_librdkafka_key) && !keys.any(needs_escapes)
 }
 
-fn split(key: &str) -> (Server, &str) {
-    match key.strip_prefix(REGISTRY) {
-        Some(rest) => (Server::Registry, rest),
-        None if begins(key, &OF_REGISTRY_LOGIN) => (Server::Registry, key),
+/// Returns the server that `key` configures, and the key without the schema registry prefix.
+fn split_server(key: &str) -> (Server, &str) {
+    match key.strip_prefix(REGISTRY_PREFIX) {
+        Some(bare_key) => (Server::Registry, bare_key),
+        None if has_any_prefix(key, &REGISTRY_AUTH_PREFIXES) => (Server::Registry, key),
         None => (Server::Broker, key),
     }
 }
 
-fn begins(key: &str, beginnings: &[&str]) -> bool {
-    beginnings.iter().any(|beginning| key.starts_with(beginning))
+fn has_any_prefix(key: &str, prefixes: &[&str]) -> bool {
+    prefixes.iter().any(|prefix| key.starts_with(prefix))
 }
 
 /// Whether Walser uses the value of a key.
-pub(super) fn is_read(key: &str) -> bool {
-    let (server, rest) = split(key);
-    READ_FOR_TLS.contains(&rest)
+pub(super) fn is_used(key: &str) -> bool {
+    let (server, bare_key) = split_server(key);
+    USED_TLS_KEYS.contains(&bare_key)
         || match server {
             Server::Broker => {
-                READ_FOR_BROKER.contains(&rest)
-                    || ["bootstrap.servers", "client.id", "isolation.level"].contains(&rest)
+                USED_BROKER_KEYS.contains(&bare_key)
+                    || ["bootstrap.servers", "client.id", "isolation.level"].contains(&bare_key)
             }
-            Server::Registry => READ_FOR_REGISTRY.contains(&rest) || rest == "url",
+            Server::Registry => USED_REGISTRY_KEYS.contains(&bare_key) || bare_key == "url",
         }
 }
 
-/// Whether a key about security changes nothing for a client.
+/// Whether a security setting has no effect on a client.
 pub(super) fn is_ignored(key: &str) -> bool {
-    begins(split(key).1, &IGNORED)
+    has_any_prefix(split_server(key).1, &IGNORED_PREFIXES)
 }
 
 /// The values that a key may have.
@@ -178,21 +180,23 @@ pub(super) enum AllowedValues<'a> {
 }
 
 /// The values that `key` may have in a connection to `server`. Keys for the other server may have any value.
-pub(super) fn allowed(key: &str, server: Server) -> AllowedValues<'_> {
-    let (of_key, rest) = split(key);
-    if of_key != server || is_read(key) || begins(rest, &IGNORED) {
+pub(super) fn allowed_values(key: &str, server: Server) -> AllowedValues<'_> {
+    let (key_server, bare_key) = split_server(key);
+    if key_server != server || is_used(key) || has_any_prefix(bare_key, &IGNORED_PREFIXES) {
         return AllowedValues::Anything;
     }
 
-    match FIXED.iter().find(|(fixed, _)| *fixed == rest) {
-        Some((_, only)) => AllowedValues::Only(only),
-        None if begins(rest, &OF_REGISTRY_LOGIN) => AllowedValues::Nothing(rest),
-        None if begins(rest, &OF_BROKER) => AllowedValues::Nothing(key),
+    match FIXED_VALUES.iter().find(|(fixed_key, _)| *fixed_key == bare_key) {
+        Some((_, supported)) => AllowedValues::Only(supported),
+        None if has_any_prefix(bare_key, &REGISTRY_AUTH_PREFIXES) => {
+            AllowedValues::Nothing(bare_key)
+        }
+        None if has_any_prefix(bare_key, &BROKER_SECURITY_PREFIXES) => AllowedValues::Nothing(key),
         None => AllowedValues::Anything,
     }
 }
 
 /// Whether a Java class gets its token as Walser does.
-pub(super) fn is_known_handler(class: &str) -> bool {
-    LOGIN_HANDLERS.iter().any(|end| class.ends_with(end))
+pub(super) fn is_supported_login_handler(class: &str) -> bool {
+    LOGIN_HANDLERS.iter().any(|suffix| class.ends_with(suffix))
 }

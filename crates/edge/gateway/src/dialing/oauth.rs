@@ -12,7 +12,7 @@ use env::Env;
 use super::error::ClientSettingsError;
 use super::file::ClientFile;
 
-const URL: &str = "sasl.oauthbearer.token.endpoint.url";
+const TOKEN_URL_KEY: &str = "sasl.oauthbearer.token.endpoint.url";
 
 #[derive(Debug)]
 struct Endpoint(TokenEndpoint);
@@ -30,7 +30,7 @@ impl TokenSource for Endpoint {
 }
 
 /// Builds the credentials for OAUTHBEARER. If the file names no token endpoint, its access token or else `password` is the token.
-pub(super) fn login(
+pub(super) fn oauth_credentials(
     env: &Env,
     file: &ClientFile,
     user: String,
@@ -42,48 +42,52 @@ pub(super) fn login(
         password: Secret::default(),
         is_token: false,
         tokens: None,
-        extensions: extensions(file),
+        extensions: sasl_extensions(file),
     };
-    let Some(url) = setting(file, URL, &["oauth.token.endpoint.uri"]) else {
+    let Some(url) = property_or_jaas_option(file, TOKEN_URL_KEY, &["oauth.token.endpoint.uri"])
+    else {
         let token = file.jaas_option("oauth.access.token").map(Secret::new).or(password);
         login.password = token.ok_or_else(|| {
-            file.fault(format_args!("OAUTHBEARER needs {URL}, or a token as the password"))
+            file.fault(format_args!(
+                "OAUTHBEARER needs {TOKEN_URL_KEY}, or a token as the password"
+            ))
         })?;
         return Ok(login);
     };
 
-    let client = if url.starts_with("file:") { OauthClient::default() } else { client(file)? };
+    let client =
+        if url.starts_with("file:") { OauthClient::default() } else { read_oauth_client(file)? };
     if login.user.is_empty() {
         login.user.clone_from(&client.id);
     }
     let endpoint = TokenEndpoint::new(env, &url, client)
-        .map_err(|error| file.fault(format_args!("{URL}: {error}")))?;
+        .map_err(|error| file.fault(format_args!("{TOKEN_URL_KEY}: {error}")))?;
     login.tokens = Some(Arc::new(Endpoint(endpoint)));
     Ok(login)
 }
 
 /// The value of a key, or else of one of these options in `sasl.jaas.config`.
-fn setting(file: &ClientFile, key: &str, options: &[&str]) -> Option<String> {
+fn property_or_jaas_option(file: &ClientFile, key: &str, options: &[&str]) -> Option<String> {
     file.get(key)
         .map(str::to_owned)
         .or_else(|| options.iter().find_map(|name| file.jaas_option(name)))
 }
 
 /// Reads the OAuth client's id, secret, scope and TLS settings for the token endpoint.
-fn client(file: &ClientFile) -> Result<OauthClient, ClientSettingsError> {
-    let id = setting(
+fn read_oauth_client(file: &ClientFile) -> Result<OauthClient, ClientSettingsError> {
+    let id = property_or_jaas_option(
         file,
         "sasl.oauthbearer.client.credentials.client.id",
         &["clientId", "oauth.client.id"],
     );
-    let secret = setting(
+    let secret = property_or_jaas_option(
         file,
         "sasl.oauthbearer.client.credentials.client.secret",
         &["clientSecret", "oauth.client.secret"],
     );
     let (id, secret) = id.zip(secret).ok_or_else(|| {
         file.fault(format_args!(
-            "{URL} needs sasl.oauthbearer.client.id and sasl.oauthbearer.client.secret"
+            "{TOKEN_URL_KEY} needs sasl.oauthbearer.client.id and sasl.oauthbearer.client.secret"
         ))
     })?;
 
@@ -100,25 +104,26 @@ fn client(file: &ClientFile) -> Result<OauthClient, ClientSettingsError> {
     Ok(OauthClient {
         id,
         secret: Secret::new(secret),
-        scope: setting(file, "sasl.oauthbearer.scope", &["scope", "oauth.scope"]),
+        scope: property_or_jaas_option(file, "sasl.oauthbearer.scope", &["scope", "oauth.scope"]),
         escapes: file
             .get("sasl.oauthbearer.header.urlencode")
-            .is_some_and(|it| it.eq_ignore_ascii_case("true")),
+            .is_some_and(|value| value.eq_ignore_ascii_case("true")),
         tls,
     })
 }
 
 /// Collects the SASL extensions, as names and values, from the JAAS options and from `sasl.oauthbearer.extensions`.
-fn extensions(file: &ClientFile) -> Vec<(String, String)> {
+fn sasl_extensions(file: &ClientFile) -> Vec<(String, String)> {
     let mut extensions = Vec::new();
     for (option, value) in file.jaas_options() {
-        let name =
-            ["extension_", "oauth.sasl.extension."].iter().find_map(|it| option.strip_prefix(it));
+        let name = ["extension_", "oauth.sasl.extension."]
+            .iter()
+            .find_map(|prefix| option.strip_prefix(prefix));
         extensions.extend(name.map(|name| (name.to_owned(), value.expose_text().to_owned())));
     }
 
-    let listed = file.get("sasl.oauthbearer.extensions").unwrap_or_default().split(',');
-    for (name, value) in listed.filter_map(|item| item.split_once('=')) {
+    let configured_pairs = file.get("sasl.oauthbearer.extensions").unwrap_or_default().split(',');
+    for (name, value) in configured_pairs.filter_map(|item| item.split_once('=')) {
         extensions.push((name.trim().to_owned(), value.trim().to_owned()));
     }
     extensions

@@ -17,39 +17,42 @@ enum Provider {
     Directory,
 }
 
-/// Replaces each `${provider:argument}` in `value`. `entries` are all properties of the file, and `variable` reads the environment.
+/// Replaces each `${provider:argument}` in `value`. `entries` are all properties of the file, and `env_var` reads the environment.
 ///
 /// The error continues a sentence that begins with the key of `value`.
 pub(super) fn expand(
     env: &Env,
     value: &str,
     entries: &BTreeMap<String, String>,
-    variable: &dyn Fn(&str) -> Option<String>,
+    env_var: &dyn Fn(&str) -> Option<String>,
 ) -> Result<String, String> {
     let mut expanded = String::new();
     let mut rest = value;
-    while let Some((before, inside)) = rest.split_once("${") {
+    while let Some((before, after_opening)) = rest.split_once("${") {
         expanded += before;
-        let reference = inside.split_once('}').and_then(|(reference, after)| {
+        let reference = after_opening.split_once('}').and_then(|(reference, after)| {
             let (name, argument) = reference.split_once(':')?;
             Some((name, argument, after))
         });
 
         if let Some((name, argument, after)) = reference
-            && let Some(provider) = provider(name, entries)?
+            && let Some(provider) = find_provider(name, entries)?
         {
-            expanded += &provider.look_up(env, argument, variable)?;
+            expanded += &provider.look_up(env, argument, env_var)?;
             rest = after;
         } else {
             expanded += "${";
-            rest = inside;
+            rest = after_opening;
         }
     }
     Ok(expanded + rest)
 }
 
 /// Finds the config provider with this name. `None` if the name is not a provider, and an error if its class is unsupported.
-fn provider(name: &str, entries: &BTreeMap<String, String>) -> Result<Option<Provider>, String> {
+fn find_provider(
+    name: &str,
+    entries: &BTreeMap<String, String>,
+) -> Result<Option<Provider>, String> {
     let class = entries.get(&format!("config.providers.{name}.class"));
     Ok(Some(match (class.and_then(|class| class.rsplit('.').next()), name) {
         (Some("EnvVarConfigProvider"), _) | (None, "env") => Provider::Environment,
@@ -70,7 +73,7 @@ impl Provider {
         &self,
         env: &Env,
         argument: &str,
-        variable: &dyn Fn(&str) -> Option<String>,
+        env_var: &dyn Fn(&str) -> Option<String>,
     ) -> Result<String, String> {
         let (path, name) = argument.rsplit_once(':').unwrap_or(("", argument));
         let read = |path: &Path| {
@@ -81,7 +84,7 @@ impl Provider {
 
         match self {
             Provider::Environment => {
-                variable(name).ok_or_else(|| format!("needs the variable {name}, which is not set"))
+                env_var(name).ok_or_else(|| format!("needs the variable {name}, which is not set"))
             }
             Provider::File => read_properties(path, &read(Path::new(path))?)
                 .ok()

@@ -6,7 +6,7 @@ use env::Env;
 
 use super::error::ClientSettingsError;
 use super::file::ClientFile;
-use super::keys::{REGISTRY, Server};
+use super::keys::{REGISTRY_PREFIX, Server};
 use super::tls;
 
 const BASIC_SOURCE: &str = "schema.registry.basic.auth.credentials.source";
@@ -37,8 +37,11 @@ impl ClientFile {
     /// Reads the URL, credentials and TLS files for the schema registry. `None` if the file names no registry.
     pub fn registry(&self, env: &Env) -> Result<Option<RegistryAccess>, ClientSettingsError> {
         let Some(url) = self.registry_url() else { return Ok(None) };
-        if self.get(BEARER_SOURCE).is_some_and(|it| !it.eq_ignore_ascii_case("STATIC_TOKEN")) {
-            return Err(self.unknown_value(BEARER_SOURCE, "only STATIC_TOKEN"));
+        if self
+            .get(BEARER_SOURCE)
+            .is_some_and(|source| !source.eq_ignore_ascii_case("STATIC_TOKEN"))
+        {
+            return Err(self.unsupported_value_error(BEARER_SOURCE, "only STATIC_TOKEN"));
         }
         self.check_keys(Server::Registry)?;
 
@@ -46,12 +49,15 @@ impl ClientFile {
         {
             Some("SASL_INHERIT") => (self.user(), self.password()),
             Some("USER_INFO" | "URL") | None => {
-                let pair = self.get("schema.registry.basic.auth.user.info");
-                let pair = pair.map(|pair| pair.split_once(':').unwrap_or((pair, "")));
-                pair.map(|(user, password)| (user.to_owned(), Secret::new(password))).unzip()
+                let user_info = self.get("schema.registry.basic.auth.user.info");
+                let user_info =
+                    user_info.map(|user_info| user_info.split_once(':').unwrap_or((user_info, "")));
+                user_info.map(|(user, password)| (user.to_owned(), Secret::new(password))).unzip()
             }
             Some(_) => {
-                return Err(self.unknown_value(BASIC_SOURCE, "URL, USER_INFO and SASL_INHERIT"));
+                return Err(
+                    self.unsupported_value_error(BASIC_SOURCE, "URL, USER_INFO and SASL_INHERIT")
+                );
             }
         };
         Ok(Some(RegistryAccess {
@@ -59,7 +65,7 @@ impl ClientFile {
             user,
             password,
             token: self.get("schema.registry.bearer.auth.token").map(Secret::new),
-            tls: tls::settings(env, self, REGISTRY)?,
+            tls: tls::read_settings(env, self, REGISTRY_PREFIX)?,
         }))
     }
 }

@@ -10,16 +10,16 @@ use env::Env;
 use super::error::ClientSettingsError;
 use super::file::ClientFile;
 
-/// The `ssl.` settings whose keys begin with `prefix`.
-pub(super) fn settings(
+/// Reads the TLS settings from the `ssl.*` keys that begin with `prefix`, and loads the client's PEM key and certificate.
+pub(super) fn read_settings(
     env: &Env,
     file: &ClientFile,
     prefix: &str,
 ) -> Result<TlsSettings, ClientSettingsError> {
-    let get = |key: &str| file.entry(&format!("{prefix}{key}")).map(str::to_owned);
+    let get = |key: &str| file.get_raw(&format!("{prefix}{key}")).map(str::to_owned);
     let mut tls = TlsSettings::read(get);
     tls.ignores_host |= get("ssl.endpoint.identification.algorithm")
-        .is_some_and(|it| it.eq_ignore_ascii_case("none"));
+        .is_some_and(|algorithm| algorithm.eq_ignore_ascii_case("none"));
 
     // librdkafka has a file for the certificate and one for the key.
     let mut pem = Vec::new();

@@ -18,17 +18,17 @@ pub(crate) enum Filter {
     Property(String),
     Minus(Box<Filter>),
     Not(Box<Filter>),
-    All(Vec<Filter>),
-    Any(Vec<Filter>),
+    And(Vec<Filter>),
+    Or(Vec<Filter>),
     IsNull(Box<Filter>),
     /// The first operand equals one of the others.
     In(Box<Filter>, Vec<Filter>),
-    Is(Box<Filter>, Ordering, Box<Filter>),
+    Compare(Box<Filter>, Ordering, Box<Filter>),
     /// `CONTAINS`, `STARTSWITH` or `ENDSWITH` with a substring. The flag is false for the negated form. The result is never unknown.
-    Has(Box<Filter>, TextPosition, String, bool),
+    Substring(Box<Filter>, TextPosition, String, bool),
     Like(Box<Filter>, Like),
     /// Arithmetic with `+`, `-`, `*` or `/`.
-    Compute(Box<Filter>, &'static str, Box<Filter>),
+    Arithmetic(Box<Filter>, &'static str, Box<Filter>),
 }
 
 /// The value of a property or an expression.
@@ -38,11 +38,13 @@ pub enum Value<'a> {
     Null,
     /// True or false.
     Boolean(bool),
-    /// A whole number.
+    /// An integer.
+    #[deprecated = "RN:pub:2544889:Whole:Integer"]
     Whole(i128),
-    /// Any other number.
+    /// A floating-point number.
+    #[deprecated = "RN:pub:4934971:Fraction:Float"]
     Fraction(f64),
-    /// A text.
+    /// A string.
     Text(Cow<'a, str>),
 }
 
@@ -56,101 +58,125 @@ pub(crate) enum TextPosition {
 
 impl Filter {
     pub(crate) fn matches(&self, message: &dyn Source) -> bool {
-        self.truth(message) == Some(true)
+        self.evaluate_condition(message) == Some(true)
     }
 
-    /// Evaluates the filter as a condition in three-valued logic, where `None` is unknown. A bare text is false, whatever it says.
-    fn truth(&self, message: &dyn Source) -> Option<bool> {
-        let value = self.value(message);
+    /// Evaluates the filter as a condition in three-valued logic, where `None` is unknown. A bare string is always false.
+    fn evaluate_condition(&self, message: &dyn Source) -> Option<bool> {
+        let value = self.evaluate(message);
         (value != Value::Null).then(|| value == Value::Boolean(true))
     }
 
     /// Evaluates the expression for a message. An unknown result is `Value::Null`.
-    fn value<'a>(&'a self, message: &'a dyn Source) -> Value<'a> {
-        let truth = match self {
+    fn evaluate<'a>(&'a self, message: &'a dyn Source) -> Value<'a> {
+        let verdict = match self {
             Filter::Constant(Value::Text(text)) => return Value::Text(Cow::Borrowed(text)),
             Filter::Constant(value) => return value.clone(),
             Filter::Property(name) => return message.value(name).unwrap_or(Value::Null),
             Filter::Minus(inner) => {
-                return match inner.value(message) {
+                return match inner.evaluate(message) {
                     Value::Whole(number) => Value::Whole(number.saturating_neg()),
                     Value::Fraction(number) => Value::Fraction(-number),
                     Value::Null | Value::Boolean(_) | Value::Text(_) => Value::Null,
                 };
             }
-            Filter::Compute(left, sign, right) => {
+            Filter::Arithmetic(left, operator, right) => {
                 return left
-                    .value(message)
-                    .compute(sign, &right.value(message))
+                    .evaluate(message)
+                    .apply_arithmetic(operator, &right.evaluate(message))
                     .unwrap_or(Value::Null);
             }
-            Filter::Like(text, pattern) => match text.value(message) {
+            Filter::Like(text, pattern) => match text.evaluate(message) {
                 Value::Null => None,
-                text => Some(matches!(text, Value::Text(it) if pattern.matches(&it))),
+                text => Some(matches!(text, Value::Text(string) if pattern.matches(&string))),
             },
-            Filter::Not(inner) => inner.truth(message).map(|truth| !truth),
-            Filter::All(parts) => decide(false, parts.iter().map(|part| part.truth(message))),
-            Filter::Any(parts) => decide(true, parts.iter().map(|part| part.truth(message))),
-            Filter::IsNull(inner) => Some(inner.value(message) == Value::Null),
-            Filter::In(left, others) => {
-                let left_value = left.value(message);
-                // A property of JMS has a type, and a text equals no other type.
-                let differs = |side: &Filter, value: &Value<'_>, other: &Value<'_>| {
+            Filter::Not(inner) => inner.evaluate_condition(message).map(|verdict| !verdict),
+            Filter::And(parts) => {
+                three_valued_and(parts.iter().map(|part| part.evaluate_condition(message)))
+            }
+            Filter::Or(parts) => {
+                three_valued_or(parts.iter().map(|part| part.evaluate_condition(message)))
+            }
+            Filter::IsNull(inner) => Some(inner.evaluate(message) == Value::Null),
+            Filter::In(left, candidates) => {
+                let left_value = left.evaluate(message);
+                // A JMS property is typed, so it never equals a string unless it is a string itself.
+                let is_type_mismatch = |side: &Filter, value: &Value<'_>, other: &Value<'_>| {
                     matches!((side, other), (Filter::Property(_), Value::Text(_)))
                         && !matches!(value, Value::Text(_) | Value::Null)
                 };
-                let equals = |right: &Filter| match right.value(message) {
-                    it if differs(left, &left_value, &it) || differs(right, &it, &left_value) => {
+                let equals = |right: &Filter| match right.evaluate(message) {
+                    right_value
+                        if is_type_mismatch(left, &left_value, &right_value)
+                            || is_type_mismatch(right, &right_value, &left_value) =>
+                    {
                         Some(false)
                     }
-                    it => left_value.equals(&it),
+                    right_value => left_value.equals(&right_value),
                 };
-                decide(true, others.iter().map(equals))
+                three_valued_or(candidates.iter().map(equals))
             }
-            Filter::Is(left, order, right) => {
-                left.value(message).compare(&right.value(message)).map(|found| found == *order)
+            Filter::Compare(left, order, right) => left
+                .evaluate(message)
+                .compare(&right.evaluate(message))
+                .map(|actual_order| actual_order == *order),
+            Filter::Substring(text, position, part, should_contain) => {
+                Some(match text.evaluate(message) {
+                    Value::Text(text) if !part.is_empty() => {
+                        position.has_substring(&text, part) == *should_contain
+                    }
+                    _ => false,
+                })
             }
-            Filter::Has(text, position, part, wanted) => Some(match text.value(message) {
-                Value::Text(text) if !part.is_empty() => position.has(&text, part) == *wanted,
-                _ => false,
-            }),
         };
-        truth.map_or(Value::Null, Value::Boolean)
+        verdict.map_or(Value::Null, Value::Boolean)
     }
 }
 
-/// Three-valued OR (`decisive` is true) or AND (`decisive` is false), where `None` is unknown.
-///
-/// Returns `decisive` if any part has that value, else unknown if any part is unknown, else the opposite of `decisive`.
-fn decide(decisive: bool, parts: impl Iterator<Item = Option<bool>>) -> Option<bool> {
-    let mut result = Some(!decisive);
-    for part in parts {
-        if part == Some(decisive) {
-            return part;
+/// SQL's three-valued AND, where `None` is unknown: false if any operand is false, else unknown if any is unknown, else true.
+fn three_valued_and(operands: impl Iterator<Item = Option<bool>>) -> Option<bool> {
+    let mut result = Some(true);
+    for operand in operands {
+        match operand {
+            Some(false) => return Some(false),
+            None => result = None,
+            Some(true) => {}
         }
-        result = result.and(part);
+    }
+    result
+}
+
+/// SQL's three-valued OR, where `None` is unknown: true if any operand is true, else unknown if any is unknown, else false.
+fn three_valued_or(operands: impl Iterator<Item = Option<bool>>) -> Option<bool> {
+    let mut result = Some(false);
+    for operand in operands {
+        match operand {
+            Some(true) => return Some(true),
+            None => result = None,
+            Some(false) => {}
+        }
     }
     result
 }
 
 impl TextPosition {
-    fn has(self, text: &str, part: &str) -> bool {
+    fn has_substring(self, text: &str, substring: &str) -> bool {
         match self {
-            TextPosition::Anywhere => text.contains(part),
-            TextPosition::Start => text.starts_with(part),
-            TextPosition::End => text.ends_with(part),
+            TextPosition::Anywhere => text.contains(substring),
+            TextPosition::Start => text.starts_with(substring),
+            TextPosition::End => text.ends_with(substring),
         }
     }
 }
 
 impl Value<'_> {
-    /// Tests two values for equality. `None` is unknown. Properties are texts, and take the type of the value they are compared with.
+    /// Tests two values for equality. `None` is unknown. Properties are strings, and are coerced to the type of the other value.
     fn equals(&self, other: &Value<'_>) -> Option<bool> {
         match (self, other) {
             (Value::Null, other) => (*other == Value::Null).then_some(true),
-            (Value::Text(text), Value::Boolean(truth))
-            | (Value::Boolean(truth), Value::Text(text)) => {
-                Some(text.eq_ignore_ascii_case("true") == *truth)
+            (Value::Text(text), Value::Boolean(boolean))
+            | (Value::Boolean(boolean), Value::Text(text)) => {
+                Some(text.eq_ignore_ascii_case("true") == *boolean)
             }
             (Value::Text(_), Value::Text(_))
             | (Value::Boolean(_), _)
@@ -159,11 +185,10 @@ impl Value<'_> {
         }
     }
 
-    /// Applies the arithmetic operator `sign`, on integers if both operands are integers. `None` if an operand is not a number, or if
-    /// integer arithmetic overflows or divides by zero.
-    fn compute(&self, sign: &str, other: &Value<'_>) -> Option<Value<'static>> {
-        if let Some((left, right)) = self.whole().zip(other.whole()) {
-            return match sign {
+    /// Applies an arithmetic `operator`, on integers if both operands are integers. `None` if an operand is not a number, or if integer arithmetic overflows or divides by zero.
+    fn apply_arithmetic(&self, operator: &str, other: &Value<'_>) -> Option<Value<'static>> {
+        if let Some((left, right)) = self.as_integer().zip(other.as_integer()) {
+            return match operator {
                 "+" => left.checked_add(right),
                 "-" => left.checked_sub(right),
                 "*" => left.checked_mul(right),
@@ -171,8 +196,8 @@ impl Value<'_> {
             }
             .map(Value::Whole);
         }
-        let (left, right) = self.fraction().zip(other.fraction())?;
-        Some(Value::Fraction(match sign {
+        let (left, right) = self.as_float().zip(other.as_float())?;
+        Some(Value::Fraction(match operator {
             "+" => left + right,
             "-" => left - right,
             "*" => left * right,
@@ -182,16 +207,16 @@ impl Value<'_> {
 
     /// Compares two values as numbers. `None` if one of them is not a number.
     fn compare(&self, other: &Value<'_>) -> Option<Ordering> {
-        if let Some((left, right)) = self.whole().zip(other.whole()) {
+        if let Some((left, right)) = self.as_integer().zip(other.as_integer()) {
             return Some(left.cmp(&right));
         }
-        let left = self.fraction()?;
-        let right = other.fraction()?;
+        let left = self.as_float()?;
+        let right = other.as_float()?;
         // Java puts NaN above every number.
         left.partial_cmp(&right).or(Some(left.is_nan().cmp(&right.is_nan())))
     }
 
-    fn whole(&self) -> Option<i128> {
+    fn as_integer(&self) -> Option<i128> {
         match self {
             Value::Whole(number) => Some(*number),
             Value::Text(text) => text.parse().ok(),
@@ -199,8 +224,8 @@ impl Value<'_> {
         }
     }
 
-    /// The value as a floating-point number. A text may have one of Java's suffixes, `d` or `f`.
-    fn fraction(&self) -> Option<f64> {
+    /// The value as a floating-point number. A string may have one of Java's suffixes, `d` or `f`.
+    fn as_float(&self) -> Option<f64> {
         match self {
             Value::Whole(number) => Some(*number as f64),
             Value::Fraction(number) => Some(*number),

@@ -2,7 +2,9 @@
 
 /// A parsed `LIKE` pattern: the pieces between the `%` signs. In a piece, `None` matches any character.
 #[derive(Clone, Debug)]
-pub(crate) struct Like(Vec<Vec<Option<char>>>);
+pub(crate) struct Like {
+    pieces: Vec<Vec<Option<char>>>,
+}
 
 impl Like {
     /// Parses a `LIKE` pattern, in which `%` matches any text and `_` any character. The character after `escape` is literal.
@@ -10,37 +12,46 @@ impl Like {
         let mut pieces = Vec::new();
         let mut piece = Vec::new();
         let mut chars = pattern.chars();
-        while let Some(next) = chars.next() {
-            match next {
-                _ if Some(next) == escape => piece.push(chars.next().or(escape)),
+        while let Some(character) = chars.next() {
+            match character {
+                _ if Some(character) == escape => piece.push(chars.next().or(escape)),
                 '%' => pieces.push(std::mem::take(&mut piece)),
                 '_' => piece.push(None),
-                _ => piece.push(Some(next)),
+                _ => piece.push(Some(character)),
             }
         }
 
         pieces.push(piece);
-        Like(pieces)
+        Like { pieces }
     }
 
-    /// Whether the pattern matches all of `text`. Each piece takes its leftmost match, so there is no backtracking.
+    /// Whether the pattern matches all of `text`.
+    ///
+    /// The pieces are the parts of the pattern between its `%` signs. Each takes its leftmost match, so there is no backtracking.
     pub(super) fn matches(&self, text: &str) -> bool {
-        let fits = |piece: &[Option<char>], text: &[char]| {
+        let piece_matches = |piece: &[Option<char>], text: &[char]| {
             piece.len() == text.len()
-                && piece.iter().zip(text).all(|(a, b)| a.is_none_or(|a| a == *b))
+                && piece
+                    .iter()
+                    .zip(text)
+                    .all(|(expected, actual)| expected.is_none_or(|literal| literal == *actual))
         };
         let text: Vec<char> = text.chars().collect();
-        let [first, middle @ .., last] = &self.0[..] else {
-            return self.0.iter().all(|it| fits(it, &text));
+        let [first, middle @ .., last] = &self.pieces[..] else {
+            // The pattern has no `%`, so its only piece must match the whole text.
+            return self.pieces.iter().all(|piece| piece_matches(piece, &text));
         };
 
         let Some((head, mut rest)) = text.split_at_checked(first.len()) else { return false };
-        for piece in middle.iter().filter(|it| !it.is_empty()) {
-            let Some(position) = rest.windows(piece.len()).position(|it| fits(piece, it)) else {
+        for piece in middle.iter().filter(|piece| !piece.is_empty()) {
+            let Some(position) =
+                rest.windows(piece.len()).position(|window| piece_matches(piece, window))
+            else {
                 return false;
             };
             rest = &rest[position + piece.len()..];
         }
-        fits(first, head) && fits(last, &rest[rest.len().saturating_sub(last.len())..])
+        piece_matches(first, head)
+            && piece_matches(last, &rest[rest.len().saturating_sub(last.len())..])
     }
 }

@@ -5,6 +5,7 @@
 
 use std::cmp::Ordering::{self, Greater, Less};
 
+use super::Dialect;
 use super::condition::{Filter, TextPosition, Value};
 use super::like::Like;
 use super::tokens::{self, Token};
@@ -12,56 +13,59 @@ use crate::error::{Error, Kind, Result};
 use crate::limits::FILTER_DEPTH_MAX;
 
 /// Each operator with the order that it tests, and whether that is negated.
-const ORDERS: [(&str, Ordering, bool); 4] =
+const COMPARISON_OPERATORS: [(&str, Ordering, bool); 4] =
     [("<", Less, false), (">", Greater, false), ("<=", Greater, true), (">=", Less, true)];
 
-const TEXT_POSITIONS: [(&str, TextPosition); 3] = [
+const SUBSTRING_OPERATORS: [(&str, TextPosition); 3] = [
     ("CONTAINS", TextPosition::Anywhere),
     ("STARTSWITH", TextPosition::Start),
     ("ENDSWITH", TextPosition::End),
 ];
 
-/// Parses an SQL condition. `is_jms` selects the syntax of JMS selectors instead of RocketMQ's.
-pub(super) fn sql(text: &str, is_jms: bool) -> Result<Filter> {
-    let mut parser = Parser { tokens: tokens::of(text, is_jms)?, is_jms };
+/// Parses an SQL condition. Fails if any text follows it.
+pub(super) fn sql(text: &str, dialect: Dialect) -> Result<Filter> {
+    let mut parser = Parser { tokens: tokens::tokenize(text, dialect)?, dialect };
     parser.tokens.reverse();
-    let filter = parser.disjunction(0)?;
+    let filter = parser.parse_disjunction(0)?;
     if parser.tokens.is_empty() {
-        condition(filter)
+        require_condition(filter)
     } else {
-        Err(parser.expected("AND, OR or the end"))
+        Err(parser.expected_error("AND, OR or the end"))
     }
 }
 
 struct Parser<'a> {
     /// The remaining tokens in reverse order, each with the text from its start on.
     tokens: Vec<(Token<'a>, &'a str)>,
-    is_jms: bool,
+    dialect: Dialect,
 }
 
-fn negate(is_negated: bool, filter: Filter) -> Filter {
-    if is_negated { Filter::Not(Box::new(filter)) } else { filter }
+impl Filter {
+    /// Wraps the filter in `NOT` if `is_negated`.
+    fn negated_if(self, is_negated: bool) -> Filter {
+        if is_negated { Filter::Not(Box::new(self)) } else { self }
+    }
 }
 
-/// Passes `filter` through, unless it is a number or a text and so cannot be a condition.
-fn condition(filter: Filter) -> Result<Filter> {
-    let is_data = matches!(
+/// Returns `filter` unchanged, or fails if it is a number or a string and so cannot be a condition.
+fn require_condition(filter: Filter) -> Result<Filter> {
+    let is_value = matches!(
         filter,
         Filter::Minus(_)
-            | Filter::Compute(..)
+            | Filter::Arithmetic(..)
             | Filter::Constant(Value::Whole(_) | Value::Fraction(_) | Value::Text(_))
     );
-    Kind::BadFilter.unless(!is_data, "a number or a text is no condition").map(|()| filter)
+    Kind::BadFilter.unless(!is_value, "a number or a text is no condition").map(|()| filter)
 }
 
-/// Builds the test that `left` compares to `right` as `order`. Fails unless both operands can be numbers.
-fn order(left: &Filter, order: Ordering, right: Filter) -> Result<Filter> {
-    let may_be_number = |it: &Filter| {
+/// Builds the test that `left` compares to `right` as `ordering`. Fails unless both operands can be numbers.
+fn build_comparison(left: &Filter, ordering: Ordering, right: Filter) -> Result<Filter> {
+    let may_be_number = |operand: &Filter| {
         matches!(
-            it,
+            operand,
             Filter::Property(_)
                 | Filter::Minus(_)
-                | Filter::Compute(..)
+                | Filter::Arithmetic(..)
                 | Filter::Constant(Value::Whole(_) | Value::Fraction(_))
         )
     };
@@ -70,191 +74,213 @@ fn order(left: &Filter, order: Ordering, right: Filter) -> Result<Filter> {
     let is_left_valid = may_be_number(left) || matches!(left, Filter::Constant(Value::Text(_)));
     Kind::BadFilter
         .unless(is_left_valid && may_be_number(&right), "<, > and BETWEEN compare numbers")?;
-    Ok(Filter::Is(Box::new(left.clone()), order, Box::new(right)))
+    Ok(Filter::Compare(Box::new(left.clone()), ordering, Box::new(right)))
 }
 
 /// The nesting depth one level down. Fails at `FILTER_DEPTH_MAX`.
-fn deeper(depth: usize) -> Result<usize> {
+fn increment_depth(depth: usize) -> Result<usize> {
     Kind::BadFilter
         .unless(depth < FILTER_DEPTH_MAX, "the filter is nested too deeply")
         .map(|()| depth + 1)
 }
 
 impl Parser<'_> {
-    fn disjunction(&mut self, depth: usize) -> Result<Filter> {
-        self.joined("OR", Filter::Any, |it| it.joined("AND", Filter::All, |it| it.negation(depth)))
+    /// Parses `OR`-separated lists of `AND`-separated conditions.
+    fn parse_disjunction(&mut self, depth: usize) -> Result<Filter> {
+        self.parse_logical_chain("OR", Filter::Or, |parser| {
+            parser.parse_logical_chain("AND", Filter::And, |parser| parser.parse_negation(depth))
+        })
     }
 
-    /// Parses one or more `part`s with `separator` between them. Returns a single part as it is, and combines several with `join`.
-    fn joined(
+    /// Parses one or more operands with `separator` between them. Returns a single operand as it is, and combines several with `combine`.
+    fn parse_logical_chain(
         &mut self,
         separator: &str,
-        join: fn(Vec<Filter>) -> Filter,
-        part: impl Fn(&mut Self) -> Result<Filter>,
+        combine: fn(Vec<Filter>) -> Filter,
+        parse_operand: impl Fn(&mut Self) -> Result<Filter>,
     ) -> Result<Filter> {
-        match <[Filter; 1]>::try_from(self.list(separator, part)?) {
+        match <[Filter; 1]>::try_from(self.parse_list(separator, parse_operand)?) {
             Ok([only]) => Ok(only),
-            Err(parts) => parts.into_iter().map(condition).collect::<Result<_>>().map(join),
+            Err(operands) => {
+                operands.into_iter().map(require_condition).collect::<Result<_>>().map(combine)
+            }
         }
     }
 
     /// Parses a comparison with any number of `NOT`s before it. `depth` is the nesting so far, which is limited.
-    fn negation(&mut self, depth: usize) -> Result<Filter> {
-        if self.take("NOT") {
-            Ok(negate(true, condition(self.negation(deeper(depth)?)?)?))
+    fn parse_negation(&mut self, depth: usize) -> Result<Filter> {
+        if self.consume_if("NOT") {
+            let operand = require_condition(self.parse_negation(increment_depth(depth)?)?)?;
+            Ok(Filter::Not(Box::new(operand)))
         } else {
-            self.equality(depth)
+            self.parse_equality(depth)
         }
     }
 
     /// Parses a chain of `=`, `<>`, `!=` and `IS [NOT] NULL`.
-    fn equality(&mut self, mut depth: usize) -> Result<Filter> {
-        let mut left = self.comparison(depth)?;
-        while let Some(operator) = ["=", "<>", "!=", "IS"].into_iter().find(|it| self.take(it)) {
-            depth = deeper(depth)?;
-            let is_negated = if operator == "IS" { self.take("NOT") } else { operator != "=" };
+    fn parse_equality(&mut self, mut depth: usize) -> Result<Filter> {
+        let mut left = self.parse_comparison(depth)?;
+        while let Some(operator) =
+            ["=", "<>", "!=", "IS"].into_iter().find(|operator| self.consume_if(operator))
+        {
+            depth = increment_depth(depth)?;
+            let is_negated =
+                if operator == "IS" { self.consume_if("NOT") } else { operator != "=" };
             let right = match operator {
-                "IS" => self.need("NULL").map(|()| Filter::Constant(Value::Null))?,
-                _ => self.comparison(depth)?,
+                "IS" => self.expect_token("NULL").map(|()| Filter::Constant(Value::Null))?,
+                _ => self.parse_comparison(depth)?,
             };
             left = match right {
-                Filter::Constant(Value::Null) => negate(is_negated, Filter::IsNull(Box::new(left))),
-                right => negate(is_negated, Filter::In(Box::new(left), vec![right])),
+                Filter::Constant(Value::Null) => {
+                    Filter::IsNull(Box::new(left)).negated_if(is_negated)
+                }
+                right => Filter::In(Box::new(left), vec![right]).negated_if(is_negated),
             };
         }
         Ok(left)
     }
 
     /// Parses a sum, followed by any number of `<`, `>`, `<=`, `>=`, `BETWEEN`, `IN`, `LIKE` or substring tests.
-    fn comparison(&mut self, mut depth: usize) -> Result<Filter> {
-        let mut left = self.sum(depth)?;
+    fn parse_comparison(&mut self, mut depth: usize) -> Result<Filter> {
+        let mut left = self.parse_sum(depth)?;
         loop {
-            let is_negated = self.take("NOT");
+            let is_negated = self.consume_if("NOT");
             left = if let Some((_, position)) =
-                TEXT_POSITIONS.into_iter().find(|(word, _)| self.take(word))
+                SUBSTRING_OPERATORS.into_iter().find(|(keyword, _)| self.consume_if(keyword))
             {
-                let Filter::Constant(Value::Text(part)) = self.operand(depth)? else {
+                let Filter::Constant(Value::Text(substring)) = self.parse_operand(depth)? else {
                     return Err(Kind::BadFilter
                         .because("CONTAINS, STARTSWITH and ENDSWITH need a text in quotes"));
                 };
-                Filter::Has(Box::new(left), position, part.into_owned(), !is_negated)
-            } else if self.take("LIKE") {
-                let pattern = self.text()?;
-                let escape = self.take("ESCAPE").then(|| self.text()).transpose()?;
-                negate(
-                    is_negated,
-                    Filter::Like(
-                        Box::new(left),
-                        Like::new(&pattern, escape.and_then(|it| it.chars().next())),
-                    ),
-                )
-            } else if self.take("IN") {
-                self.need("(")?;
-                let others = self.list(",", |it| it.operand(deeper(depth)?))?;
-                self.need(")")?;
-                negate(is_negated, Filter::In(Box::new(left), others))
-            } else if self.take("BETWEEN") {
-                let below = order(&left, Less, self.sum(depth)?)?;
-                self.need("AND")?;
-                negate(
-                    !is_negated,
-                    Filter::Any(vec![below, order(&left, Greater, self.sum(depth)?)?]),
-                )
-            } else if let Some((_, wanted, is_opposite)) =
-                ORDERS.into_iter().find(|(sign, ..)| self.take(sign))
+                Filter::Substring(Box::new(left), position, substring.into_owned(), !is_negated)
+            } else if self.consume_if("LIKE") {
+                let pattern = self.parse_string()?;
+                let escape = self.consume_if("ESCAPE").then(|| self.parse_string()).transpose()?;
+                let escape = escape.and_then(|text| text.chars().next());
+                Filter::Like(Box::new(left), Like::new(&pattern, escape)).negated_if(is_negated)
+            } else if self.consume_if("IN") {
+                self.expect_token("(")?;
+                let candidates =
+                    self.parse_list(",", |parser| parser.parse_operand(increment_depth(depth)?))?;
+                self.expect_token(")")?;
+                Filter::In(Box::new(left), candidates).negated_if(is_negated)
+            } else if self.consume_if("BETWEEN") {
+                let below = build_comparison(&left, Less, self.parse_sum(depth)?)?;
+                self.expect_token("AND")?;
+                let above = build_comparison(&left, Greater, self.parse_sum(depth)?)?;
+                let outside_range = Filter::Or(vec![below, above]);
+                outside_range.negated_if(!is_negated)
+            } else if let Some((_, ordering, is_opposite)) =
+                COMPARISON_OPERATORS.into_iter().find(|(operator, ..)| self.consume_if(operator))
             {
-                negate(is_negated != is_opposite, order(&left, wanted, self.sum(depth)?)?)
+                build_comparison(&left, ordering, self.parse_sum(depth)?)?
+                    .negated_if(is_negated != is_opposite)
             } else if is_negated {
-                return Err(self.expected("IN, BETWEEN, CONTAINS, STARTSWITH or ENDSWITH"));
+                return Err(self.expected_error("IN, BETWEEN, CONTAINS, STARTSWITH or ENDSWITH"));
             } else {
                 return Ok(left);
             };
-            depth = deeper(depth)?;
+            depth = increment_depth(depth)?;
         }
     }
 
-    fn text(&mut self) -> Result<String> {
+    fn parse_string(&mut self) -> Result<String> {
         match self.tokens.pop() {
             Some((Token::Constant(Value::Text(text)), _)) => Ok(text.into_owned()),
-            other => Err(tokens::expected("a text in quotes", other.map_or("", |it| it.1))),
+            other => Err(tokens::expected_error(
+                "a text in quotes",
+                other.map_or("", |(_, remaining_text)| remaining_text),
+            )),
         }
     }
 
-    fn sum(&mut self, depth: usize) -> Result<Filter> {
-        self.computed(["+", "-"], depth, |it, depth| it.computed(["*", "/"], depth, Self::operand))
+    fn parse_sum(&mut self, depth: usize) -> Result<Filter> {
+        self.parse_arithmetic_chain(["+", "-"], depth, |parser, depth| {
+            parser.parse_arithmetic_chain(["*", "/"], depth, Self::parse_operand)
+        })
     }
 
-    /// Parses a left-associative chain of `part`s with the arithmetic operators in `signs`. Only JMS has arithmetic.
-    fn computed(
+    /// Parses a left-associative chain of operands with these arithmetic `operators`. Only JMS has arithmetic.
+    fn parse_arithmetic_chain(
         &mut self,
-        signs: [&'static str; 2],
+        operators: [&'static str; 2],
         mut depth: usize,
-        part: fn(&mut Self, usize) -> Result<Filter>,
+        parse_operand: fn(&mut Self, usize) -> Result<Filter>,
     ) -> Result<Filter> {
-        let mut left = part(self, depth)?;
-        while let Some(sign) = signs.into_iter().find(|it| self.is_jms && self.take(it)) {
-            depth = deeper(depth)?;
-            left = Filter::Compute(Box::new(left), sign, Box::new(part(self, depth)?));
+        let mut left = parse_operand(self, depth)?;
+        while let Some(operator) = operators
+            .into_iter()
+            .find(|operator| self.dialect == Dialect::Jms && self.consume_if(operator))
+        {
+            depth = increment_depth(depth)?;
+            left =
+                Filter::Arithmetic(Box::new(left), operator, Box::new(parse_operand(self, depth)?));
         }
         Ok(left)
     }
 
     /// Parses a property, a constant, a unary operator with its operand, or a condition in parentheses.
-    fn operand(&mut self, depth: usize) -> Result<Filter> {
+    fn parse_operand(&mut self, depth: usize) -> Result<Filter> {
         let (token, rest) = self.tokens.pop().unzip();
         Ok(match token {
             Some(Token::Name(name)) => Filter::Property(name.to_owned()),
             Some(Token::Constant(value)) => Filter::Constant(value),
-            Some(Token::Fixed("NULL")) => Filter::Constant(Value::Null),
-            Some(Token::Fixed(word @ ("TRUE" | "FALSE"))) => {
+            Some(Token::Symbol("NULL")) => Filter::Constant(Value::Null),
+            Some(Token::Symbol(word @ ("TRUE" | "FALSE"))) => {
                 Filter::Constant(Value::Boolean(word == "TRUE"))
             }
-            Some(Token::Fixed("+")) => self.operand(deeper(depth)?)?,
-            Some(Token::Fixed("-")) => match self.operand(deeper(depth)?)? {
+            Some(Token::Symbol("+")) => self.parse_operand(increment_depth(depth)?)?,
+            Some(Token::Symbol("-")) => match self.parse_operand(increment_depth(depth)?)? {
                 number @ (Filter::Constant(_) | Filter::Minus(_)) => {
                     Filter::Minus(Box::new(number))
                 }
-                number if self.is_jms => Filter::Minus(Box::new(number)),
-                // A property is a text, which has no negative.
+                number if self.dialect == Dialect::Jms => Filter::Minus(Box::new(number)),
+                // In RocketMQ a property is a string, so its negation is null.
                 _ => Filter::Minus(Box::new(Filter::Constant(Value::Null))),
             },
-            Some(Token::Fixed("NOT")) => negate(true, condition(self.operand(deeper(depth)?)?)?),
-            Some(Token::Fixed("(")) => {
-                let inner = self.disjunction(deeper(depth)?)?;
-                self.need(")").map(|()| inner)?
+            Some(Token::Symbol("NOT")) => {
+                let operand = require_condition(self.parse_operand(increment_depth(depth)?)?)?;
+                Filter::Not(Box::new(operand))
             }
-            Some(Token::Fixed(_)) | None => {
-                return Err(tokens::expected("a property or a constant", rest.unwrap_or_default()));
+            Some(Token::Symbol("(")) => {
+                let inner = self.parse_disjunction(increment_depth(depth)?)?;
+                self.expect_token(")").map(|()| inner)?
+            }
+            Some(Token::Symbol(_)) | None => {
+                return Err(tokens::expected_error(
+                    "a property or a constant",
+                    rest.unwrap_or_default(),
+                ));
             }
         })
     }
 
-    /// Parses one or more `item`s with `separator` between them.
-    fn list(
+    /// Parses one or more items with `separator` between them.
+    fn parse_list(
         &mut self,
         separator: &str,
-        item: impl Fn(&mut Self) -> Result<Filter>,
+        parse_item: impl Fn(&mut Self) -> Result<Filter>,
     ) -> Result<Vec<Filter>> {
-        let mut items = vec![item(self)?];
-        while self.take(separator) {
-            items.push(item(self)?);
+        let mut items = vec![parse_item(self)?];
+        while self.consume_if(separator) {
+            items.push(parse_item(self)?);
         }
         Ok(items)
     }
 
     /// Consumes the next token if it is this keyword or operator. Returns whether it was.
-    fn take(&mut self, wanted: &str) -> bool {
+    fn consume_if(&mut self, expected: &str) -> bool {
         self.tokens
-            .pop_if(|(token, _)| matches!(token, Token::Fixed(it) if *it == wanted))
+            .pop_if(|(token, _)| matches!(token, Token::Symbol(symbol) if *symbol == expected))
             .is_some()
     }
 
     /// Consumes the next token, and fails unless it is this keyword or operator.
-    fn need(&mut self, token: &str) -> Result<()> {
-        if self.take(token) { Ok(()) } else { Err(self.expected(token)) }
+    fn expect_token(&mut self, token: &str) -> Result<()> {
+        if self.consume_if(token) { Ok(()) } else { Err(self.expected_error(token)) }
     }
 
-    fn expected(&self, what: &str) -> Error {
-        tokens::expected(what, self.tokens.last().map_or("", |(_, rest)| rest))
+    fn expected_error(&self, what: &str) -> Error {
+        tokens::expected_error(what, self.tokens.last().map_or("", |(_, rest)| rest))
     }
 }

@@ -15,39 +15,44 @@ use crate::limits::HEADERS_MAX;
 
 /// A record with its topic and partition.
 pub(crate) struct Properties<'a> {
-    pub place: (&'a str, i32),
+    pub topic_partition: (&'a str, i32),
     pub entry: &'a Entry,
 }
 
 impl<'a> Properties<'a> {
-    /// The value of a property: the last header with this name, or else a system property derived from the record.
+    /// The value of a RocketMQ message property: the last header with this name, or else a system property derived from the record.
     pub(crate) fn get(&self, name: &str) -> Option<Cow<'a, str>> {
         let record = self.entry.record();
-        let last = |name: &str| values(record, name).last();
+        let last_header = |name: &str| header_values(record, name).last();
         if name == "TAGS" {
-            return last(TAG_HEADER);
+            return last_header(TAG_HEADER);
         }
 
-        last(name).or_else(|| match name {
+        last_header(name).or_else(|| match name {
             "KEYS" => {
-                let of_kafka =
-                    record.key.filter(|_| last(ID_HEADER).is_none()).map(String::from_utf8_lossy);
-                values(record, KEY_HEADER)
-                    .chain(of_kafka)
-                    .reduce(|all, key| format!("{all} {key}").into())
+                let kafka_key = record
+                    .key
+                    .filter(|_| last_header(ID_HEADER).is_none())
+                    .map(String::from_utf8_lossy);
+                header_values(record, KEY_HEADER)
+                    .chain(kafka_key)
+                    .reduce(|joined_keys, key| format!("{joined_keys} {key}").into())
             }
-            "UNIQ_KEY" => {
-                Some(id_of(&record, self.place, self.entry.offset.0, self.entry.timestamp.0))
-            }
-            "__SHARDINGKEY" if last(LITE_HEADER).is_some() => None,
+            "UNIQ_KEY" => Some(id_of(
+                &record,
+                self.topic_partition,
+                self.entry.offset.0,
+                self.entry.timestamp.0,
+            )),
+            "__SHARDINGKEY" if last_header(LITE_HEADER).is_some() => None,
             "__SHARDINGKEY" => {
-                let all_keys = false;
-                message_group(&record, all_keys).map(String::from_utf8_lossy)
+                let includes_record_key = false;
+                message_group(&record, includes_record_key).map(String::from_utf8_lossy)
             }
-            "__BORNHOST" => last(HOST_HEADER),
-            "BORN_TIMESTAMP" => last(BORN_HEADER),
-            "TIMER_DELIVER_MS" => last(DELIVER_AT),
-            "TRACE_CONTEXT" => last(TRACE_HEADER),
+            "__BORNHOST" => last_header(HOST_HEADER),
+            "BORN_TIMESTAMP" => last_header(BORN_HEADER),
+            "TIMER_DELIVER_MS" => last_header(DELIVER_AT),
+            "TRACE_CONTEXT" => last_header(TRACE_HEADER),
             _ => None,
         })
     }
@@ -59,7 +64,10 @@ impl Source for Properties<'_> {
     }
 }
 
-fn values<'a>(record: Record<'a>, name: &str) -> impl Iterator<Item = Cow<'a, str>> {
-    let named = record.headers.take(HEADERS_MAX).filter(move |(it, _)| *it == name.as_bytes());
-    named.map(|(_, value)| String::from_utf8_lossy(value.unwrap_or_default()))
+fn header_values<'a>(record: Record<'a>, name: &str) -> impl Iterator<Item = Cow<'a, str>> {
+    let matching_headers = record
+        .headers
+        .take(HEADERS_MAX)
+        .filter(move |(header_name, _)| *header_name == name.as_bytes());
+    matching_headers.map(|(_, value)| String::from_utf8_lossy(value.unwrap_or_default()))
 }

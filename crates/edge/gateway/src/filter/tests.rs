@@ -32,7 +32,7 @@ fn check(kind: i32, expressions: &[&str], expected: Option<bool>) {
         Some(
             Filter::parse(&Expression { kind, expression: text.to_owned() })
                 .ok()?
-                .matches(&Properties { place: ("t", 0), entry: &entry }),
+                .matches(&Properties { topic_partition: ("t", 0), entry: &entry }),
         )
     };
 
@@ -55,12 +55,12 @@ fn tags() {
 #[test]
 fn conditions() {
     check(
-        SQL,
+        SQL_KIND,
         &["n > 9", "n>=10 and n<=1e1", "n = 10.0", "-1 < n", "n BETWEEN 10 AND 11 AND vip = TRUE"],
         Some(true),
     );
     check(
-        SQL,
+        SQL_KIND,
         &[
             "TAGS in ('a', 'paid')",
             "note = 'it''s größer'",
@@ -70,17 +70,17 @@ fn conditions() {
         Some(true),
     );
     check(
-        SQL,
+        SQL_KIND,
         &["n = 10 OR n = 1 AND FALSE", "id <> 9007199254740992", "note STARTSWITH 'it'"],
         Some(true),
     );
     check(
-        SQL,
+        SQL_KIND,
         &["(n = 10 OR n = 1) AND FALSE", "n = '10.0'", "n NOT BETWEEN 1 AND 10", "n NOT IN (10)"],
         Some(false),
     );
     check(
-        SQL,
+        SQL_KIND,
         &[
             "5",
             "n >",
@@ -100,11 +100,15 @@ fn conditions() {
 #[test]
 fn a_missing_property_is_unknown() {
     check(
-        SQL,
+        SQL_KIND,
         &["x IS NULL", "n IS NOT NULL", "x = 1 OR n = 10", "NOT (x = 1 AND n = 1)"],
         Some(true),
     );
-    check(SQL, &["x = 1", "x <> 1", "NOT x = 1", "NOT (x = 1 OR n = 1)", "note <= 1"], Some(false));
+    check(
+        SQL_KIND,
+        &["x = 1", "x <> 1", "NOT x = 1", "NOT (x = 1 OR n = 1)", "note <= 1"],
+        Some(false),
+    );
 }
 
 #[test]
@@ -112,7 +116,7 @@ fn what_apache_delivers_matches() {
     let many = format!("TAGS IN ({}'paid')", "'customer-00000', ".repeat(20));
     let nested = format!("{}n = 10{}", "(".repeat(90), ")".repeat(90));
     check(
-        SQL,
+        SQL_KIND,
         &[
             "KEYS = 'a b'",
             "UNIQ_KEY IS NOT NULL",
@@ -129,5 +133,5 @@ fn what_apache_delivers_matches() {
         ],
         Some(true),
     );
-    check(SQL, &["content-type = 'json'", "NOT n = 1", "n != 1.5"], Some(true));
+    check(SQL_KIND, &["content-type = 'json'", "NOT n = 1", "n != 1.5"], Some(true));
 }

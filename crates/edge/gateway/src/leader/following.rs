@@ -8,58 +8,61 @@ use broker::{Partition, TopicRef};
 use env::clock::{sleep, timeout};
 use records::Offset;
 
-use super::Leader;
+use super::RequestHandler;
 use crate::error::Result;
 use crate::limits::SETTLED_AFTER;
 use crate::request::Read;
-use crate::stored::{PartitionId, Response, Stored};
+use crate::stored::{FIRST_DELIVERY, PartitionId, Response, Stored};
 
-impl Leader {
-    fn led_by_id(&self, id: PartitionId) -> Result<Arc<Partition>> {
+impl RequestHandler {
+    fn leader_partition_by_id(&self, id: PartitionId) -> Result<Arc<Partition>> {
         Ok(self.replicas.topic(TopicRef::Id(id.topic_id()))?.partition(id.number)?)
     }
 
-    /// Reads committed records from offset `from`, and waits up to `wait` for the first. The reply's `offset` is the next to read.
+    /// Reads committed records from offset `from`, and waits up to `max_wait` for the first. The response's `offset` is the next to read.
     ///
-    /// If `from` is outside the log, the reply has no records and names the log's start (with `is_early`) or its end.
-    pub(super) async fn read(
-        self: Arc<Leader>,
-        Read { partition: id, from, wait }: Read,
+    /// If `from` is outside the log, the response has no records, and its `offset` is the log's start (with `is_early` set) or its end.
+    pub(super) async fn read_committed(
+        self: Arc<RequestHandler>,
+        Read { partition: id, from, wait: max_wait }: Read,
     ) -> Result<Response> {
         let from = Offset(from);
-        let until = self.now().saturating_add(wait);
-        let mut is_doubted = false;
+        let deadline = self.now().saturating_add(max_wait);
+        let mut has_waited_for_metadata = false;
         loop {
-            let partition = self.led_by_id(id)?;
+            let partition = self.leader_partition_by_id(id)?;
             if from < partition.log_start() {
                 return Ok(Response { is_early: true, ..partition.log_start().into() });
             }
 
-            let seen = [(partition.clone(), partition.high_watermark())];
-            let window =
+            let high_watermarks = [(partition.clone(), partition.high_watermark())];
+            let fetched =
                 match self.replicas.read_entries(&partition, from, Isolation::Committed).await {
-                    Ok(window) => window,
+                    Ok(fetched) => fetched,
                     Err(ReadRefusal::OutOfRange { end, .. })
-                        if is_doubted && !self.node.may_be_deposed() =>
+                        if has_waited_for_metadata && !self.node.may_be_deposed() =>
                     {
                         return Ok(end.into());
                     }
-                    // The offset may come from a newer leader, of which this node has not heard yet.
+                    // The offset may come from a newer leader that this node does not know yet, so wait for the metadata and retry.
                     Err(ReadRefusal::OutOfRange { .. }) => {
                         sleep(SETTLED_AFTER).await;
-                        is_doubted = true;
+                        has_waited_for_metadata = true;
                         continue;
                     }
-                    Err(refusal) => return Err(refusal.into()),
+                    Err(error) => return Err(error.into()),
                 };
 
-            let left = until.saturating_sub(self.now());
-            if !window.offsets.is_empty() || left.is_zero() {
-                let messages =
-                    window.entries.into_iter().map(|it| Stored::new(id.number, 1, it)).collect();
-                return Ok(Response { messages, ..window.offsets.end.into() });
+            let remaining = deadline.saturating_sub(self.now());
+            if !fetched.offsets.is_empty() || remaining.is_zero() {
+                let messages = fetched
+                    .entries
+                    .into_iter()
+                    .map(|entry| Stored::new(id.number, FIRST_DELIVERY, entry))
+                    .collect();
+                return Ok(Response { messages, ..fetched.offsets.end.into() });
             }
-            timeout(left, wait_for_more(&seen)).await;
+            timeout(remaining, wait_for_more(&high_watermarks)).await;
         }
     }
 }

@@ -8,23 +8,27 @@ use broker::groups::{
 };
 use records::{LeaderEpoch, Offset};
 
-use super::Leader;
+use super::RequestHandler;
 use crate::error::{Kind, Result};
 use crate::stored::{Response, TopicAndPartition};
 
-impl Leader {
+impl RequestHandler {
     /// Adds a topic to a share group, unless the group has it, so that tools show its lag.
-    pub(super) async fn register(&self, group: Arc<str>, name: Arc<str>) -> Result<Response> {
-        let topic = super::topic(&self.node, &name)?;
+    pub(super) async fn register_share_topic(
+        &self,
+        group: Arc<str>,
+        topic_name: Arc<str>,
+    ) -> Result<Response> {
+        let topic = super::find_topic(&self.node, &topic_name)?;
         let groups = &self.drivers.groups;
-        let id = topic.id.0.into_bytes();
-        let partitions = topic.partitions.len().try_into().unwrap_or(i32::MAX);
-        let known = groups.share_topics(&group, ShareChange::None).await;
-
-        let is_registered =
-            known.is_ok_and(|known| known.topics.iter().any(|topic| topic.id == id));
+        let topic_id = topic.id.0.into_bytes();
+        let partition_count = topic.partitions.len().try_into().unwrap_or(i32::MAX);
+        let share_group = groups.share_topics(&group, ShareChange::None).await;
+        let is_registered = share_group
+            .is_ok_and(|share_group| share_group.topics.iter().any(|topic| topic.id == topic_id));
         if !is_registered {
-            let change = ShareChange::Add(vec![ShareTopic::new(id, name, partitions)]);
+            let change =
+                ShareChange::Add(vec![ShareTopic::new(topic_id, topic_name, partition_count)]);
             groups.share_topics(&group, change).await?;
         }
         Ok(Response::default())
@@ -34,12 +38,12 @@ impl Leader {
     pub(super) async fn commit_offset(
         &self,
         group: Arc<str>,
-        place: TopicAndPartition,
+        topic_partition: TopicAndPartition,
         offset: i64,
     ) -> Result<Response> {
-        let (topic, partition) = place;
+        let (topic, partition) = topic_partition;
         let offset = Offset(offset);
-        let topic_id = Some(super::topic(&self.node, &topic)?.id.0.into_bytes());
+        let topic_id = Some(super::find_topic(&self.node, &topic)?.id.0.into_bytes());
         let partitions = vec![CommitPartition {
             partition,
             offset,
@@ -64,7 +68,10 @@ impl Leader {
             unreachable!("a commit got the reply of another request");
         };
 
-        let error = topics.into_iter().flat_map(|topic| topic.partitions).find_map(|it| it.error);
+        let error = topics
+            .into_iter()
+            .flat_map(|topic| topic.partitions)
+            .find_map(|partition| partition.error);
         match error {
             Some(error) => Err(error.into()),
             None => Ok(offset.into()),
@@ -75,10 +82,10 @@ impl Leader {
     pub(super) async fn fetch_offset(
         &self,
         group: Arc<str>,
-        place: TopicAndPartition,
+        topic_partition: TopicAndPartition,
     ) -> Result<Response> {
-        let (topic, partition) = place;
-        let topic_id = Some(super::topic(&self.node, &topic)?.id.0.into_bytes());
+        let (topic, partition) = topic_partition;
+        let topic_id = Some(super::find_topic(&self.node, &topic)?.id.0.into_bytes());
         let topics = Some(vec![TopicPartitions {
             topic: topic.to_string(),
             topic_id,
@@ -97,8 +104,10 @@ impl Leader {
             unreachable!("a request for offsets got the reply of another request");
         };
 
-        let committed =
-            topics?.into_iter().flat_map(|topic| topic.partitions).find_map(|it| it.offset);
+        let committed = topics?
+            .into_iter()
+            .flat_map(|topic| topic.partitions)
+            .find_map(|partition| partition.offset);
         match committed {
             Some(committed) => Ok(committed.offset.into()),
             None => Err(Kind::NoOffset.because("the group has no offset in this queue")),

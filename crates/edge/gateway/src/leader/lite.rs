@@ -12,7 +12,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use records::Offset;
 
-use super::Leader;
+use super::RequestHandler;
 use crate::error::Result;
 use crate::request::{Position, Source, Start};
 use crate::stored::{Response, TopicAndPartition};
@@ -21,81 +21,97 @@ use crate::stored::{Response, TopicAndPartition};
 const LEASE_TIME_MAX: Duration = Duration::from_millis(200);
 
 /// A wait looks at all lite topics of its client after each append, so it pauses in between.
-const PAUSE: Duration = Duration::from_millis(5);
+const RESCAN_BACKOFF: Duration = Duration::from_millis(5);
 
-impl Leader {
-    /// The keyed queues that may have messages for a consumer.
-    pub(super) async fn unfinished(&self, source: &Source) -> Result<Vec<Source>> {
+impl RequestHandler {
+    /// Lists the per-key queues that may have unconsumed messages for a consumer of RocketMQ lite topics. Each lite topic is one key.
+    pub(super) async fn queues_with_backlog(&self, source: &Source) -> Result<Vec<Source>> {
         let keys = source.lite_topics.clone().unwrap_or_default();
-        let mut found = Vec::new();
-        for &number in &source.partitions {
-            let partition = self.led(&(source.topic.clone(), number))?;
+        let mut queues = Vec::new();
+        for &partition_index in &source.partitions {
+            let partition = self.leader_partition(&(source.topic.clone(), partition_index))?;
             for group in
                 self.drivers.queues.unfinished_queues(&source.group, &partition, &*keys).await?
             {
                 let topic = source.topic.clone();
-                found.push(Source { group, topic, partitions: vec![number], lite_topics: None });
+                queues.push(Source {
+                    group,
+                    topic,
+                    partitions: vec![partition_index],
+                    lite_topics: None,
+                });
             }
         }
-        Ok(found)
+        Ok(queues)
     }
 
-    /// Leases up to `count` messages from the queues of a consumer's lite topics, within limits on bytes and time.
+    /// Leases up to `max_count` messages from the per-key queues of a consumer's RocketMQ lite topics, within limits on bytes and time.
     ///
-    /// The failure of one queue is returned only if no message was leased.
-    pub(super) async fn lease_lite(
+    /// The error of one queue is returned only if no message was leased.
+    pub(super) async fn lease_from_lite_topics(
         &self,
         source: &Source,
         lease: &Lease,
-        count: usize,
+        max_count: usize,
         selector: &dyn Selector,
     ) -> Result<Response> {
-        let sources = timeout(LEASE_TIME_MAX, self.unfinished(source)).await.transpose()?;
-        let until = self.now() + LEASE_TIME_MAX;
+        let sources =
+            timeout(LEASE_TIME_MAX, self.queues_with_backlog(source)).await.transpose()?;
+        let deadline = self.now() + LEASE_TIME_MAX;
         let mut leased = Vec::new();
-        let mut bytes = 0;
-        let mut failure = None;
+        let mut leased_bytes = 0;
+        let mut last_error = None;
         for source in sources.unwrap_or_default() {
-            if leased.len() >= count || bytes >= ANSWER_BYTES || self.now() >= until {
+            if leased.len() >= max_count || leased_bytes >= ANSWER_BYTES || self.now() >= deadline {
                 break;
             }
 
             let partitions = &source.partitions;
-            let left = count - leased.len();
-            let is_strict = false;
-            let leasing = async {
+            let remaining_count = max_count - leased.len();
+            let is_priority_order = false;
+            let acquire = async {
                 Result::Ok(
                     self.subscription(&source)?
-                        .lease(partitions, is_strict, lease, left, selector)
+                        .lease(partitions, is_priority_order, lease, remaining_count, selector)
                         .await?,
                 )
             };
 
-            match leasing.await {
-                Ok(more) => leased
-                    .extend(more.into_iter().flatten().inspect(|it| bytes += it.entry.bytes.len())),
-                Err(error) => failure = Some(error),
+            match acquire.await {
+                Ok(messages) => {
+                    for message in messages.into_iter().flatten() {
+                        leased_bytes += message.entry.bytes.len();
+                        leased.push(message);
+                    }
+                }
+                Err(error) => last_error = Some(error),
             }
         }
 
-        match failure {
+        match last_error {
             Some(error) if leased.is_empty() => Err(error),
             _ => Ok(Response::from(leased)),
         }
     }
 
-    /// Waits until one of a consumer's lite topics may have messages. Looks for further queues after each append.
-    pub(super) async fn wait_for_lite(&self, source: Source) -> Result<Response> {
+    /// Waits until one of a consumer's RocketMQ lite topics may have messages. Lists their queues again after each append.
+    pub(super) async fn wait_for_lite_topics(&self, source: Source) -> Result<Response> {
         loop {
-            let mut seen = Vec::new();
-            for &number in &source.partitions {
-                let partition = self.led(&(source.topic.clone(), number))?;
-                seen.push((partition.clone(), partition.high_watermark()));
+            let mut high_watermarks = Vec::new();
+            for &partition_index in &source.partitions {
+                let partition = self.leader_partition(&(source.topic.clone(), partition_index))?;
+                high_watermarks.push((partition.clone(), partition.high_watermark()));
             }
 
-            let mut waits: FuturesUnordered<_> =
-                self.unfinished(&source).await?.into_iter().map(|it| self.wait(it)).collect();
-            let appended = async { tokio::join!(wait_for_more(&seen), env::clock::sleep(PAUSE)) };
+            let mut waits: FuturesUnordered<_> = self
+                .queues_with_backlog(&source)
+                .await?
+                .into_iter()
+                .map(|queue| self.wait_for_messages(queue))
+                .collect();
+            let appended = async {
+                tokio::join!(wait_for_more(&high_watermarks), env::clock::sleep(RESCAN_BACKOFF))
+            };
             tokio::select! {
                 Some(outcome) = waits.next() => return outcome,
                 _ = appended => {}
@@ -103,20 +119,22 @@ impl Leader {
         }
     }
 
-    /// Moves a group's position for one key (a lite topic) to `start`. The reply has the new offset.
-    pub(super) async fn seek(
+    /// Moves a group's position for one key (a RocketMQ lite topic) to `start`. The response has the new offset.
+    pub(super) async fn seek_key(
         &self,
-        place: TopicAndPartition,
+        topic_partition: TopicAndPartition,
         group: Arc<str>,
         key: Arc<str>,
         start: Start,
     ) -> Result<Response> {
-        let partition = self.led(&place)?;
+        let partition = self.leader_partition(&topic_partition)?;
         let offset = match start {
-            Start::At(at) => Offset(self.locate(place, at).await?.offset),
-            Start::Offset(offset) => {
-                Offset(offset.clamp(0, self.locate(place, Position::End).await?.offset))
+            Start::At(position) => {
+                Offset(self.resolve_offset(topic_partition, position).await?.offset)
             }
+            Start::Offset(offset) => Offset(
+                offset.clamp(0, self.resolve_offset(topic_partition, Position::End).await?.offset),
+            ),
             Start::Tail(count) => {
                 self.drivers.queues.tail_of_key(&group, &key, &partition, count).await?
             }

@@ -15,32 +15,32 @@ use messages::message_group;
 use records::delivery::QueueId;
 use records::{Offset, Timestamp};
 
-use super::Leader;
+use super::RequestHandler;
 use crate::error::{Kind, Result, unavailable};
 use crate::filter::{Expression, Filter, Properties};
 use crate::request::{AwaitRecords, Disposition, Position, Pull, PullResult, Source};
-use crate::stored::{Response, Stored, TopicAndPartition};
+use crate::stored::{FIRST_DELIVERY, Response, Stored, TopicAndPartition};
 
 /// Applies a consumer's filter to the records of a topic, and finds their ordering keys.
-struct Selection {
+struct MessageSelector {
     topic: Arc<str>,
     filter: Filter,
-    /// Whether every record's key orders it, and not only an explicit message group.
-    all_keys: bool,
+    /// Whether messages are ordered by their record key too, and not only by an explicit message group.
+    orders_by_record_key: bool,
 }
 
-impl Selector for Selection {
+impl Selector for MessageSelector {
     fn matches(&self, partition: i32, entry: &Entry) -> bool {
-        self.filter.matches(&Properties { place: (&self.topic, partition), entry })
+        self.filter.matches(&Properties { topic_partition: (&self.topic, partition), entry })
     }
 
     fn line(&self, entry: &Entry) -> Option<Line> {
-        let group = message_group(&entry.record(), self.all_keys)?;
+        let group = message_group(&entry.record(), self.orders_by_record_key)?;
         Some(BuildHasherDefault::<DefaultHasher>::new().hash_one(group))
     }
 }
 
-impl Leader {
+impl RequestHandler {
     /// The subscription of the source's group to its topic, with the source's partitions added.
     pub(super) fn subscription(&self, source: &Source) -> Result<Arc<Subscription>> {
         let topic = self.replicas.topic(TopicRef::Name(&source.topic))?.id;
@@ -50,35 +50,41 @@ impl Leader {
             .map_err(|error| Kind::Busy.because(error))
     }
 
-    /// Leases up to `count` messages under `lease`. Does not wait for messages.
-    pub(super) async fn lease(
+    /// Leases up to `max_count` messages that match `filter` to a consumer. Does not wait for messages.
+    ///
+    /// The response has `is_early` set if a queue that must be read first is still loading.
+    pub(super) async fn lease_messages(
         &self,
         source: Source,
         lease: Lease,
-        count: usize,
+        max_count: usize,
         filter: Expression,
     ) -> Result<Response> {
         let order = self.node.group_settings(&source.group).consume_order;
-        let all_keys = order == ConsumeOrder::Fifo || source.lite_topics.is_some();
-        let selection =
-            Selection { topic: source.topic.clone(), filter: Filter::parse(&filter)?, all_keys };
+        let orders_by_record_key = order == ConsumeOrder::Fifo || source.lite_topics.is_some();
+        let selector = MessageSelector {
+            topic: source.topic.clone(),
+            filter: Filter::parse(&filter)?,
+            orders_by_record_key,
+        };
         if source.lite_topics.is_some() {
-            return Box::pin(self.lease_lite(&source, &lease, count, &selection)).await;
+            return Box::pin(self.lease_from_lite_topics(&source, &lease, max_count, &selector))
+                .await;
         }
 
-        let is_strict = order == ConsumeOrder::Priority;
+        let is_priority_order = order == ConsumeOrder::Priority;
         let leased = self
             .subscription(&source)?
-            .lease(&source.partitions, is_strict, &lease, count, &selection)
+            .lease(&source.partitions, is_priority_order, &lease, max_count, &selector)
             .await?;
         Ok(Response { is_early: leased.is_none(), ..Response::from(leased.unwrap_or_default()) })
     }
 
-    /// Reads the messages that are still leased under `token` again.
-    pub(super) async fn repeat(&self, source: Source, token: i64) -> Result<Response> {
-        let holder = Lease::holder_of(token);
+    /// Reads the messages that are still leased under `lease_token` again.
+    pub(super) async fn reread_leased(&self, source: Source, lease_token: i64) -> Result<Response> {
+        let holder = Lease::holder_of(lease_token);
         let sources = if source.lite_topics.is_some() {
-            self.unfinished(&source).await?
+            self.queues_with_backlog(&source).await?
         } else {
             vec![source]
         };
@@ -90,104 +96,120 @@ impl Leader {
         Ok(Response::from(leased))
     }
 
-    /// Waits until one of some partitions has records at its offset. Returns false after a timeout.
-    pub(super) async fn await_records(self: Arc<Leader>, request: AwaitRecords) -> Result<bool> {
-        let AwaitRecords { topic, from, is_committed, wait } = request;
+    /// Waits until one of the requested partitions has records at its fetch offset. Returns false after a timeout.
+    pub(super) async fn await_records(
+        self: Arc<RequestHandler>,
+        request: AwaitRecords,
+    ) -> Result<bool> {
+        let AwaitRecords { topic, from: fetch_offsets, is_committed, wait: max_wait } = request;
         let topic = self.replicas.topic(TopicRef::Id(topic))?;
         let waiting = async {
             loop {
-                let mut seen = Vec::new();
-                for &(number, offset) in &from {
+                let mut high_watermarks = Vec::new();
+                for &(partition_index, offset) in &fetch_offsets {
                     // A bad partition or offset also ends the wait. The caller's next fetch reports the error.
-                    let Ok(partition) = topic.partition(number) else { return };
-                    let end = partition.high_watermark();
-                    let visible = if is_committed { partition.last_stable() } else { end };
-                    if !(visible.0..=end.0).contains(&offset) {
+                    let Ok(partition) = topic.partition(partition_index) else { return };
+                    let high_watermark = partition.high_watermark();
+                    let visible_end =
+                        if is_committed { partition.last_stable() } else { high_watermark };
+                    if !(visible_end.0..=high_watermark.0).contains(&offset) {
                         return;
                     }
-                    seen.push((partition, end));
+                    high_watermarks.push((partition, high_watermark));
                 }
-                wait_for_more(&seen).await;
+                wait_for_more(&high_watermarks).await;
             }
         };
 
-        Ok(timeout(wait, waiting).await.is_some())
+        Ok(timeout(max_wait, waiting).await.is_some())
     }
 
-    /// Waits until a lease may find messages in the source.
-    pub(super) async fn wait(&self, source: Source) -> Result<Response> {
+    /// Waits until the consumer's partitions may have messages to lease.
+    pub(super) async fn wait_for_messages(&self, source: Source) -> Result<Response> {
         self.subscription(&source)?.wait(&source.partitions).await;
         Ok(Response::default())
     }
 
     /// Ends or extends the lease of one message, and waits until that is stored.
-    pub(super) async fn settle(
+    pub(super) async fn settle_lease(
         &self,
-        place: TopicAndPartition,
+        topic_partition: TopicAndPartition,
         group: Arc<str>,
         offset: i64,
-        token: i64,
+        lease_token: i64,
         disposition: Disposition,
     ) -> Result<Response> {
-        let (_, partition) = place;
-        let topic = self.led(&place)?.id().topic_id.0.into_bytes();
-        let id = QueueId { topic, partition };
-        self.drivers.leases.dispose(&group, id, Offset(offset), token, disposition.into()).await?;
+        let (_, partition) = topic_partition;
+        let topic_id = self.leader_partition(&topic_partition)?.id().topic_id.0.into_bytes();
+        let queue_id = QueueId { topic: topic_id, partition };
+        self.drivers
+            .leases
+            .dispose(&group, queue_id, Offset(offset), lease_token, disposition.into())
+            .await?;
         Ok(Response::default())
     }
 
-    /// Reads committed messages that match the pull's filter, and waits for the first. Also returns the offset to go on from.
-    pub(crate) async fn read_from(&self, pull: Pull) -> Result<PullResult> {
-        let Pull { place, offset, count, bytes, wait, .. } = &pull;
-        let (topic, number) = place;
-        let filter = Filter::parse(&pull.filter)?;
-        let until = self.now().saturating_add(*wait);
-        let mut next = Offset(*offset);
-        let matches =
-            |entry: &Entry| filter.matches(&Properties { place: (topic, *number), entry });
+    /// Reads committed messages that match the request's filter, and waits for the first. Also returns the next offset to read.
+    pub(crate) async fn read_filtered(&self, request: Pull) -> Result<PullResult> {
+        let Pull {
+            place: topic_partition,
+            offset,
+            count: max_count,
+            bytes: max_bytes,
+            wait: max_wait,
+            ..
+        } = &request;
+        let (topic, partition_index) = topic_partition;
+        let filter = Filter::parse(&request.filter)?;
+        let deadline = self.now().saturating_add(*max_wait);
+        let mut next_offset = Offset(*offset);
+        let matches = |entry: &Entry| {
+            filter.matches(&Properties { topic_partition: (topic, *partition_index), entry })
+        };
 
         loop {
-            let partition = self.led(place)?;
-            let seen = [(partition.clone(), partition.high_watermark())];
-            let pulled = |messages, next: Offset| PullResult {
+            let partition = self.leader_partition(topic_partition)?;
+            let high_watermarks = [(partition.clone(), partition.high_watermark())];
+            let build_result = |messages, next_offset: Offset| PullResult {
                 messages,
-                next: next.0,
+                next: next_offset.0,
                 start: partition.log_start().0,
                 end: partition.last_stable().0,
             };
 
-            let window =
-                match self.replicas.read_entries(&partition, next, Isolation::Committed).await {
-                    Err(ReadRefusal::OutOfRange { .. }) if next > partition.high_watermark() => {
-                        Kind::Unavailable.unless(
-                            partition.knows_high_watermark(),
-                            "the new leader is not ready",
-                        )?;
-                        return Ok(pulled(Vec::new(), partition.last_stable()));
-                    }
-                    window => window?,
-                };
+            let window = match self
+                .replicas
+                .read_entries(&partition, next_offset, Isolation::Committed)
+                .await
+            {
+                Err(ReadRefusal::OutOfRange { .. }) if next_offset > partition.high_watermark() => {
+                    Kind::Unavailable
+                        .unless(partition.knows_high_watermark(), "the new leader is not ready")?;
+                    return Ok(build_result(Vec::new(), partition.last_stable()));
+                }
+                window => window?,
+            };
 
             let mut messages = Vec::new();
             let mut total_bytes = 0;
-            next = window.offsets.end;
+            next_offset = window.offsets.end;
             for entry in window.entries.into_iter().filter(matches) {
                 total_bytes += entry.bytes.len();
-                let is_too_large = total_bytes > *bytes && !messages.is_empty();
-                if messages.len() >= *count || is_too_large {
-                    next = entry.offset;
+                let is_too_large = total_bytes > *max_bytes && !messages.is_empty();
+                if messages.len() >= *max_count || is_too_large {
+                    next_offset = entry.offset;
                     break;
                 }
-                messages.push(Stored::new(*number, 1, entry));
+                messages.push(Stored::new(*partition_index, FIRST_DELIVERY, entry));
             }
 
-            let left = until.saturating_sub(self.now());
-            if !messages.is_empty() || left.is_zero() {
-                return Ok(pulled(messages, next));
+            let remaining = deadline.saturating_sub(self.now());
+            if !messages.is_empty() || remaining.is_zero() {
+                return Ok(build_result(messages, next_offset));
             }
 
             if window.offsets.is_empty() {
-                timeout(left, wait_for_more(&seen)).await;
+                timeout(remaining, wait_for_more(&high_watermarks)).await;
             } else {
                 // Nothing in this window matched. Let other tasks run before reading the next.
                 tokio::task::yield_now().await;
@@ -196,32 +218,42 @@ impl Leader {
     }
 
     /// Serves a [`Pull`], and fails if its offset is beyond the end of the log.
-    pub(super) async fn pull(&self, pull: Pull) -> Result<Response> {
-        let asked = pull.offset;
-        let PullResult { messages, next, .. } = self.read_from(pull).await?;
-        Kind::OutOfRange
-            .unless(next >= asked, format_args!("the queue ends before the offset {asked}"))?;
-        Ok(Response { messages, offset: next, ..Response::default() })
+    pub(super) async fn pull(&self, request: Pull) -> Result<Response> {
+        let requested_offset = request.offset;
+        let PullResult { messages, next: next_offset, .. } = self.read_filtered(request).await?;
+        Kind::OutOfRange.unless(
+            next_offset >= requested_offset,
+            format_args!("the queue ends before the offset {requested_offset}"),
+        )?;
+        Ok(Response { messages, offset: next_offset, ..Response::default() })
     }
 
-    /// Finds the offset of a position. A time after the last record gives the end.
-    pub(super) async fn locate(&self, place: TopicAndPartition, at: Position) -> Result<Response> {
-        let partition = self.led(&place)?;
+    /// Resolves a position (start, end or timestamp) to an offset. A timestamp after the last record gives the end.
+    pub(super) async fn resolve_offset(
+        &self,
+        topic_partition: TopicAndPartition,
+        at: Position,
+    ) -> Result<Response> {
+        let partition = self.leader_partition(&topic_partition)?;
         let (at, isolation) = match at {
             Position::Start => (OffsetAt::Earliest, Isolation::Committed),
             Position::End => (OffsetAt::Latest, Isolation::Committed),
-            Position::Time(ms) => (OffsetAt::Time(Timestamp(ms)), Isolation::Committed),
+            Position::Time(timestamp_ms) => {
+                (OffsetAt::Time(Timestamp(timestamp_ms)), Isolation::Committed)
+            }
             Position::AfterWritten => (OffsetAt::Latest, Isolation::Uncommitted),
-            Position::WrittenSince(ms) => (OffsetAt::Time(Timestamp(ms)), Isolation::Uncommitted),
+            Position::WrittenSince(timestamp_ms) => {
+                (OffsetAt::Time(Timestamp(timestamp_ms)), Isolation::Uncommitted)
+            }
         };
-        // Only a search by time falls back to `end`.
-        let end = match (at, isolation) {
+        // Only a search by time falls back to `end_offset`.
+        let end_offset = match (at, isolation) {
             (OffsetAt::Time(_), Isolation::Committed) => {
                 self.replicas.stable_end(&partition).await.map_err(unavailable)?
             }
             _ => isolation.end(&partition),
         };
-        let found = self.replicas.find_offset(&partition, at, isolation).await;
-        Ok(found.map_err(unavailable)?.offset.unwrap_or(end).into())
+        let lookup = self.replicas.find_offset(&partition, at, isolation).await;
+        Ok(lookup.map_err(unavailable)?.offset.unwrap_or(end_offset).into())
     }
 }

@@ -3,25 +3,25 @@
 use broker::schema_gate::SchemaRefusal;
 use broker::{AppendRefusal, TopicRef};
 
-use super::Leader;
+use super::RequestHandler;
 use crate::error::{Result, unavailable};
 use crate::stored::TopicAndPartition;
 
-impl Leader {
-    /// Fails if the topic demands schemas that a batch does not have.
-    pub(super) async fn require_schemas(
+impl RequestHandler {
+    /// Validates a batch against the schema registry, if its topic requires schemas.
+    pub(super) async fn validate_schemas(
         &self,
-        place: &TopicAndPartition,
+        topic_partition: &TopicAndPartition,
         batch: &[u8],
     ) -> Result<()> {
         if !self.replicas.topics.may_demand_schemas() {
             return Ok(());
         }
 
-        let (name, _) = place;
-        let topic = self.replicas.topic(TopicRef::Name(name))?;
-        let checked = Box::pin(self.replicas.schema_gate.check(&topic, batch)).await;
-        checked.map_err(|barred| match barred {
+        let (topic_name, _) = topic_partition;
+        let topic = self.replicas.topic(TopicRef::Name(topic_name))?;
+        let validation = Box::pin(self.replicas.schema_gate.check(&topic, batch)).await;
+        validation.map_err(|schema_error| match schema_error {
             SchemaRefusal::Refused(error) => AppendRefusal::from(error).into(),
             SchemaRefusal::Unknown => {
                 unavailable("the topic demands schemas, and the registry does not answer")

@@ -5,9 +5,9 @@ use broker::transactions::{Producer, TransactionError};
 use records::{ProducerEpoch, ProducerId};
 use std::sync::Arc;
 
-use super::Leader;
+use super::{AppendKind, Delivery, RequestHandler};
 use crate::error::{Error, Kind, Result, unavailable};
-use crate::request::{Step, StepOutcome};
+use crate::request::{StepOutcome, TransactionStep};
 use crate::stored::TopicAndPartition;
 
 fn producer_of(producer: i64, epoch: i16) -> Producer {
@@ -15,7 +15,7 @@ fn producer_of(producer: i64, epoch: i16) -> Producer {
 }
 
 /// Maps an error of the transaction coordinator to the gateway's.
-fn refusal(error: TransactionError) -> Error {
+fn to_gateway_error(error: TransactionError) -> Error {
     match error {
         _ if error.is_retriable() => unavailable(error),
         TransactionError::UnknownServerError => {
@@ -25,45 +25,60 @@ fn refusal(error: TransactionError) -> Error {
     }
 }
 
-impl Leader {
+impl RequestHandler {
     /// Performs one step of a transaction, as its coordinator or as the leader of one of its partitions.
-    pub(super) async fn transact(self: Arc<Leader>, step: Step) -> Result<StepOutcome> {
+    pub(super) async fn handle_transaction_step(
+        self: Arc<RequestHandler>,
+        step: TransactionStep,
+    ) -> Result<StepOutcome> {
         let transactions = &self.drivers.transactions;
         match step {
-            Step::Probe(place) => self.probe(&place).await?,
-            Step::Begin { producer, epoch, timeout, places } => {
-                let begun =
-                    transactions.begin_for_gateway(producer_of(producer, epoch), timeout, places);
-                begun.await.map_err(refusal)?;
+            TransactionStep::Probe(topic_partition) => {
+                self.check_writable(&topic_partition).await?;
             }
-            Step::Store { place, topic, batch, is_delayed } => {
-                self.append(place, Some(topic), batch, is_delayed, true).await?;
+            TransactionStep::Begin { producer, epoch, timeout, places: partitions } => {
+                let begin = transactions.begin_for_gateway(
+                    producer_of(producer, epoch),
+                    timeout,
+                    partitions,
+                );
+                begin.await.map_err(to_gateway_error)?;
             }
-            Step::End { producer, epoch, commits } => {
-                let ended = transactions.end_for_gateway(producer_of(producer, epoch), commits);
-                let is_committed = ended.await.map_err(refusal)?;
+            TransactionStep::Store { place: topic_partition, topic, batch, is_delayed } => {
+                self.append(
+                    topic_partition,
+                    Some(topic),
+                    batch,
+                    Delivery::from_delayed(is_delayed),
+                    AppendKind::Transactional,
+                )
+                .await?;
+            }
+            TransactionStep::End { producer, epoch, commits } => {
+                let end = transactions.end_for_gateway(producer_of(producer, epoch), commits);
+                let is_committed = end.await.map_err(to_gateway_error)?;
                 return Ok(if is_committed {
                     StepOutcome::Committed
                 } else {
                     StepOutcome::Aborted
                 });
             }
-            Step::AwaitMarkers(producer) => {
-                transactions.await_markers(ProducerId(producer)).await.map_err(refusal)?;
+            TransactionStep::AwaitMarkers(producer) => {
+                transactions.await_markers(ProducerId(producer)).await.map_err(to_gateway_error)?;
             }
         }
         Ok(StepOutcome::Done)
     }
 
-    /// Fails or waits as an append would, and writes nothing.
-    async fn probe(&self, place: &TopicAndPartition) -> Result<()> {
-        let partition = self.led(place)?;
+    /// Checks that a partition accepts writes, without writing: it has disk space and enough replicas, and they acknowledge its log end.
+    async fn check_writable(&self, topic_partition: &TopicAndPartition) -> Result<()> {
+        let partition = self.leader_partition(topic_partition)?;
         Kind::Unavailable.unless(
             !partition.storage().dir.is_full() && !partition.lacks_replicas(),
             "the partition has no room, or too few replicas",
         )?;
-        let end = partition.own_end();
+        let log_end = partition.own_end();
         let epoch = partition.leader_epoch();
-        acknowledged(&partition, end, epoch).await.map_err(unavailable)
+        acknowledged(&partition, log_end, epoch).await.map_err(unavailable)
     }
 }

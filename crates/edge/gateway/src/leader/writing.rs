@@ -1,4 +1,4 @@
-//! Serves the requests of producers at the leader of a partition. Each request ends when all in-sync replicas have its effect.
+//! Serves the requests of producers at the leader of a partition. Each request completes when all in-sync replicas have its effect.
 
 use std::sync::Arc;
 
@@ -12,102 +12,117 @@ use bytes::Bytes;
 use messages::{ID_HEADER, OWNER_HEADER, is_owned_by, is_user, text};
 use records::{Batch, BatchHeader, LeaderEpoch, Offset, ProducerId, Record, Timestamp};
 
-use super::{ExpectedMessage, Leader};
+use super::{AppendKind, Attempt, Delivery, ExpectedMessage, RequestHandler};
 use crate::error::{Kind, Result, unavailable};
 use crate::idempotency::FindBatches;
 use crate::request::AppendUnless;
-use crate::stored::{Response, Stored, TopicAndPartition};
+use crate::stored::{FIRST_DELIVERY, Response, Stored, TopicAndPartition};
 
-impl Leader {
-    /// Appends a batch, and waits for all in-sync replicas. `topic` guards against another topic with the same name.
+impl RequestHandler {
+    /// Appends a batch, and waits for all in-sync replicas. `topic_id` guards against another topic with the same name.
     pub(super) async fn append(
         &self,
-        place: TopicAndPartition,
-        topic: Option<TopicId>,
+        topic_partition: TopicAndPartition,
+        topic_id: Option<TopicId>,
         batch: Bytes,
-        is_delayed: bool,
-        is_transactional: bool,
+        delivery: Delivery,
+        kind: AppendKind,
     ) -> Result<Response> {
-        // The topic's rules may have changed since a repeated batch was stored.
-        let repeated = self.find_repeated(&place, &batch);
-        if repeated.is_none() {
-            self.require_schemas(&place, &batch).await?;
+        // Skip validation for a duplicate, because the topic's schema rules may have changed since it was stored.
+        let duplicate = self.find_duplicate(&topic_partition, &batch);
+        if duplicate.is_none() {
+            self.validate_schemas(&topic_partition, &batch).await?;
         }
-        let partition = self.led(&place)?;
+        let partition = self.leader_partition(&topic_partition)?;
         Kind::Unavailable
             .unless(!self.node.is_cut_off(), "the leader has lost contact to its cluster")?;
 
-        let is_same_topic = topic.is_none_or(|id| id == partition.id().topic_id);
+        let is_same_topic = topic_id.is_none_or(|id| id == partition.id().topic_id);
         Kind::Unavailable.unless(is_same_topic, "this node has another topic of that name")?;
         Kind::Unavailable.unless(
-            !is_delayed || partition.delays_delivery(),
+            delivery == Delivery::Immediate || partition.delays_delivery(),
             "delivery.delay is not in force yet",
         )?;
 
-        if let Some((stored, epoch)) = repeated {
+        if let Some((stored, epoch)) = duplicate {
             acknowledged(&partition, stored.last_offset.next(), epoch)
                 .await
                 .map_err(unavailable)?;
-            return Ok(self.receipt_of(&partition, stored.first_offset()).await);
+            return Ok(self.duplicate_response(&partition, stored.first_offset()).await);
         }
 
-        let admission = if is_transactional { admission(&partition, &batch)? } else { None };
+        let verification = match kind {
+            AppendKind::Transactional => transaction_verification(&partition, &batch)?,
+            AppendKind::Idempotent => None,
+        };
         let Appended { info, acknowledged_at, epoch, .. } =
-            append(&partition, &batch, Acks::All, admission)?;
+            append(&partition, &batch, Acks::All, verification)?;
         acknowledged(&partition, acknowledged_at, epoch).await.map_err(unavailable)?;
 
         if info.duplicate && has_idempotency_key(&batch) {
-            return Ok(self.receipt_of(&partition, info.first).await);
+            return Ok(self.duplicate_response(&partition, info.first).await);
         }
-        Ok(Response { timestamp: info.append_time.map(|it| it.0), ..info.first.into() })
+        Ok(Response {
+            timestamp: info.append_time.map(|timestamp| timestamp.0),
+            ..info.first.into()
+        })
     }
 
-    /// The answer to a client's retry. That has a later timestamp than the stored batch, so this reads the stored one.
-    async fn receipt_of(&self, partition: &Arc<Partition>, first: Offset) -> Response {
-        let stored = self.replicas.read_entries(partition, first, Isolation::Uncommitted).await;
-        let entry = stored.ok().and_then(|window| window.entries.into_iter().next());
-        let timestamp = entry.filter(|entry| entry.offset == first).map(|entry| entry.timestamp.0);
-        Response { timestamp, ..first.into() }
-    }
-
-    /// The stored batch that a batch with an idempotency key repeats, and the leader epoch in which it was found.
-    fn find_repeated(
+    /// Builds the response to a duplicate batch. A client's retry has a later timestamp than the original, so this reads the stored one.
+    async fn duplicate_response(
         &self,
-        place: &TopicAndPartition,
+        partition: &Arc<Partition>,
+        first_offset: Offset,
+    ) -> Response {
+        let read_result =
+            self.replicas.read_entries(partition, first_offset, Isolation::Uncommitted).await;
+        let entry = read_result.ok().and_then(|fetched| fetched.entries.into_iter().next());
+        let timestamp =
+            entry.filter(|entry| entry.offset == first_offset).map(|entry| entry.timestamp.0);
+        Response { timestamp, ..first_offset.into() }
+    }
+
+    /// If a batch has an idempotency key and is already in the log, returns the stored batch and the current leader epoch.
+    fn find_duplicate(
+        &self,
+        topic_partition: &TopicAndPartition,
         batch: &[u8],
     ) -> Option<(ProducedBatch, LeaderEpoch)> {
         let header = BatchHeader::parse(batch).ok()?;
-        let id = header.producer_id.filter(|id| id.is_of_key())?;
-        let partition = self.led(place).ok()?;
+        let producer_id = header.producer_id.filter(|producer_id| producer_id.is_of_key())?;
+        let partition = self.leader_partition(topic_partition).ok()?;
         let epoch = partition.leader_epoch();
-        let stored = partition.log().ok()?.first_batch_of(id, header.producer_epoch)?;
-        let is_same = (stored.first_sequence, stored.last_sequence)
+        let stored = partition.log().ok()?.first_batch_of(producer_id, header.producer_epoch)?;
+        let has_same_sequences = (stored.first_sequence, stored.last_sequence)
             == (header.base_sequence, header.last_sequence());
-        is_same.then_some((stored, epoch))
+        has_same_sequences.then_some((stored, epoch))
     }
 
-    /// Answers [`FindBatches`].
+    /// The record count of each batch that earlier attempts with the request's idempotency key have stored in a partition.
     pub(super) fn find_batches(&self, request: &FindBatches) -> Result<Vec<usize>> {
-        let partition = self.led(&request.partition)?;
+        let partition = self.leader_partition(&request.partition)?;
         Kind::Unavailable.unless(partition.is_leader(), "the partition has another leader")?;
         let log = partition.log().map_err(unavailable)?;
-        let lengths = (0..).map_while(|number| {
-            let (id, epoch, sequence) = request.key.producer(number);
+        let record_counts = (0..).map_while(|batch_index| {
+            let (id, epoch, sequence) = request.key.derive_producer(batch_index);
             let stored = log.first_batch_of(id, epoch)?;
-            let len = usize::try_from(stored.last_offset.next() - stored.first_offset()).ok()?;
-            (stored.first_sequence == sequence).then_some(len)
+            let record_count =
+                usize::try_from(stored.last_offset.next() - stored.first_offset()).ok()?;
+            (stored.first_sequence == sequence).then_some(record_count)
         });
-        Ok(lengths.collect())
+        Ok(record_counts.collect())
     }
 
-    /// Appends conditionally, and waits until the batch or the conflicting record is acknowledged.
-    pub(super) async fn append_unless(
-        self: Arc<Leader>,
+    /// Appends a batch unless a record with the same key (and header) exists at or after offset `from`. Returns that conflicting record.
+    ///
+    /// Waits until the in-sync replicas have the batch or the conflicting record.
+    pub(super) async fn append_unless_conflict(
+        self: Arc<RequestHandler>,
         request: AppendUnless,
     ) -> Result<Option<Stored>> {
         let AppendUnless { partition: id, batch, from, key, header } = request;
         let partition = self.replicas.topic(TopicRef::Id(id.topic_id()))?.partition(id.number)?;
-        self.require_schemas(&(partition.id().topic.clone(), id.number), &batch).await?;
+        self.validate_schemas(&(partition.id().topic.clone(), id.number), &batch).await?;
 
         let conflicts = move |entry: &Entry| {
             let record = entry.record();
@@ -117,67 +132,79 @@ impl Leader {
         let epoch = partition.leader_epoch();
         let appending =
             self.replicas.append_unless(partition.clone(), batch.clone(), Offset(from), conflicts);
-        let (end, conflict) = match appending.await {
+        let (required_offset, conflict) = match appending.await {
             Ok(appended) => (appended.acknowledged_at, None),
             Err(NotAppended::Conflict(entry)) => (entry.offset.next(), Some(entry)),
-            Err(NotAppended::Unreadable(refusal)) => return Err(unavailable(refusal)),
-            Err(NotAppended::Refused(refusal)) => return Err(refusal.into()),
+            Err(NotAppended::Unreadable(error)) => return Err(unavailable(error)),
+            Err(NotAppended::Refused(error)) => return Err(error.into()),
         };
-        acknowledged(&partition, end, epoch).await.map_err(unavailable)?;
+        acknowledged(&partition, required_offset, epoch).await.map_err(unavailable)?;
 
-        // A repeated request finds its own record.
-        let is_own = |entry: &Entry| {
-            Batch::parse(&batch).is_ok_and(|own| {
-                own.record_section() == entry.bytes && own.header.max_timestamp == entry.timestamp
+        // A retry finds the record of its first attempt, which is not a conflict.
+        let is_from_earlier_attempt = |entry: &Entry| {
+            Batch::parse(&batch).is_ok_and(|request_batch| {
+                request_batch.record_section() == entry.bytes
+                    && request_batch.header.max_timestamp == entry.timestamp
             })
         };
-        Ok(conflict.filter(|entry| !is_own(entry)).map(|entry| Stored::new(id.number, 1, entry)))
+        Ok(conflict
+            .filter(|entry| !is_from_earlier_attempt(entry))
+            .map(|entry| Stored::new(id.number, FIRST_DELIVERY, entry)))
     }
 
-    /// Stores a half message. If the request `is_repeated`, first looks for a copy that an earlier attempt has stored.
-    pub(super) async fn prepare(
+    /// Stores a RocketMQ half message, which stays invisible until its transaction commits.
+    ///
+    /// A retry first looks for a copy that an earlier attempt has stored.
+    pub(super) async fn prepare_half_message(
         &self,
-        place: TopicAndPartition,
+        topic_partition: TopicAndPartition,
         batch: Bytes,
         check_after_ms: i64,
-        is_repeated: bool,
+        attempt: Attempt,
     ) -> Result<Response> {
-        self.require_schemas(&place, &batch).await?;
+        self.validate_schemas(&topic_partition, &batch).await?;
         let first_check = Timestamp(self.node.env.clock.wall_ms()).plus_ms(check_after_ms);
-        let partition = self.led(&place)?;
+        let partition = self.leader_partition(&topic_partition)?;
 
-        let is_same = is_repeated.then_some(is_same_message);
+        let duplicate_check = (attempt == Attempt::Retry).then_some(is_same_message);
         let delays = &self.drivers.delays;
-        let offset = delays.prepare_half(&partition, batch, first_check, user_of, is_same).await?;
+        let offset = delays
+            .prepare_half(&partition, batch, first_check, quota_owner_of, duplicate_check)
+            .await?;
         Ok(offset.into())
     }
 
-    /// Commits or rolls back the half message at `offset`.
-    pub(super) async fn end(
+    /// Commits or rolls back the RocketMQ half (transactional) message at `offset`.
+    pub(super) async fn end_half_message(
         &self,
-        place: TopicAndPartition,
+        topic_partition: TopicAndPartition,
         offset: i64,
         expected: ExpectedMessage,
-        commits: bool,
+        decision: End,
     ) -> Result<Response> {
-        let end = if commits { End::Committed } else { End::RolledBack };
-        let partition = self.led(&place)?;
-        self.drivers.delays.end_half(&partition, Offset(offset), end, expected.matcher()).await?;
+        let partition = self.leader_partition(&topic_partition)?;
+        self.drivers
+            .delays
+            .end_half(&partition, Offset(offset), decision, expected.matcher())
+            .await?;
         Ok(Response::default())
     }
 
-    /// Cancels the delayed message at `offset`, whose delivery time is `due`.
-    pub(super) async fn recall(
+    /// Cancels the delayed message at `offset`.
+    pub(super) async fn recall_delayed_message(
         &self,
-        place: TopicAndPartition,
+        topic_partition: TopicAndPartition,
         offset: i64,
         expected: ExpectedMessage,
-        due: i64,
+        deliver_at_ms: i64,
     ) -> Result<Response> {
-        let key = Key { due: Timestamp(due), origin: Offset(offset) };
+        let key = Key { due: Timestamp(deliver_at_ms), origin: Offset(offset) };
         let user = expected.owner.clone().filter(|owner| is_user(owner));
-        let partition = self.led(&place)?;
-        self.drivers.delays.recall(&partition, key, user, user_of, expected.matcher()).await?;
+        let partition = self.leader_partition(&topic_partition)?;
+        self.drivers
+            .delays
+            .recall(&partition, key, user, quota_owner_of, expected.matcher())
+            .await?;
         Ok(Response::default())
     }
 }
@@ -189,24 +216,24 @@ fn has_idempotency_key(batch: &[u8]) -> bool {
 }
 
 /// Whether two records have the same value, message id and owner.
-fn is_same_message(one: &Record<'_>, other: &Record<'_>) -> bool {
-    one.value == other.value
-        && [ID_HEADER, OWNER_HEADER].iter().all(|name| text(one, name) == text(other, name))
+fn is_same_message(left: &Record<'_>, right: &Record<'_>) -> bool {
+    left.value == right.value
+        && [ID_HEADER, OWNER_HEADER].iter().all(|name| text(left, name) == text(right, name))
 }
 
 /// Admits a transactional batch to a partition.
 ///
 /// The leader does not ask the coordinator, because the sending gateway has done that for all its partitions at once.
-fn admission(partition: &Arc<Partition>, batch: &[u8]) -> Result<Admission> {
-    let header = BatchHeader::parse(batch).map_err(|it| Kind::Invalid.because(it))?;
+fn transaction_verification(partition: &Arc<Partition>, batch: &[u8]) -> Result<Admission> {
+    let header = BatchHeader::parse(batch).map_err(|error| Kind::Invalid.because(error))?;
     let verification =
         partition.verification(header.producer_id.unwrap_or_default(), header.producer_epoch)?;
-    Ok(verification.map(|it| it.of_version(GATEWAY_VERSION)))
+    Ok(verification.map(|verification| verification.of_version(GATEWAY_VERSION)))
 }
 
 /// The user against whose limit a delayed or half message counts.
-fn user_of(record: &Record<'_>) -> Option<String> {
-    text(record, OWNER_HEADER).filter(|it| is_user(it)).map(str::to_owned)
+fn quota_owner_of(record: &Record<'_>) -> Option<String> {
+    text(record, OWNER_HEADER).filter(|owner| is_user(owner)).map(str::to_owned)
 }
 
 impl ExpectedMessage {

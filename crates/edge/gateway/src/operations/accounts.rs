@@ -50,22 +50,24 @@ pub struct ImportedAccounts {
 
 impl ImportedAccounts {
     /// The warnings to show to the operator, one line each.
+    #[deprecated = "RN:pub:9676716:notes:warnings"]
     pub fn notes(&self) -> impl Iterator<Item = String> {
-        let kept = self.kept.iter().map(|it| {
-            format!("the user {it} is left out with its permissions, because that name is taken here; to give it those permissions, import them without the user")
+        let skipped = self.kept.iter().map(|user| {
+            format!("the user {user} is left out with its permissions, because that name is taken here; to give it those permissions, import them without the user")
         });
         let changed = self
             .changed
             .iter()
-            .map(|it| format!("the user {it} of an earlier import gets another password"));
-        let idle =
+            .map(|user| format!("the user {user} of an earlier import gets another password"));
+        let no_authentication =
             "this broker has no authentication, so users and ACLs count only once that is on";
-        let replaced = self.replaced.iter().map(|it| format!("the file replaces the ACL '{it}'"));
+        let replaced = self.replaced.iter().map(|acl| format!("the file replaces the ACL '{acl}'"));
         let ineffective = self.ineffective.iter().cloned();
-        kept.chain(changed)
+        skipped
+            .chain(changed)
             .chain(replaced)
             .chain(ineffective)
-            .chain(self.is_idle.then(|| idle.to_owned()))
+            .chain(self.is_idle.then(|| no_authentication.to_owned()))
     }
 }
 
@@ -96,67 +98,82 @@ impl Agent {
     #[env::boxed]
     pub async fn import_accounts(&self, accounts: Accounts) -> Result<ImportedAccounts> {
         self.require_for_cluster(Action::Alter)?;
-        let Accounts { users, mut rules, mut replaced, taken, is_dry_run } = accounts;
+        let Accounts {
+            users,
+            rules: mut acls,
+            replaced: mut replaced_acls,
+            taken: taken_names,
+            is_dry_run,
+        } = accounts;
         let policy = self.gateway.guard().policy();
 
-        let mut report = ImportedAccounts { kept: taken, ..ImportedAccounts::default() };
-        let mut count = 0;
+        let mut report = ImportedAccounts { kept: taken_names, ..ImportedAccounts::default() };
+        let mut total_count = 0;
         let mut credentials = Vec::new();
-        for (user, new) in users {
-            let known = policy.users().get(&user).map(|all| all.get(&Hash::Imported));
-            let is_of_same_broker =
-                |it: &Credential| it.to_rabbitmq().is_some() == new.to_rabbitmq().is_some();
-            if self.is_super_user(&user)
-                || known.is_some_and(|it| !it.is_some_and(is_of_same_broker))
-            {
+        for (user, new_credential) in users {
+            let existing_user = policy.users().get(&user);
+            let imported_credential =
+                existing_user.and_then(|by_hash| by_hash.get(&Hash::Imported));
+            let has_same_hash_format = |credential: &Credential| {
+                credential.to_rabbitmq().is_some() == new_credential.to_rabbitmq().is_some()
+            };
+            // Only a user from an earlier import of the same kind of broker may be overwritten.
+            let is_name_taken =
+                existing_user.is_some() && !imported_credential.is_some_and(has_same_hash_format);
+            if self.is_super_user(&user) || is_name_taken {
                 report.kept.push(user);
                 continue;
             }
 
-            count += 1;
-            if known != Some(Some(&new)) {
-                report.changed.extend(known.map(|_| user.clone()));
+            total_count += 1;
+            if imported_credential != Some(&new_credential) {
+                if existing_user.is_some() {
+                    report.changed.push(user.clone());
+                }
                 credentials.push(Change::SetCredential {
                     user,
                     hash: Hash::Imported,
-                    credential: Some(new),
+                    credential: Some(new_credential),
                 });
             }
         }
 
-        let skipped_principals = BTreeSet::from_iter(report.kept.iter().map(|it| principal_of(it)));
-        rules.retain(|it| !skipped_principals.contains(&it.principal));
-        rules.sort_unstable_by(|one, other| (one.allows, one).cmp(&(other.allows, other)));
-        rules.dedup();
+        let skipped_principals =
+            BTreeSet::from_iter(report.kept.iter().map(|user| principal_of(user)));
+        acls.retain(|acl| !skipped_principals.contains(&acl.principal));
+        // Denials sort first, because `false < true`.
+        acls.sort_unstable_by(|left, right| (left.allows, left).cmp(&(right.allows, right)));
+        acls.dedup();
         // The other broker's names are exact, so an odd one is no mistake here.
         let config = self.gateway.config();
-        rules.retain(|acl| {
+        acls.retain(|acl| {
             let defect = acl.defect(&config.security.super_users).filter(Defect::matches_nothing);
             let Some(defect) = defect else { return true };
             report.ineffective.push(format!("the ACL '{acl}' is left out: {defect}"));
             false
         });
-        count += rules.len();
+        total_count += acls.len();
 
-        let wanted = BTreeSet::from_iter(&rules);
-        replaced.retain(|it| {
-            policy.acls().contains(it)
-                && !wanted.contains(it)
-                && !skipped_principals.contains(&it.principal)
+        let imported_acls = BTreeSet::from_iter(&acls);
+        replaced_acls.retain(|acl| {
+            policy.acls().contains(acl)
+                && !imported_acls.contains(acl)
+                && !skipped_principals.contains(&acl.principal)
         });
         report.replaced =
-            BTreeSet::from_iter(&replaced).into_iter().map(ToString::to_string).collect();
-        rules.retain(|it| !policy.acls().contains(it));
+            BTreeSet::from_iter(&replaced_acls).into_iter().map(ToString::to_string).collect();
+        acls.retain(|acl| !policy.acls().contains(acl));
 
-        let mut changes = Vec::from_iter(rules.into_iter().map(Change::AddAcl).chain(credentials));
-        report.is_idle = count > 0 && self.gateway.guard().is_open();
+        let mut changes = Vec::from_iter(acls.into_iter().map(Change::AddAcl).chain(credentials));
+        report.is_idle = total_count > 0 && self.gateway.guard().is_open();
         report.added = changes.len();
-        report.unchanged = count - changes.len();
-        changes.splice(..0, BTreeSet::from_iter(replaced).into_iter().map(Change::RemoveAcl));
+        report.unchanged = total_count - changes.len();
+        changes.splice(..0, BTreeSet::from_iter(replaced_acls).into_iter().map(Change::RemoveAcl));
 
         for change in &changes {
-            let refuse = |why| Kind::Invalid.because(format_args!("Cannot {change}: {why}"));
-            policy.check(change).map_err(refuse)?;
+            let to_error =
+                |reason| Kind::Invalid.because(format_args!("Cannot {change}: {reason}"));
+            policy.check(change).map_err(to_error)?;
         }
 
         if !is_dry_run {

@@ -10,15 +10,15 @@ use serde::{Deserialize, Serialize};
 use crate::agent::Agent;
 use crate::error::{Kind, Result, unavailable};
 
-/// How long one request blocks trims. This bounds the delay if the backup dies.
-const HOLD: Duration = Duration::from_secs(10);
+/// How long one request blocks the deletion of old records. This bounds the delay if the backup dies.
+const TRIM_BLOCK_TIME: Duration = Duration::from_secs(10);
 
-/// A request of `walser backup create`. The answers are in postcard.
+/// A request of `walser backup create`. The responses are in postcard.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum BackupRequest {
     /// The [`broker::MetadataRecord`]s that build this node's image.
     Metadata,
-    /// With `true`, this node refuses trims for some seconds. With `false`, it allows them again. The answer is empty.
+    /// With `true`, this node refuses trims for some seconds. With `false`, it allows them again. The response is empty.
     Hold(bool),
     /// [`broker::stored::StoredBatches`] of a partition that this node leads.
     Read {
@@ -33,33 +33,38 @@ pub enum BackupRequest {
         /// Whether `last` comes from an earlier backup.
         is_old: bool,
     },
-    /// Stops the high watermarks of this node from advancing. The answer is empty.
+    /// Stops the high watermarks of this node from advancing. The response is empty.
     Pause {
         /// A random number that names the pause.
         token: u64,
         /// The pause ends by itself after this time.
         time_max: Duration,
     },
-    /// Ends the pause with this token. The answer has a [`broker::pauses::Paused`] for each led partition.
+    /// Ends the pause with this token. The response has a [`broker::pauses::Paused`] for each partition that this node leads.
     Resume(u64),
-    /// A complete backup has the cluster as it was at this time. The answer is empty.
+    /// A complete backup has the cluster as it was at this time. The response is empty.
     Complete(i64),
 }
 
 impl Agent {
-    /// Performs a request of a backup, and appends the answer to `bytes`. Reading the metadata goes to the audit log.
+    /// Handles a backup request, and appends the response to `buffer`. Reading the metadata goes to the audit log.
     #[env::boxed]
-    pub async fn back_up(&self, request: BackupRequest, bytes: Vec<u8>) -> Result<Vec<u8>> {
+    #[deprecated = "RN:pub:8477713:back_up:handle_backup_request"]
+    pub async fn back_up(&self, request: BackupRequest, buffer: Vec<u8>) -> Result<Vec<u8>> {
         self.require_for_cluster(broker::access::Action::Alter)?;
-        let outcome = self.answer_backup(request, bytes).await;
+        let outcome = self.execute_backup_request(request, buffer).await;
         match request {
             BackupRequest::Metadata => self.audit("Backup", "read the metadata", outcome),
             _ => outcome,
         }
     }
 
-    /// Checks that the caller is a super user, performs the request, and appends its postcard-encoded answer to `bytes`.
-    async fn answer_backup(&self, request: BackupRequest, bytes: Vec<u8>) -> Result<Vec<u8>> {
+    /// Checks that the caller is a super user, handles the request, and appends its postcard-encoded response to `buffer`.
+    async fn execute_backup_request(
+        &self,
+        request: BackupRequest,
+        buffer: Vec<u8>,
+    ) -> Result<Vec<u8>> {
         self.require_super_user(
             "A backup has all records and all keys, so only a super user can make one.",
         )?;
@@ -73,33 +78,45 @@ impl Agent {
                 let image = broker.image();
                 let encoding = broker
                     .cold_reads()
-                    .run(move || postcard::to_extend(&image.to_records(), bytes));
+                    .run(move || postcard::to_extend(&image.to_records(), buffer));
                 encoding.await.map_err(unavailable)?.map_err(unavailable)
             }
             BackupRequest::Pause { token, time_max } => {
-                let has_begun = broker.replicas().pause(token, time_max).await;
+                let is_paused = broker.replicas().pause(token, time_max).await;
                 Kind::Unavailable
-                    .unless(has_begun, "Another backup pauses this node.")
-                    .map(|()| bytes)
+                    .unless(is_paused, "Another backup pauses this node.")
+                    .map(|()| buffer)
             }
             BackupRequest::Resume(token) => {
                 let paused =
                     broker.replicas().resume(token).await.filter(|_| !broker.member().is_cut_off());
                 let paused = paused.ok_or_else(|| unavailable("The pause has ended early."))?;
-                postcard::to_extend(&paused, bytes).map_err(unavailable)
+                postcard::to_extend(&paused, buffer).map_err(unavailable)
             }
             BackupRequest::Complete(time_ms) => {
-                broker.replicas().note_backup(time_ms).await.map(|()| bytes).map_err(unavailable)
+                broker.replicas().note_backup(time_ms).await.map(|()| buffer).map_err(unavailable)
             }
-            BackupRequest::Hold(is_held) => {
-                broker.replicas().hold_trims(if is_held { HOLD } else { Duration::ZERO });
-                Ok(bytes)
+            BackupRequest::Hold(blocks_trims) => {
+                broker.replicas().hold_trims(if blocks_trims {
+                    TRIM_BLOCK_TIME
+                } else {
+                    Duration::ZERO
+                });
+                Ok(buffer)
             }
-            BackupRequest::Read { topic, partition, from, last, is_old } => {
+            BackupRequest::Read {
+                topic,
+                partition,
+                from,
+                last: previous_batch,
+                is_old: is_from_earlier_backup,
+            } => {
                 let partition = broker.topic(TopicRef::Id(topic))?.partition(partition)?;
-                let stored =
-                    broker.replicas().read_stored(&partition, Offset(from), last, is_old).await?;
-                postcard::to_extend(&stored, bytes).map_err(unavailable)
+                let stored = broker
+                    .replicas()
+                    .read_stored(&partition, Offset(from), previous_batch, is_from_earlier_backup)
+                    .await?;
+                postcard::to_extend(&stored, buffer).map_err(unavailable)
             }
         }
     }

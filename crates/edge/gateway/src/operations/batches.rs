@@ -13,18 +13,22 @@ use wire::messages::fetch::{
 };
 
 use crate::agent::Agent;
-use crate::error::{Kind, Result, check, incomplete, unavailable};
+use crate::error::{Kind, Result, check_error_code, incomplete, unavailable};
 use crate::limits::NODE_WAIT;
 use crate::peers::{Offsets, insist};
+
+/// How long a fetch waits if it finds nothing although the leader has reported records.
+const EMPTY_FETCH_WAIT_MS: i32 = 10;
 
 /// Batches of one partition.
 pub struct FetchedBatches {
     /// The partition.
     pub partition: i32,
     /// The offset that was asked for, or the start of the log if that is later.
+    #[deprecated = "RN:pub:7765677:next:next_offset"]
     pub next: i64,
     /// The end of what readers could see at the time of the fetch.
-    end: i64,
+    end_offset: i64,
     /// The batches. The last one may be cut off.
     pub bytes: Bytes,
     /// The transactions among them that were aborted.
@@ -32,32 +36,36 @@ pub struct FetchedBatches {
 }
 
 impl Agent {
-    /// Looks up [`crate::START`], [`crate::END`] or a time. A time after the last record stands for the end.
+    /// Looks up the offsets of partitions at `timestamp`, which may be [`crate::START`] or [`crate::END`]. A time after the last record gives the end.
     #[env::boxed]
+    #[deprecated = "RN:pub:8252029:offsets:list_offsets"]
     pub async fn offsets(
         &self,
         topic: &TopicImage,
         partitions: &[i32],
-        at: i64,
+        timestamp: i64,
         isolation: Isolation,
     ) -> Result<Offsets> {
         self.require_sight(Resource::topic(&topic.name))?;
-        self.gateway.peers.offsets(topic, partitions, at, isolation).await
+        self.gateway.kafka_clients.offsets(topic, partitions, timestamp, isolation).await
     }
 
     /// The last leader epoch in which a partition may have been truncated; 0 if there was none.
     #[must_use]
+    #[deprecated = "RN:pub:542404:last_recovery:last_truncation_epoch"]
     pub fn last_recovery(&self, topic: TopicId, partition: i32) -> i32 {
         self.gateway.broker.drivers().last_recovery(topic, partition).0
     }
 
-    /// Where a reader of `topic` goes on that was at `position`.
+    /// Checks a consumer's position in `topic` for log truncation, and returns the position at which to resume.
+    #[deprecated = "RN:pub:8195729:validate:validate_position"]
     pub async fn validate(&self, topic: &TopicImage, position: LogPosition) -> Result<LogPosition> {
         self.gateway.remote().validate(LogPosition { topic: topic.id, ..position }).await
     }
 
-    /// Where an earlier leader epoch ended. A position from that epoch is valid only up to this offset.
+    /// The offset at which an earlier leader epoch ended. A position from that epoch is valid only up to this offset.
     #[env::boxed]
+    #[deprecated = "RN:pub:298705:end_of_epoch:end_offset_for_epoch"]
     pub async fn end_of_epoch(
         &self,
         topic: &TopicImage,
@@ -70,7 +78,7 @@ impl Agent {
         Ok(self.gateway.remote().validate(position).await?.offset.0)
     }
 
-    /// Sends one Fetch request for partitions that `leader` leads. `from` has each partition with its offset. Each partition succeeds or
+    /// Sends one Fetch request for partitions that `leader` leads. `fetch_offsets` has each partition with its offset. Each partition succeeds or
     /// fails by itself.
     ///
     /// This charges no quota. A search reads more than it returns, so the caller charges what it uses with [`Agent::pay`].
@@ -79,7 +87,7 @@ impl Agent {
         &self,
         source: (&TopicImage, Isolation),
         leader: NodeId,
-        from: &[(i32, i64)],
+        fetch_offsets: &[(i32, i64)],
         max_bytes: i32,
         mut max_wait_ms: i32,
     ) -> Result<Vec<Result<FetchedBatches>>> {
@@ -87,31 +95,32 @@ impl Agent {
         self.require(Action::Read, Resource::topic(&topic.name))?;
 
         // Long polls would all get their batches at once. So a separate request waits for records, and then the fetch takes a permit.
-        let mut turn = None;
+        let mut permit = None;
         if max_wait_ms > 0 {
             let wait = Duration::from_millis(max_wait_ms.unsigned_abs().into());
             let is_committed = isolation == Isolation::ReadCommitted;
-            let task = AwaitRecords { topic: topic.id, from: from.to_vec(), is_committed, wait };
+            let await_request =
+                AwaitRecords { topic: topic.id, from: fetch_offsets.to_vec(), is_committed, wait };
             let has_records = self
                 .gateway
                 .router
-                .at_node(leader, &task, wait + NODE_WAIT)
+                .at_node(leader, &await_request, wait + NODE_WAIT)
                 .await
                 .map_err(|error| unavailable(error.message))?;
 
             // If the fetch finds nothing although records were reported, the caller must not spin.
-            max_wait_ms = if has_records { 10 } else { 0 };
-            turn = self.gateway.peers.fetch_turn(leader).await;
+            max_wait_ms = if has_records { EMPTY_FETCH_WAIT_MS } else { 0 };
+            permit = self.gateway.kafka_clients.fetch_turn(leader).await;
         }
 
-        let wanted = |&(partition, fetch_offset): &(i32, i64)| FetchPartition {
+        let to_fetch_partition = |&(partition, fetch_offset): &(i32, i64)| FetchPartition {
             partition,
             fetch_offset,
             partition_max_bytes: max_bytes,
             ..Default::default()
         };
 
-        let partitions = from.iter().map(wanted).collect();
+        let partitions = fetch_offsets.iter().map(to_fetch_partition).collect();
         let request = FetchRequest {
             max_wait_ms,
             min_bytes: 1,
@@ -125,16 +134,20 @@ impl Agent {
             ..Default::default()
         };
 
-        let response = self.gateway.peers.ask(leader, &request).await?;
-        drop(turn);
-        check(response.error_code, None)?;
-        let from = from.iter().copied().collect();
-        let all = response.responses.into_iter();
-        Ok(all.flat_map(|it| it.partitions).map(|data| fetched(data, &from, isolation)).collect())
+        let response = self.gateway.kafka_clients.ask(leader, &request).await?;
+        drop(permit);
+        check_error_code(response.error_code, None)?;
+        let fetch_offsets = fetch_offsets.iter().copied().collect();
+        let topic_responses = response.responses.into_iter();
+        Ok(topic_responses
+            .flat_map(|topic_response| topic_response.partitions)
+            .map(|data| to_fetched_batches(data, &fetch_offsets, isolation))
+            .collect())
     }
 
     /// Fetches one partition from an offset below its end, with retries. The result has batches, or its `next` has skipped a gap.
     #[env::boxed]
+    #[deprecated = "RN:pub:1859067:read:fetch_partition"]
     pub async fn read(
         &self,
         source: (&TopicImage, Isolation),
@@ -142,17 +155,19 @@ impl Agent {
         offset: i64,
         max_bytes: i32,
     ) -> Result<FetchedBatches> {
+        let (topic, _) = source;
         let attempt = || async move {
-            let leader = self.gateway.peers.leader(source.0.id, partition)?;
-            let mut all = self.fetch(source, leader, &[(partition, offset)], max_bytes, 0).await?;
-            let mut fetched = all.pop().ok_or_else(incomplete)??;
+            let leader = self.gateway.kafka_clients.leader(topic.id, partition)?;
+            let mut results =
+                self.fetch(source, leader, &[(partition, offset)], max_bytes, 0).await?;
+            let mut fetched = results.pop().ok_or_else(incomplete)??;
             if fetched.bytes.is_empty() && fetched.next == offset {
-                if fetched.end <= offset {
+                if fetched.end_offset <= offset {
                     return Err(unavailable(format_args!(
                         "The new leader of partition {partition} is not ready."
                     )));
                 }
-                fetched.next = fetched.end;
+                fetched.next = fetched.end_offset;
             }
             Ok(fetched)
         };
@@ -160,31 +175,35 @@ impl Agent {
     }
 }
 
-/// Converts one partition of a Fetch response. `from` has the requested offsets. An offset below the log start moves up to it.
-fn fetched(data: PartitionData, from: &Offsets, isolation: Isolation) -> Result<FetchedBatches> {
+/// Converts one partition of a Fetch response. `fetch_offsets` has the requested offsets. An offset below the log start moves up to it.
+fn to_fetched_batches(
+    data: PartitionData,
+    fetch_offsets: &Offsets,
+    isolation: Isolation,
+) -> Result<FetchedBatches> {
     let partition = data.partition_index;
-    let mut next = *from.get(&partition).ok_or_else(incomplete)?;
+    let mut next_offset = *fetch_offsets.get(&partition).ok_or_else(incomplete)?;
     match ErrorCode::from_wire(data.error_code) {
         // Retention has deleted the records.
-        ErrorCode::OffsetOutOfRange if next < data.log_start_offset => {
-            next = data.log_start_offset;
+        ErrorCode::OffsetOutOfRange if next_offset < data.log_start_offset => {
+            next_offset = data.log_start_offset;
         }
         ErrorCode::OffsetOutOfRange => {
             return Err(Kind::OutOfRange
-                .because(format!("Partition {partition} ends before offset {next}.")));
+                .because(format!("Partition {partition} ends before offset {next_offset}.")));
         }
-        _ => check(data.error_code, None)?,
+        _ => check_error_code(data.error_code, None)?,
     }
 
-    let end = match isolation {
+    let end_offset = match isolation {
         Isolation::ReadCommitted => data.last_stable_offset,
         Isolation::ReadUncommitted => data.high_watermark,
     };
     let bytes = data.records.as_ref().and_then(wire::Records::to_bytes).unwrap_or_default();
     Ok(FetchedBatches {
         partition,
-        next,
-        end,
+        next: next_offset,
+        end_offset,
         bytes,
         aborted: data.aborted_transactions.unwrap_or_default(),
     })

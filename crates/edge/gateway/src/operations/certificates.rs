@@ -29,19 +29,17 @@ pub enum CertificateRequest {
 }
 
 impl Agent {
-    /// Makes all nodes refuse the certificates with a key, and close the connections that have shown one. Also ends the delegation
-    /// tokens that the key's holder may know.
-    pub async fn revoke_key(&self, id: String, subject: String) -> Result<()> {
+    /// Makes all nodes reject the certificates with a key, and close the connections that have presented one. Also revokes the delegation tokens that the key's holder may know.
+    pub async fn revoke_key(&self, key_id: String, subject: String) -> Result<()> {
         self.require_for_cluster(Action::Alter)?;
-        if let Some(objection) = self.gateway.guard().objection_to_revoking(&id) {
-            return Err(Kind::Invalid.because(objection));
+        if let Some(reason) = self.gateway.guard().objection_to_revoking(&key_id) {
+            return Err(Kind::Invalid.because(reason));
         }
-        let outcome = self.gateway.accounts().revoke_key(self.caller(), id, subject).await?;
-        outcome.map_err(|refusal| Kind::Invalid.because(refusal))
+        let outcome = self.gateway.accounts().revoke_key(self.caller(), key_id, subject).await?;
+        outcome.map_err(|error| Kind::Invalid.because(error))
     }
 
-    /// Ends the delegation tokens that a user owns, has asked for or may renew, or all tokens for `None`. The user needs no stored
-    /// password. Returns how many tokens have ended.
+    /// Revokes the delegation tokens that a user owns, has requested or may renew, or all tokens for `None`. The user needs no stored password. Returns how many tokens were revoked.
     pub async fn revoke_tokens(&self, user: Option<String>) -> Result<usize> {
         self.require_for_cluster(Action::Alter)?;
         let principals = user.map(|user| vec![principal_of(&user)]);

@@ -19,28 +19,30 @@ impl Agent {
             )?;
         }
         let outcomes = self.gateway.broker.accounts().change_policy(self.caller(), changes).await?;
-        match outcomes.into_iter().find_map(|it| it.err()) {
+        match outcomes.into_iter().find_map(|outcome| outcome.err()) {
             None => Ok(()),
-            Some(refusal @ Invalid::NotFound) => Err(Kind::NotFound.because(refusal)),
-            Some(refusal) => Err(Kind::Invalid.because(refusal)),
+            Some(error @ Invalid::NotFound) => Err(Kind::NotFound.because(error)),
+            Some(error) => Err(Kind::Invalid.because(error)),
         }
     }
 
-    /// Gives partitions to their preferred leaders. Returns how many have changed.
+    /// Runs a preferred leader election for all partitions. Returns how many leaders have changed.
     #[env::boxed]
+    #[deprecated = "RN:pub:8106538:elect_preferred:elect_preferred_leaders"]
     pub async fn elect_preferred(&self) -> Result<usize> {
         let election = ElectLeaders { partitions: None, election: Election::Preferred };
         let outcomes = self.execute(election, Mode::Apply).await;
-        self.gateway.surveyor().note_change(true);
-        Ok(outcomes?.iter().filter(|it| it.2.is_ok()).count())
+        self.gateway.surveyor().invalidate();
+        Ok(outcomes?.iter().filter(|(_, _, result)| result.is_ok()).count())
     }
 
     /// The metrics that the caller may see, ready to be rendered.
     #[env::boxed]
+    #[deprecated = "RN:pub:5943137:scrape:scrape_metrics"]
     pub async fn scrape(&self, view: View) -> Result<Scrape> {
         self.require(Action::Describe, Resource::CLUSTER)?;
         let broker = self.gateway.broker.clone();
-        let survey = self.gateway.surveyor().survey().await;
-        Ok(Scrape::new(broker, survey, self.caller().clone(), view, self.gateway.metrics()))
+        let cluster_stats = self.gateway.surveyor().survey().await;
+        Ok(Scrape::new(broker, cluster_stats, self.caller().clone(), view, self.gateway.metrics()))
     }
 }

@@ -1,5 +1,5 @@
 //! Finds records by key or id. A search is a series of short steps at the leaders, so it follows a failover, ends with its
-//! caller, and pays for each step.
+//! caller, and is charged to the quota for each step.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -19,40 +19,41 @@ use crate::limits::CALL_TIME_MAX;
 use crate::stored::Stored;
 
 /// The partitions that one search reads at a time. Consumers need the other threads that read from disks.
-const STEPS_AT_ONCE: usize = 8;
+const CONCURRENT_STEPS_MAX: usize = 8;
 
-/// An answer takes no further record once it has this size.
-const ANSWER_BYTES: usize = 4 << 20;
+/// A response takes no further record once it has this size.
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
-/// The most records in an answer.
-const ANSWER_RECORDS_MAX: usize = 10_000;
+/// The most records in a response.
+const RESPONSE_RECORDS_MAX: usize = 10_000;
 
-fn size_of_all(messages: &[Stored]) -> usize {
-    messages.iter().map(|it| it.record.len()).sum()
+fn total_record_bytes(messages: &[Stored]) -> usize {
+    messages.iter().map(|message| message.record.len()).sum()
 }
 
 impl Agent {
-    /// Whether a search by key or id need not read the topic.
+    /// Whether the topic has a key index, so that a search by key or id need not scan it.
     #[must_use]
     pub fn has_key_index(&self, topic: &TopicImage) -> bool {
         let config = self.gateway.topic_config(topic.id);
-        config.is_some_and(|it| it.log.key_index.is_some())
+        config.is_some_and(|config| config.log.key_index.is_some())
     }
 
-    /// Searches all partitions of a topic. Without an index it reads them, the newest records first.
+    /// Searches all partitions of a topic by key or id. Without a key index it scans them, the newest records first.
     ///
-    /// Each partition contributes the matches with its highest offsets. It fails only if it has found nothing.
+    /// Each partition contributes the matches with its highest offsets. An error in a partition fails the search only if nothing was found.
     #[env::boxed]
+    #[deprecated = "RN:pub:9101581:find:search"]
     pub async fn find(
         &self,
         topic: &TopicImage,
-        sought: &SearchQuery,
-        within: Duration,
+        query: &SearchQuery,
+        timeout: Duration,
     ) -> Result<SearchResult> {
         self.require_search(topic)?;
-        let within = self.throttle(QuotaKind::Fetch, within).await?;
-        let until = self.gateway.router.now().saturating_add(within);
-        let stretch = |partition, offsets| SearchRange {
+        let timeout = self.throttle(QuotaKind::Fetch, timeout).await?;
+        let deadline = self.gateway.router.now().saturating_add(timeout);
+        let backward_range = |partition, offsets| SearchRange {
             partition,
             offsets,
             is_backward: true,
@@ -62,119 +63,129 @@ impl Agent {
         let partitions = (0..).take(topic.partitions.len());
         if !self.has_key_index(topic) {
             // A derived id encodes its partition and offset, which spares the scan.
-            let places = partitions.clone().filter_map(|partition| {
-                let offset = sought.term.place_in(&topic.name, partition)?;
-                Some(stretch(partition, offset..offset + 1))
+            let encoded_positions = partitions.clone().filter_map(|partition| {
+                let offset = query.term.encoded_offset(&topic.name, partition)?;
+                Some(backward_range(partition, offset..offset + 1))
             });
-            let found = self.find_newest(topic, sought, places.collect(), until).await?;
-            if !found.messages.is_empty() {
-                return Ok(found);
+            let result =
+                self.search_newest(topic, query, encoded_positions.collect(), deadline).await?;
+            if !result.messages.is_empty() {
+                return Ok(result);
             }
         }
 
-        let all = Vec::from_iter(partitions.map(|partition| stretch(partition, 0..i64::MAX)));
-        if let Term::Any(text) = &sought.term
+        let full_ranges =
+            Vec::from_iter(partitions.map(|partition| backward_range(partition, 0..i64::MAX)));
+        if let Term::Any(text) = &query.term
             && self.has_key_index(topic)
         {
             // The index finds keys and message ids. Only other ids need the scan.
             for term in [Term::Key(text.clone().into()), Term::Id(text.clone())] {
-                let sought = SearchQuery { term, ..sought.clone() };
-                let found = self.find_newest(topic, &sought, all.clone(), until).await?;
-                if !found.messages.is_empty() {
-                    return Ok(found);
+                let query = SearchQuery { term, ..query.clone() };
+                let result =
+                    self.search_newest(topic, &query, full_ranges.clone(), deadline).await?;
+                if !result.messages.is_empty() {
+                    return Ok(result);
                 }
             }
         }
-        self.find_newest(topic, sought, all, until).await
+        self.search_newest(topic, query, full_ranges, deadline).await
     }
 
-    /// Searches `stretches` for the newest matches until the deadline `until`. Fails only if a partition fails and nothing is found.
+    /// Searches `ranges` for the newest matches until `deadline`. Fails only if a partition fails and nothing is found.
     ///
-    /// The partitions are searched round-robin, one step at a time, so that each has shown its newest records when the time is up.
-    async fn find_newest(
+    /// The partitions are searched round-robin, one step at a time, so that each has contributed its newest records by the deadline.
+    async fn search_newest(
         &self,
         topic: &TopicImage,
-        sought: &SearchQuery,
-        stretches: Vec<SearchRange>,
-        until: Duration,
+        query: &SearchQuery,
+        ranges: Vec<SearchRange>,
+        deadline: Duration,
     ) -> Result<SearchResult> {
-        let most = sought.count.min(ANSWER_RECORDS_MAX);
-        let mut waiting: VecDeque<_> = stretches.into_iter().map(|it| (it, most)).collect();
-        let mut running = FuturesUnordered::new();
-        let mut failure = None;
+        let max_count = query.count.min(RESPONSE_RECORDS_MAX);
+        let mut pending_ranges: VecDeque<_> =
+            ranges.into_iter().map(|range| (range, max_count)).collect();
+        let mut running_steps = FuturesUnordered::new();
+        let mut last_error = None;
         let mut messages = Vec::new();
         let mut is_complete = true;
         loop {
-            while running.len() < STEPS_AT_ONCE
-                && let Some((stretch, count)) = waiting.pop_front()
+            while running_steps.len() < CONCURRENT_STEPS_MAX
+                && let Some((next_range, missing_count)) = pending_ranges.pop_front()
             {
-                let sought = SearchQuery { count, ..sought.clone() };
-                running
-                    .push(async move { (self.step(topic, sought, stretch, until).await, count) });
+                let query = SearchQuery { count: missing_count, ..query.clone() };
+                running_steps.push(async move {
+                    (self.run_search_step(topic, query, next_range, deadline).await, missing_count)
+                });
             }
 
-            let left = until.saturating_sub(self.gateway.router.now());
-            let next = timeout(left, running.next()).await;
-            let Some((outcome, count)) = next.flatten() else { break };
+            let remaining_time = deadline.saturating_sub(self.gateway.router.now());
+            let next = timeout(remaining_time, running_steps.next()).await;
+            let Some((outcome, missing_count)) = next.flatten() else { break };
             match outcome {
                 Ok(page) => {
-                    let count = count.saturating_sub(page.messages.len());
-                    if count > 0 {
-                        waiting.extend(page.rest.into_iter().map(|range| (range, count)));
+                    let missing_count = missing_count.saturating_sub(page.messages.len());
+                    if missing_count > 0 {
+                        pending_ranges
+                            .extend(page.rest.into_iter().map(|range| (range, missing_count)));
                     }
                     messages.extend(page.messages);
-                    is_complete &= keep_newest(&mut messages, most);
+                    is_complete &= keep_newest(&mut messages, max_count);
                 }
                 Err(error) if error.is(Kind::TimedOut) => is_complete = false,
-                Err(error) => failure = Some(error),
+                Err(error) => last_error = Some(error),
             }
 
-            if left.is_zero() {
+            if remaining_time.is_zero() {
                 break;
             }
         }
 
-        is_complete &= waiting.is_empty() && running.is_empty() && failure.is_none();
-        is_complete &= sought.count == most || messages.len() < most;
-        match failure {
+        is_complete &=
+            pending_ranges.is_empty() && running_steps.is_empty() && last_error.is_none();
+        is_complete &= query.count == max_count || messages.len() < max_count;
+        match last_error {
             Some(error) if messages.is_empty() => Err(error),
             _ => Ok(SearchResult { messages, is_complete }),
         }
     }
 
-    /// Runs one search step in each range, or in as many as fill an answer. Each step returns at most `sought.count` records.
+    /// Runs one search step in each range, or in as many as fill a response. Each step returns at most `query.count` records.
     #[env::boxed]
+    #[deprecated = "RN:pub:4194629:find_page:search_page"]
     pub async fn find_page(
         &self,
         topic: &TopicImage,
-        sought: &SearchQuery,
-        stretches: Vec<SearchRange>,
+        query: &SearchQuery,
+        ranges: Vec<SearchRange>,
     ) -> Result<Page> {
         self.require_search(topic)?;
-        let is_known = |it: &SearchRange| topic.partition(it.partition).is_some();
-        let are_known = stretches.len() <= topic.partitions.len() && stretches.iter().all(is_known);
-        Kind::Invalid.unless(are_known, "the topic has no such partition")?;
+        let partition_exists = |range: &SearchRange| topic.partition(range.partition).is_some();
+        let are_ranges_valid =
+            ranges.len() <= topic.partitions.len() && ranges.iter().all(partition_exists);
+        Kind::Invalid.unless(are_ranges_valid, "the topic has no such partition")?;
 
-        let until = self.gateway.router.now() + CALL_TIME_MAX;
-        let steps = stream::iter(stretches.clone());
-        let mut steps =
-            steps.map(|it| self.step(topic, sought.clone(), it, until)).buffered(STEPS_AT_ONCE);
-        let mut all = Page::default();
-        let mut done = 0;
+        let deadline = self.gateway.router.now() + CALL_TIME_MAX;
+        let steps = stream::iter(ranges.clone());
+        let mut steps = steps
+            .map(|range| self.run_search_step(topic, query.clone(), range, deadline))
+            .buffered(CONCURRENT_STEPS_MAX);
+        let mut merged = Page::default();
+        let mut completed_steps = 0;
         let mut bytes = 0;
-        while bytes < ANSWER_BYTES
-            && all.messages.len() < ANSWER_RECORDS_MAX
+        while bytes < RESPONSE_BYTES_MAX
+            && merged.messages.len() < RESPONSE_RECORDS_MAX
             && let Some(page) = steps.next().await
         {
             let page = page?;
-            done += 1;
-            bytes += size_of_all(&page.messages);
-            all.messages.extend(page.messages);
-            all.rest.extend(page.rest);
+            completed_steps += 1;
+            bytes += total_record_bytes(&page.messages);
+            merged.messages.extend(page.messages);
+            merged.rest.extend(page.rest);
         }
 
-        all.rest.extend(stretches.into_iter().skip(done));
-        Ok(all)
+        merged.rest.extend(ranges.into_iter().skip(completed_steps));
+        Ok(merged)
     }
 
     fn require_search(&self, topic: &TopicImage) -> Result<()> {
@@ -182,36 +193,40 @@ impl Agent {
     }
 
     /// Runs one search step at the leader of a partition, and charges the fetch quota. Returns the matches and the remaining range.
-    async fn step(
+    async fn run_search_step(
         &self,
         topic: &TopicImage,
-        sought: SearchQuery,
-        mut stretch: SearchRange,
-        until: Duration,
+        query: SearchQuery,
+        mut range: SearchRange,
+        deadline: Duration,
     ) -> Result<Page> {
         let router = &self.gateway.router;
-        let place = (topic.name.clone(), stretch.partition);
+        let topic_partition = (topic.name.clone(), range.partition);
         // Wait for the quota that earlier steps have used before this step, so that no match is delayed by it.
         self.pay(QuotaKind::Fetch, 0).await;
 
-        let ask =
-            SearchStep { topic: (topic.name.clone(), topic.id), stretch: stretch.clone(), sought };
-        let deadlines = router.within(until.saturating_sub(router.now()));
-        let done = router.at_leader(&place, &ask, deadlines).await?;
-        let read = if done.is_early { STEP_BYTES } else { 0 };
-        self.charge(QuotaKind::Fetch, size_of_all(&done.messages).max(read));
-        if stretch.is_backward {
-            stretch.offsets.end = done.offset;
+        let request = SearchStep {
+            topic: (topic.name.clone(), topic.id),
+            stretch: range.clone(),
+            sought: query,
+        };
+        let deadlines = router.within(deadline.saturating_sub(router.now()));
+        let response = router.at_leader(&topic_partition, &request, deadlines).await?;
+        // A step that has stopped early has scanned its full byte limit.
+        let scanned_bytes = if response.is_early { STEP_BYTES } else { 0 };
+        self.charge(QuotaKind::Fetch, total_record_bytes(&response.messages).max(scanned_bytes));
+        if range.is_backward {
+            range.offsets.end = response.offset;
         } else {
-            stretch.offsets.start = done.offset;
+            range.offsets.start = response.offset;
         }
 
-        let rest = Some(stretch).filter(|it| !it.offsets.is_empty());
-        Ok(Page { messages: done.messages, rest: rest.into_iter().collect() })
+        let rest = if range.offsets.is_empty() { Vec::new() } else { vec![range] };
+        Ok(Page { messages: response.messages, rest })
     }
 
-    /// Answers a [`FindRequest`] of the command line with one page. `None` if the topic has no key index.
-    pub(crate) async fn find_here(&self, request: FindRequest) -> Result<Option<Page>> {
+    /// Serves a [`FindRequest`] of the command line with one page. `None` if the topic has no key index.
+    pub(crate) async fn handle_find_request(&self, request: FindRequest) -> Result<Option<Page>> {
         self.require(Action::Read, Resource::topic(&request.topic))?;
         let topic = self.gateway.topic(&request.topic)?;
         if self.has_key_index(&topic) {
@@ -222,16 +237,16 @@ impl Agent {
     }
 }
 
-/// Sorts the messages newest first, and truncates them to `count` and to `ANSWER_BYTES`. Returns false if the byte limit dropped any.
-fn keep_newest(messages: &mut Vec<Stored>, count: usize) -> bool {
-    messages.sort_by_key(|it| Reverse((it.timestamp, it.offset, it.partition)));
-    messages.truncate(count);
-    let before = messages.len();
+/// Sorts the messages newest first, and truncates them to `max_count` and to `RESPONSE_BYTES_MAX`. Returns false if the byte limit dropped any.
+fn keep_newest(messages: &mut Vec<Stored>, max_count: usize) -> bool {
+    messages.sort_by_key(|message| Reverse((message.timestamp, message.offset, message.partition)));
+    messages.truncate(max_count);
+    let len_before = messages.len();
     let mut bytes = 0;
-    messages.retain(|it| {
-        let has_room = bytes < ANSWER_BYTES;
-        bytes += it.record.len();
-        has_room
+    messages.retain(|message| {
+        let is_below_limit = bytes < RESPONSE_BYTES_MAX;
+        bytes += message.record.len();
+        is_below_limit
     });
-    messages.len() == before
+    messages.len() == len_before
 }

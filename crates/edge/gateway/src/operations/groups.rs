@@ -21,17 +21,18 @@ use crate::stored::TopicAndPartition;
 pub type CommittedOffsets = BTreeMap<TopicPartition, (Option<i64>, Option<i64>)>;
 
 impl Agent {
-    async fn admin(&self) -> Result<Admin> {
-        Ok(Admin::new(&self.gateway.peers.cluster().await?))
+    async fn admin_client(&self) -> Result<Admin> {
+        Ok(Admin::new(&self.gateway.kafka_clients.cluster().await?))
     }
 
-    /// Makes a group's queues in a topic known to the tools that show lag.
+    /// Adds a topic to a share group at its coordinator, so that tools show the group's lag in it.
     #[env::boxed]
+    #[deprecated = "RN:pub:9396078:register:register_share_topic"]
     pub async fn register(&self, group: Arc<str>, topic: Arc<str>) -> Result<()> {
         self.require_reading(&group, &topic)?;
         let router = &self.gateway.router;
-        let task = Request::Register { group: group.clone(), topic };
-        router.at_coordinator(&group, &task, router.within(CALL_TIME_MAX)).await.map(drop)
+        let request = Request::Register { group: group.clone(), topic };
+        router.at_coordinator(&group, &request, router.within(CALL_TIME_MAX)).await.map(drop)
     }
 
     /// Commits one offset of a group without members.
@@ -39,36 +40,39 @@ impl Agent {
     pub async fn commit_offset(
         &self,
         group: Arc<str>,
-        place: TopicAndPartition,
+        topic_partition: TopicAndPartition,
         offset: i64,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<()> {
-        self.require_reading(&group, &place.0)?;
+        let (topic, _) = &topic_partition;
+        self.require_reading(&group, topic)?;
         let router = &self.gateway.router;
-        let task = Request::CommitOffset { group: group.clone(), place, offset };
-        router.at_coordinator(&group, &task, router.within(within)).await.map(drop)
+        let request =
+            Request::CommitOffset { group: group.clone(), place: topic_partition, offset };
+        router.at_coordinator(&group, &request, router.within(timeout)).await.map(drop)
     }
 
-    /// One committed offset.
+    /// Fetches a group's committed offset in one partition from its coordinator.
     #[env::boxed]
     pub async fn committed_offset(
         &self,
         group: Arc<str>,
-        place: TopicAndPartition,
-        within: Duration,
+        topic_partition: TopicAndPartition,
+        timeout: Duration,
     ) -> Result<i64> {
         self.require_sight(Resource::group(&group))?;
-        self.require_sight(Resource::topic(&place.0))?;
+        let (topic, _) = &topic_partition;
+        self.require_sight(Resource::topic(topic))?;
         let router = &self.gateway.router;
-        let task = Request::FetchOffset { group: group.clone(), place };
-        Ok(router.at_coordinator(&group, &task, router.within(within)).await?.offset)
+        let request = Request::FetchOffset { group: group.clone(), place: topic_partition };
+        Ok(router.at_coordinator(&group, &request, router.within(timeout)).await?.offset)
     }
 
     /// The node that coordinates a group.
     #[must_use]
     pub fn coordinator_of(&self, group: &str) -> Option<NodeId> {
-        let shard = self.gateway.broker.groups().partition_of(group)?;
-        self.gateway.image().topic(OFFSETS_TOPIC)?.partition(shard)?.leader
+        let offsets_partition = self.gateway.broker.groups().partition_of(group)?;
+        self.gateway.image().topic(OFFSETS_TOPIC)?.partition(offsets_partition)?.leader
     }
 
     /// A group and its offsets, without the topics that the caller may not see. Also returns whether no topic was left out.
@@ -80,7 +84,7 @@ impl Agent {
         self.require_sight(Resource::group(name))?;
         // Looking for a coordinator would create the offsets topic.
         self.gateway.topic(OFFSETS_TOPIC).map_err(|_| no_such("group", name))?;
-        let admin = self.admin().await?;
+        let admin = self.admin_client().await?;
         let mut group = match admin.describe_group(name).await {
             Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) => {
                 return Err(no_such("group", name));
@@ -89,26 +93,33 @@ impl Agent {
         };
 
         let mut committed: CommittedOffsets = if group.kind == GroupKind::Share {
-            let starts = admin.share_offsets(name).await?.into_iter();
-            starts.map(|it| (it.place, (Some(it.start.0), it.lag))).collect()
+            let start_offsets = admin.share_offsets(name).await?.into_iter();
+            start_offsets
+                .map(|share_offset| {
+                    (share_offset.place, (Some(share_offset.start.0), share_offset.lag))
+                })
+                .collect()
         } else {
             let offsets = admin.group_offsets(name, None).await?.into_iter();
-            offsets.map(|it| (it.place, (Some(it.offset.0), None))).collect()
+            offsets
+                .map(|group_offset| (group_offset.place, (Some(group_offset.offset.0), None)))
+                .collect()
         };
 
-        let mut is_all = true;
-        let mut sees = |place: &TopicPartition| {
-            let sees = self.may(Action::Describe, Resource::topic(&place.topic));
-            is_all &= sees;
-            sees
+        let mut is_complete = true;
+        let mut check_visible = |topic_partition: &TopicPartition| {
+            let is_allowed = self.may(Action::Describe, Resource::topic(&topic_partition.topic));
+            is_complete &= is_allowed;
+            is_allowed
         };
-        committed.retain(|place, _| sees(place));
-        group.members.iter_mut().for_each(|member| member.partitions.retain(&mut sees));
-        Ok((group, committed, is_all))
+        committed.retain(|topic_partition, _| check_visible(topic_partition));
+        group.members.iter_mut().for_each(|member| member.partitions.retain(&mut check_visible));
+        Ok((group, committed, is_complete))
     }
 
-    /// Sets the offsets of a group without members, or the starts of its queues.
+    /// Resets the committed offsets of an empty consumer group, or the start offsets of an empty share group.
     #[env::boxed]
+    #[deprecated = "RN:pub:2188686:reset_group:reset_group_offsets"]
     pub async fn reset_group(
         &self,
         name: &str,
@@ -116,16 +127,16 @@ impl Agent {
         offsets: &[(TopicPartition, Offset)],
     ) -> Result<()> {
         self.require(Action::Read, Resource::group(name))?;
-        offsets
-            .iter()
-            .try_for_each(|(place, _)| self.require(Action::Read, Resource::topic(&place.topic)))?;
+        offsets.iter().try_for_each(|(topic_partition, _)| {
+            self.require(Action::Read, Resource::topic(&topic_partition.topic))
+        })?;
 
-        let admin = self.admin().await?;
+        let admin = self.admin_client().await?;
         let outcome = match kind {
             GroupKind::Share => admin.set_share_offsets(name, offsets).await,
             _ => admin.set_group_offsets(name, offsets).await,
         };
-        self.gateway.surveyor().note_change(true);
+        self.gateway.surveyor().invalidate();
         self.audit("ResetOffsets", name, outcome.map_err(Into::into))
     }
 
@@ -133,8 +144,8 @@ impl Agent {
     #[env::boxed]
     pub async fn delete_group(&self, name: &str) -> Result<()> {
         self.require(Action::Delete, Resource::group(name))?;
-        let outcome = self.admin().await?.delete_group(name).await;
-        self.gateway.surveyor().note_change(true);
+        let outcome = self.admin_client().await?.delete_group(name).await;
+        self.gateway.surveyor().invalidate();
         self.audit("DeleteGroups", name, outcome.map_err(Into::into))
     }
 }

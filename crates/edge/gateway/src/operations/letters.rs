@@ -1,6 +1,6 @@
 //! Reads, redrives and discards dead letters.
 //!
-//! The cursor reads and writes with a node's rights, so it checks the caller's permissions itself:
+//! The cursor reads and writes with a node's permissions, so it checks the caller's permissions itself:
 //! for the dead-letter topic, and for each topic that a dead letter names.
 
 use broker::TopicImage;
@@ -22,18 +22,18 @@ use crate::agent::Agent;
 use crate::error::{Error, Kind, Result};
 use crate::gateway::Gateway;
 
-/// A survey goes on without the queues that it cannot count in this time.
-const COUNT_TIME: std::time::Duration = std::time::Duration::from_secs(1);
-const COUNTS_AT_ONCE: usize = 16;
-/// How long a redrive waits for its records. The rest of its turn is for the ledger.
-const SENDING_TIME: std::time::Duration = std::time::Duration::from_secs(9);
+/// The cluster stats omit the queues that cannot be counted in this time.
+const COUNT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
+const CONCURRENT_COUNTS_MAX: usize = 16;
+/// How long a redrive waits for its records to be written. The rest of its lease is for updating the ledger.
+const SEND_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(9);
 
 /// One caller's cursor over the dead letters of a topic.
 pub struct DeadLetterCursor<'a> {
     agent: &'a Agent,
     topic: &'a TopicImage,
     cluster: Cluster,
-    letters: Letters,
+    reader: Letters,
     /// Set if the caller is denied some of the topic's sources.
     filter: Option<SourceFilter>,
     originals: Originals,
@@ -42,22 +42,23 @@ pub struct DeadLetterCursor<'a> {
 }
 
 impl Agent {
-    /// Opens a dead-letter topic. `narrow` gets what each partition holds, and returns what to read of it.
+    /// Opens a cursor over a dead-letter topic. `select_range` gets each partition's offset range, and returns the part to read.
+    #[deprecated = "RN:pub:5394038:letters:open_dead_letters"]
     pub async fn letters<'a>(
         &'a self,
         topic: &'a TopicImage,
-        narrow: impl FnMut(Extent) -> Option<Extent>,
+        select_range: impl FnMut(Extent) -> Option<Extent>,
     ) -> Result<DeadLetterCursor<'a>> {
         let filter = self.require_reading_letters(&topic.name)?;
-        let cluster = self.gateway.peers.cluster().await?;
-        let mut letters = Box::pin(Letters::open(&cluster, &topic.name, None, narrow)).await?;
-        letters.pass_over(self.consumed_letters(&topic.name).await?);
+        let cluster = self.gateway.kafka_clients.cluster().await?;
+        let mut reader = Box::pin(Letters::open(&cluster, &topic.name, None, select_range)).await?;
+        reader.pass_over(self.consumed_letters(&topic.name).await?);
         let originals = Originals::new(&cluster);
         Ok(DeadLetterCursor {
             agent: self,
             topic,
             cluster,
-            letters,
+            reader,
             filter,
             originals,
             settlement: None,
@@ -66,6 +67,7 @@ impl Agent {
 
     /// Fails unless the caller may read at least some dead letters of a topic. Returns the filter
     /// for them, unless it may read all.
+    #[deprecated = "RN:pub:7555033:require_reading_letters:require_dead_letter_read"]
     pub fn require_reading_letters(&self, topic: &str) -> Result<Option<SourceFilter>> {
         let filter = self.gateway.guard().source_filter(self.caller(), topic);
         if filter.is_none() {
@@ -82,6 +84,7 @@ impl Agent {
 
     /// The dead letters in a topic that a queue's consumer has already settled.
     #[env::boxed]
+    #[deprecated = "RN:pub:4776433:consumed_letters:consumed_dead_letters"]
     pub async fn consumed_letters(&self, topic: &str) -> Result<Consumed> {
         self.require_reading_letters(topic)?;
         let topic = self.gateway.topic(topic)?;
@@ -93,41 +96,46 @@ impl Agent {
 
     /// The topics of the queues that get dead letters, as far as the caller may see them.
     #[must_use]
+    #[deprecated = "RN:pub:4339467:letter_queues:dead_letter_queue_topics"]
     pub fn letter_queues(&self) -> BTreeSet<String> {
         self.gateway
             .find_part::<LetterQueues>()
-            .map(|it| (it.topics)(self.clone()))
+            .map(|queues| (queues.topics)(self.clone()))
             .unwrap_or_default()
     }
 }
 
 impl Gateway {
-    /// Makes each survey count the dead letters in the queues of [`LetterQueues`].
-    pub(crate) fn count_letters_of_queues(self: &Arc<Gateway>) {
+    /// Gives the stats collector a callback that lists the topics of dead-letter queues, each with the offsets that its consumers have settled.
+    ///
+    /// The offsets are `None` if the look-up fails or times out.
+    pub(crate) fn register_dead_letter_queue_lookup(self: &Arc<Gateway>) {
         let gateway = Arc::downgrade(self);
-        _ = self.surveyor().letter_queues.set(Box::new(move |survey| {
-            let agent = gateway
-                .upgrade()
-                .map(|it| Agent::new(it.clone(), it.guard().own_node(), Arc::default()));
+        _ = self.surveyor().dead_letter_queue_lookup.set(Box::new(move |stats| {
+            let agent = gateway.upgrade().map(|gateway| {
+                Agent::new(gateway.clone(), gateway.guard().own_node(), Arc::default())
+            });
             Box::pin(async move {
                 let Some(agent) = &agent else { return Vec::new() };
-                let until = agent.gateway.router.now() + COUNT_TIME;
+                let deadline = agent.gateway.router.now() + COUNT_TIMEOUT;
                 let queues = agent.gateway.find_part::<LetterQueues>();
-                let names = queues.map(|it| (it.final_topics)(agent.clone())).unwrap_or_default();
-                let topics =
-                    names.iter().filter_map(|it| survey.image.topic(it)).map(|topic| async move {
-                        let left = until.saturating_sub(agent.gateway.router.now());
-                        let consumed = match survey.topic(topic.id).records {
-                            0 => Some(Consumed::default()),
-                            _ => timeout(left, agent.consumed_letters(&topic.name))
+                let topic_names =
+                    queues.map(|queues| (queues.final_topics)(agent.clone())).unwrap_or_default();
+                let lookups = topic_names.iter().filter_map(|name| stats.image.topic(name)).map(
+                    |topic| async move {
+                        let remaining = deadline.saturating_sub(agent.gateway.router.now());
+                        let consumed = match stats.topic(topic.id).records {
+                            0 => Some(Consumed::new()),
+                            _ => timeout(remaining, agent.consumed_letters(&topic.name))
                                 .await
                                 .and_then(Result::ok),
                         };
                         (topic.id, consumed)
-                    });
+                    },
+                );
 
-                stream::iter(Vec::from_iter(topics))
-                    .buffer_unordered(COUNTS_AT_ONCE)
+                stream::iter(Vec::from_iter(lookups))
+                    .buffer_unordered(CONCURRENT_COUNTS_MAX)
                     .collect()
                     .await
             })
@@ -135,13 +143,14 @@ impl Gateway {
     }
 }
 
-/// A protocol whose queues consume dead letters attaches this.
+/// The callbacks that a protocol attaches if its queues consume dead letters.
+#[deprecated = "RN:pub:5837523:LetterQueues:DeadLetterQueueHooks"]
 pub struct LetterQueues {
-    /// Answers [`Agent::letter_queues`].
+    /// Implements [`Agent::letter_queues`].
     pub topics: fn(Agent) -> BTreeSet<String>,
     /// Those of `topics` that are not a stage of a delay or a retry. Only their dead letters count as open.
     pub final_topics: fn(Agent) -> BTreeSet<String>,
-    /// Answers [`Agent::consumed_letters`].
+    /// Implements [`Agent::consumed_letters`].
     pub consumed: fn(Agent, Arc<TopicImage>) -> BoxFuture<'static, Result<Consumed>>,
 }
 
@@ -150,97 +159,104 @@ impl<'a> DeadLetterCursor<'a> {
     /// dead letter, or that the caller may not see.
     #[env::boxed]
     pub async fn read(&mut self) -> Result<Option<Option<DeadLetter>>> {
-        let is_visible = |letter: &DeadLetter| {
-            let headers = letter.record.headers.iter();
+        let is_visible = |dead_letter: &DeadLetter| {
+            let headers = dead_letter.record.headers.iter();
             let headers = headers.map(|header| (header.name.as_bytes(), header.value.as_deref()));
             self.filter.as_ref().is_none_or(|filter| broker::sources::is_visible(filter, headers))
         };
-        Ok(self.letters.read().await?.map(|letter| letter.filter(is_visible)))
+        Ok(self.reader.read().await?.map(|dead_letter| dead_letter.filter(is_visible)))
     }
 
-    /// What has not been read yet, and about how many records that is.
+    /// The offset ranges that have not been read yet, and their approximate record count.
     #[must_use]
+    #[deprecated = "RN:pub:7716399:rest:remaining"]
     pub fn rest(&self) -> (Vec<Extent>, u64) {
-        (self.letters.rest(), self.letters.left())
+        (self.reader.rest(), self.reader.left())
     }
 
     /// The record that a dead letter refers to. `None` if it is deleted, or if the caller may not read it.
     #[env::boxed]
-    pub async fn original(&mut self, letter: &DeadLetter) -> Result<Option<ConsumedRecord>> {
-        match letter.has_copy()
-            || self.agent.may(Action::Read, Resource::topic(&letter.source.topic))
-        {
-            true => Ok(self.originals.of(letter).await?),
-            false => Ok(None),
-        }
+    #[deprecated = "RN:pub:9592176:original:original_record"]
+    pub async fn original(&mut self, dead_letter: &DeadLetter) -> Result<Option<ConsumedRecord>> {
+        // A copy inside the dead letter needs no permission on the source topic.
+        let may_read = dead_letter.has_copy()
+            || self.agent.may(Action::Read, Resource::topic(&dead_letter.source.topic));
+        if may_read { Ok(self.originals.of(dead_letter).await?) } else { Ok(None) }
     }
 
-    /// Chooses the action of [`DeadLetterCursor::take`]. A dry run only counts.
+    /// Starts a redrive or discard, which [`DeadLetterCursor::take`] then applies to each dead letter. A dry run only counts.
+    ///
+    /// The caller must be allowed to write to the ledger, the topic that records which dead letters are settled.
     #[env::boxed]
+    #[deprecated = "RN:pub:8683506:begin:begin_settlement"]
     pub async fn begin(&mut self, action: dead_letters::Action<'a>, mode: Mode) -> Result<()> {
         let dry_run = mode == Mode::DryRun;
         self.agent.require(Action::Write, Resource::topic(LEDGER))?;
-        let stamps = self.agent.stamp_policy();
-        let patience = Some(env::clock::Deadline::after(SENDING_TIME));
-        let mut settlement = Settlement::begin(&self.cluster, action, stamps, dry_run).await?;
-        settlement.patience = patience;
+        let stamp_policy = self.agent.stamp_policy();
+        let send_deadline = Some(env::clock::Deadline::after(SEND_TIMEOUT));
+        let mut settlement =
+            Settlement::begin(&self.cluster, action, stamp_policy, dry_run).await?;
+        settlement.patience = send_deadline;
         self.settlement = Some((settlement, action, dry_run));
         Ok(())
     }
 
-    /// Redrives or discards a dead letter. [`DeadLetterCursor::save`] then records it as settled.
+    /// Checks the caller's permissions, and redrives or discards one dead letter. [`DeadLetterCursor::save`] then records it as settled.
     #[env::boxed]
-    pub async fn take(&mut self, letter: DeadLetter) -> Result<()> {
-        let (settlement, action, _) = self.settlement.as_mut().ok_or_else(not_begun)?;
-        if let dead_letters::Action::Redrive { to } = *action {
-            if !letter.has_copy() {
-                self.agent.require(Action::Read, Resource::topic(&letter.source.topic))?;
+    #[deprecated = "RN:pub:3976079:take:settle"]
+    pub async fn take(&mut self, dead_letter: DeadLetter) -> Result<()> {
+        let (settlement, action, _) = self.settlement.as_mut().ok_or_else(no_settlement_error)?;
+        if let dead_letters::Action::Redrive { to: target_topic } = *action {
+            if !dead_letter.has_copy() {
+                self.agent.require(Action::Read, Resource::topic(&dead_letter.source.topic))?;
             }
-            self.agent.require_change(Action::Write, to.unwrap_or(&letter.source.topic))?;
+            self.agent
+                .require_change(Action::Write, target_topic.unwrap_or(&dead_letter.source.topic))?;
         }
-        let (agent, is_stamped) = (self.agent, letter.is_stamped());
+        let (agent, is_stamped) = (self.agent, dead_letter.is_stamped());
         let prepare = |record: &mut client::NewRecord| {
-            // A client can write a letter that names any record, so its stamps are the caller's claims.
+            // A client can forge a dead letter that names any record. Without the broker's stamp, treat its headers as the caller's own.
             if !is_stamped {
-                agent.remove_false_headers(&mut record.headers);
+                agent.remove_forged_headers(&mut record.headers);
             }
-            agent.stamp_author(record);
+            agent.add_author_header(record);
             let bytes = [&record.key, &record.value].into_iter().flatten().map(bytes::Bytes::len);
             agent.charge(QuotaKind::Produce, bytes.sum());
         };
-        Ok(settlement.take(letter, &prepare).await?)
+        Ok(settlement.take(dead_letter, &prepare).await?)
     }
 
-    /// Keeps these records from being sent again.
-    pub(super) fn assume_sent(&mut self, records: Vec<SourceRecord>) {
+    /// Marks these records as already redriven, so that they are not sent again.
+    pub(super) fn mark_sent(&mut self, records: Vec<SourceRecord>) {
         if let Some((settlement, ..)) = &mut self.settlement {
             settlement.sent.extend(records);
         }
     }
 
-    pub(super) fn sent(&self) -> Vec<SourceRecord> {
+    pub(super) fn sent_records(&self) -> Vec<SourceRecord> {
         self.settlement.iter().flat_map(|(settlement, ..)| &settlement.sent).cloned().collect()
     }
 
     /// Records the dead letters passed to [`DeadLetterCursor::take`] as settled, also after a `failure`.
     /// Returns their counts, and the first failure.
     #[env::boxed]
+    #[deprecated = "RN:pub:7764198:save:save_settlement"]
     pub async fn save(&mut self, failure: Option<Error>) -> (Counts, Option<Error>) {
         let Some((mut settlement, action, dry_run)) = self.settlement.take() else {
-            return (Counts::default(), Some(not_begun()));
+            return (Counts::default(), Some(no_settlement_error()));
         };
-        let saved = settlement.save(&mut self.letters).await.map_err(Into::into);
+        let saved = settlement.save(&mut self.reader).await.map_err(Into::into);
         let (counts, outcome) = (settlement.counts, failure.map_or(saved, Err));
         if dry_run {
             return (counts, outcome.err());
         }
 
-        self.agent.gateway.surveyor().note_change(true);
+        self.agent.gateway.surveyor().invalidate();
         let subject = format!("{}: {} {}", self.topic.name, counts.settled, action.outcome());
         (counts, self.agent.audit("SettleLetters", &subject, outcome).err())
     }
 }
 
-fn not_begun() -> Error {
+fn no_settlement_error() -> Error {
     Kind::Failed.because("no action was chosen for the dead letters")
 }

@@ -18,7 +18,7 @@ use crate::limits::CALL_TIME_MAX;
 use crate::request::{Disposition, Position, Request, Source, Start};
 use crate::stored::{self, Response, TopicAndPartition, keep};
 
-/// A lease of this length ends soon enough by itself.
+/// A lease up to this long expires soon enough that it need not be released when its holder is logged out.
 const SHORT_LEASE: Duration = Duration::from_secs(60);
 
 /// The parameters of a consumer's request for a lease.
@@ -26,10 +26,12 @@ pub struct LeaseOptions {
     /// Identifies the lease.
     pub token: i64,
     /// How long the lease lasts.
+    #[deprecated = "RN:pub:6701978:time:duration"]
     pub time: Duration,
     /// Whether the consumer may hold several messages of one key.
     pub is_sequential: bool,
     /// The maximum number of messages.
+    #[deprecated = "RN:pub:6564623:count:max_count"]
     pub count: usize,
     /// The group permanently skips the messages that do not match.
     pub filter: Expression,
@@ -48,69 +50,95 @@ pub enum ProducerDecision {
 
 impl Agent {
     /// Fails unless the caller may read a topic as a member of a group. `queue` is the group, or one of its keyed queues.
+    #[deprecated = "RN:pub:7411900:require_reading:require_group_read"]
     pub fn require_reading(&self, queue: &str, topic: &str) -> Result<()> {
         self.require(Action::Read, Resource::group(keyed::group_of(queue)))?;
         self.require(Action::Read, Resource::topic(topic))
     }
 
-    async fn at_leader(
+    async fn call_leader(
         &self,
-        place: &TopicAndPartition,
-        task: Request,
-        within: Duration,
+        topic_partition: &TopicAndPartition,
+        request: Request,
+        timeout: Duration,
     ) -> Result<Response> {
-        self.gateway.router.at_leader(place, &task, self.gateway.router.within(within)).await
+        self.gateway
+            .router
+            .at_leader(topic_partition, &request, self.gateway.router.within(timeout))
+            .await
     }
 
-    /// Charges the messages of a reply to the caller's fetch quota.
-    fn delivered(&self, done: Response) -> Response {
-        self.charge(QuotaKind::Fetch, done.messages.iter().map(|it| it.record.len()).sum());
-        done
+    /// Charges the messages of a response to the caller's fetch quota, and returns the response.
+    fn charge_fetch_quota(&self, response: Response) -> Response {
+        self.charge(
+            QuotaKind::Fetch,
+            response.messages.iter().map(|message| message.record.len()).sum(),
+        );
+        response
     }
 
-    /// Leases messages from the partitions that a node leads. If `room` cannot hold the messages, releases them
-    /// without counting a delivery.
+    /// Leases messages to the caller from the partitions that `node` leads.
+    ///
+    /// If `reservation` has no memory for them, releases them without counting a delivery, and returns an empty response with `is_early` set.
     #[env::boxed]
+    #[deprecated = "RN:pub:5977952:lease:lease_messages"]
     pub async fn lease(
         &self,
         node: NodeId,
         source: Source,
         options: LeaseOptions,
-        room: &mut DeliveryReservation,
+        reservation: &mut DeliveryReservation,
     ) -> Result<Response> {
         self.require_reading(&source.group, &source.topic)?;
-        let LeaseOptions { token, time, is_sequential, count, filter } = options;
+        let LeaseOptions { token, time: duration, is_sequential, count, filter } = options;
         let router = &self.gateway.router;
         let group = source.group.clone();
         let topic = source.topic.clone();
         let is_lite = source.lite_topics.is_some();
         let may_dead_letter = self.may_dead_letter(&group);
-        let task =
-            Request::Lease { source, token, time, is_sequential, may_dead_letter, count, filter };
+        let request = Request::Lease {
+            source,
+            token,
+            time: duration,
+            is_sequential,
+            may_dead_letter,
+            count,
+            filter,
+        };
 
-        // Each lite topic has a queue of its own. Their messages count once they are in an answer.
+        // Each RocketMQ lite topic has its own queue. Their messages count against the memory budget only once they are in a response.
         if is_lite {
             self.gateway.budget().deliveries().until_room().await;
         }
 
-        let mut done = router.at_node(node, &task, CALL_TIME_MAX).await?;
-        if is_lite || done.messages.is_empty() || keep(room, &mut done.messages) {
-            if !is_lite && time > SHORT_LEASE {
-                for message in &done.messages {
-                    let place = (topic.clone(), message.partition);
-                    self.hold_lease(&group, &place, message.offset, token, time);
+        let mut response = router.at_node(node, &request, CALL_TIME_MAX).await?;
+        let needs_reservation = !is_lite && !response.messages.is_empty();
+        let can_deliver =
+            if needs_reservation { keep(reservation, &mut response.messages) } else { true };
+        if can_deliver {
+            if !is_lite && duration > SHORT_LEASE {
+                for message in &response.messages {
+                    let topic_partition = (topic.clone(), message.partition);
+                    self.release_lease_on_logout(
+                        &group,
+                        &topic_partition,
+                        message.offset,
+                        token,
+                        duration,
+                    );
                 }
             }
-            return Ok(self.delivered(done));
+            return Ok(self.charge_fetch_quota(response));
         }
 
-        let releases = done.messages.into_iter().map(|message| {
-            let place = (topic.clone(), message.partition);
+        let releases = response.messages.into_iter().map(|message| {
+            let topic_partition = (topic.clone(), message.partition);
             let group = group.clone();
             let offset = message.offset;
             let disposition = Disposition::Suspend(Duration::ZERO);
-            let task = Request::Settle { place, group, offset, token, disposition };
-            async move { router.at_node(node, &task, CALL_TIME_MAX).await }
+            let request =
+                Request::Settle { place: topic_partition, group, offset, token, disposition };
+            async move { router.at_node(node, &request, CALL_TIME_MAX).await }
         });
         Box::pin(futures_util::future::join_all(Vec::from_iter(releases))).await;
         Ok(Response { is_early: true, ..Response::default() })
@@ -118,16 +146,19 @@ impl Agent {
 
     /// Reads the messages of an earlier lease again.
     #[env::boxed]
-    pub async fn repeat(&self, node: NodeId, source: Source, token: i64) -> Result<Response> {
+    #[deprecated = "RN:pub:1262329:repeat:reread_leased"]
+    pub async fn repeat(&self, node: NodeId, source: Source, lease_token: i64) -> Result<Response> {
         self.require_reading(&source.group, &source.topic)?;
-        let task = Request::Repeat { source: source.clone(), token };
-        let read = || self.gateway.router.at_node(node, &task, CALL_TIME_MAX);
-        Ok(self
-            .delivered(stored::within(self.room(&source.topic), Response::messages, read).await?))
+        let request = Request::Repeat { source: source.clone(), token: lease_token };
+        let read = || self.gateway.router.at_node(node, &request, CALL_TIME_MAX);
+        Ok(self.charge_fetch_quota(
+            stored::within(self.room(&source.topic), Response::messages, read).await?,
+        ))
     }
 
-    /// Ends when a lease may find messages.
+    /// Waits until the consumer's partitions on `node` may have messages to lease.
     #[env::boxed]
+    #[deprecated = "RN:pub:295696:wait:wait_for_messages"]
     pub async fn wait(&self, node: NodeId, source: Source) -> Result<()> {
         self.require_reading(&source.group, &source.topic)?;
         self.gateway.router.at_node(node, &Request::Wait { source }, CALL_TIME_MAX).await.map(drop)
@@ -135,104 +166,139 @@ impl Agent {
 
     /// Ends or extends the lease of a message, given its offset and token.
     #[env::boxed]
+    #[deprecated = "RN:pub:6767028:settle:settle_lease"]
     pub async fn settle(
         &self,
         queue: Arc<str>,
-        place: TopicAndPartition,
+        topic_partition: TopicAndPartition,
         offset: i64,
         token: i64,
         disposition: Disposition,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<()> {
-        self.require_reading(&queue, &place.0)?;
+        let (topic, _) = &topic_partition;
+        self.require_reading(&queue, topic)?;
         if matches!(disposition, Disposition::Reject) {
             self.require_dead_lettering(&queue)?;
         }
 
-        let task = Request::Settle {
-            place: place.clone(),
+        let request = Request::Settle {
+            place: topic_partition.clone(),
             group: queue.clone(),
             offset,
             token,
             disposition,
         };
 
-        self.at_leader(&place, task, within).await?;
+        self.call_leader(&topic_partition, request, timeout).await?;
         match disposition {
-            Disposition::Renew(time) if time > SHORT_LEASE => {
-                self.hold_lease(&queue, &place, offset, token, time);
+            Disposition::Renew(duration) if duration > SHORT_LEASE => {
+                self.release_lease_on_logout(&queue, &topic_partition, offset, token, duration);
             }
-            Disposition::Postpone(time) | Disposition::Suspend(time) if time > SHORT_LEASE => {
-                self.hold_lease(&queue, &place, offset, token.saturating_add(1), time);
+            Disposition::Postpone(duration) | Disposition::Suspend(duration)
+                if duration > SHORT_LEASE =>
+            {
+                // These dispositions continue the lease under the next token.
+                self.release_lease_on_logout(
+                    &queue,
+                    &topic_partition,
+                    offset,
+                    token.saturating_add(1),
+                    duration,
+                );
             }
-            _ => self.gateway.guard().let_go(self.caller(), (&queue, &place, offset)),
+            _ => self.gateway.guard().let_go(self.caller(), (&queue, &topic_partition, offset)),
         }
         Ok(())
     }
 
-    /// Registers a long lease with the guard, which releases the message if an operator ends the caller's login.
-    fn hold_lease(
+    /// Registers a long lease with the access guard, which releases the message if an operator logs the caller out.
+    fn release_lease_on_logout(
         &self,
         queue: &Arc<str>,
-        place: &TopicAndPartition,
+        topic_partition: &TopicAndPartition,
         offset: i64,
         token: i64,
-        time: Duration,
+        duration: Duration,
     ) {
-        self.gateway.guard().hold(self.caller(), (queue, place, offset), time, || {
-            let router = Arc::downgrade(&self.gateway.router);
-            let group = queue.clone();
-            let place = place.clone();
-            async move {
-                let Some(router) = router.upgrade() else { return };
-                let disposition = Disposition::Suspend(Duration::ZERO);
-                let task =
-                    Request::Settle { place: place.clone(), group, offset, token, disposition };
-                let _ =
-                    Box::pin(router.at_leader(&place, &task, router.within(CALL_TIME_MAX))).await;
-            }
-        });
+        self.gateway.guard().hold(
+            self.caller(),
+            (queue, topic_partition, offset),
+            duration,
+            || {
+                let router = Arc::downgrade(&self.gateway.router);
+                let group = queue.clone();
+                let topic_partition = topic_partition.clone();
+                async move {
+                    let Some(router) = router.upgrade() else { return };
+                    let disposition = Disposition::Suspend(Duration::ZERO);
+                    let request = Request::Settle {
+                        place: topic_partition.clone(),
+                        group,
+                        offset,
+                        token,
+                        disposition,
+                    };
+                    let _ = Box::pin(router.at_leader(
+                        &topic_partition,
+                        &request,
+                        router.within(CALL_TIME_MAX),
+                    ))
+                    .await;
+                }
+            },
+        );
     }
 
-    /// Reads up to `count` messages from an offset on. The offset of the answer is the next one to read.
+    /// Reads up to `max_count` messages that match `filter` from `offset` on. The response's `offset` is the next one to read.
     ///
-    /// `times` holds how long to wait for the first message, and the time limit of the whole call.
+    /// `timeouts` holds how long to wait for the first message, and the timeout of the whole call.
     #[env::boxed]
     pub async fn pull(
         &self,
-        place: TopicAndPartition,
+        topic_partition: TopicAndPartition,
         offset: i64,
-        count: usize,
+        max_count: usize,
         filter: Expression,
-        times: (Duration, Duration),
+        timeouts: (Duration, Duration),
     ) -> Result<Response> {
-        let (wait, within) = times;
-        self.require(Action::Read, Resource::topic(&place.0))?;
-        let within = self.throttle(QuotaKind::Fetch, within).await?;
-        let wait = wait.min(within * 9 / 10);
-        let task = Request::Pull { place: place.clone(), offset, count, filter, wait };
-        let read = || self.at_leader(&place, task.clone(), within);
-        let done = stored::within(self.room(&place.0), Response::messages, read).await?;
+        let (max_wait, timeout) = timeouts;
+        let (topic, _) = &topic_partition;
+        self.require(Action::Read, Resource::topic(topic))?;
+        let timeout = self.throttle(QuotaKind::Fetch, timeout).await?;
+        // Leave a tenth of the timeout for the response.
+        let max_wait = max_wait.min(timeout * 9 / 10);
+        let request = Request::Pull {
+            place: topic_partition.clone(),
+            offset,
+            count: max_count,
+            filter,
+            wait: max_wait,
+        };
+        let read = || self.call_leader(&topic_partition, request.clone(), timeout);
+        let response = stored::within(self.room(topic), Response::messages, read).await?;
 
         // The ACLs may have changed during the wait.
-        self.require(Action::Read, Resource::topic(&place.0))?;
-        Ok(self.delivered(done))
+        self.require(Action::Read, Resource::topic(topic))?;
+        Ok(self.charge_fetch_quota(response))
     }
 
-    /// The offset of a position.
+    /// Asks the partition's leader for the offset of a position (start, end or timestamp).
     #[env::boxed]
+    #[deprecated = "RN:pub:4076606:locate:resolve_offset"]
     pub async fn locate(
         &self,
-        place: TopicAndPartition,
-        at: Position,
-        within: Duration,
+        topic_partition: TopicAndPartition,
+        position: Position,
+        timeout: Duration,
     ) -> Result<i64> {
-        self.require_sight(Resource::topic(&place.0))?;
-        let request = Request::Locate { place: place.clone(), at };
-        Ok(self.at_leader(&place, request, within).await?.offset)
+        let (topic, _) = &topic_partition;
+        self.require_sight(Resource::topic(topic))?;
+        let request = Request::Locate { place: topic_partition.clone(), at: position };
+        Ok(self.call_leader(&topic_partition, request, timeout).await?.offset)
     }
 
-    /// Sets where a group reads a key.
+    /// Moves a group's position for one key (a RocketMQ lite topic) to `start`, in the partition that the key hashes to.
     #[env::boxed]
     pub async fn seek_key(
         &self,
@@ -240,14 +306,18 @@ impl Agent {
         topic: &TopicImage,
         key: Arc<str>,
         start: Start,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<()> {
         self.require_reading(&group, &topic.name)?;
-        let place =
+        let topic_partition =
             (topic.name.clone(), client::partition_for_key(key.as_bytes(), topic.partitions.len()));
-        self.at_leader(&place, Request::Seek { place: place.clone(), group, key, start }, within)
-            .await
-            .map(drop)
+        self.call_leader(
+            &topic_partition,
+            Request::Seek { place: topic_partition.clone(), group, key, start },
+            timeout,
+        )
+        .await
+        .map(drop)
     }
 
     /// Stores that a group reads a topic by key.
@@ -264,44 +334,50 @@ impl Agent {
         Ok(self.gateway.broker.queues().is_keyed(group, topic.id).await?)
     }
 
-    /// Counts a group's queues, given their starts and lags. Leaves out those that the caller may not see.
+    /// Gets the stats of a group's queues, given their start offsets and lags. Omits the topics that the caller may not describe.
     #[env::boxed]
+    #[deprecated = "RN:pub:914335:count_queues:queue_stats"]
     pub async fn count_queues(
         &self,
         group: &str,
         mut queues: Vec<(TopicAndPartition, (Offset, i64))>,
     ) -> Result<BTreeMap<TopicAndPartition, Census>> {
         self.require_sight(Resource::group(group))?;
-        queues.retain(|(place, _)| self.may(Action::Describe, Resource::topic(&place.0)));
+        queues.retain(|((topic, _), _)| self.may(Action::Describe, Resource::topic(topic)));
         Ok(self.gateway.broker.queues().count_queues(group, queues).await)
     }
 
-    /// Commits, rolls back or recalls one of the caller's own half or delayed messages, given its offset and id.
+    /// Commits or rolls back one of the caller's RocketMQ half (transactional) messages, or recalls one of its delayed messages.
     #[env::boxed]
+    #[deprecated = "RN:pub:7319732:end_hidden:resolve_pending_message"]
     pub async fn end_hidden(
         &self,
-        place: TopicAndPartition,
+        topic_partition: TopicAndPartition,
         offset: i64,
         message_id: &str,
-        ending: ProducerDecision,
-        within: Duration,
+        decision: ProducerDecision,
+        timeout: Duration,
     ) -> Result<()> {
-        self.require_change(Action::Write, &place.0)?;
+        let (topic, _) = &topic_partition;
+        self.require_change(Action::Write, topic)?;
         let message_id = message_id.to_owned();
-        let commits = matches!(ending, ProducerDecision::Commit);
-        let task = match ending {
-            ProducerDecision::Recall(due) => {
-                Request::Recall { place: place.clone(), offset, message_id, due }
-            }
+        let commits = matches!(decision, ProducerDecision::Commit);
+        let request = match decision {
+            ProducerDecision::Recall(deliver_at_ms) => Request::Recall {
+                place: topic_partition.clone(),
+                offset,
+                message_id,
+                due: deliver_at_ms,
+            },
             ProducerDecision::Commit | ProducerDecision::Rollback => {
-                Request::End { place: place.clone(), offset, message_id, commits }
+                Request::End { place: topic_partition.clone(), offset, message_id, commits }
             }
         };
 
-        let task = match self.sender() {
-            Some(caller) => Request::Owned { owner: owner_of(caller), task: Box::new(task) },
-            _ => task,
+        let request = match self.sender() {
+            Some(caller) => Request::Owned { owner: owner_of(caller), task: Box::new(request) },
+            _ => request,
         };
-        self.at_leader(&place, task, within).await.map(drop)
+        self.call_leader(&topic_partition, request, timeout).await.map(drop)
     }
 }

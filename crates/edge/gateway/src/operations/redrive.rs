@@ -1,8 +1,8 @@
-//! Redrives and discards dead letters in turns.
+//! Redrives and discards dead letters in batches.
 //!
-//! One turn reads the ledger, sends records, and enters their letters in the ledger. A lease in the
-//! metadata keeps other turns on the topic out meanwhile, and a turn goes on if its client leaves.
-//! So neither a second redrive nor a killed one repeats a dead letter. A node that dies in a turn can.
+//! One batch reads the ledger, sends records, and enters their dead letters in the ledger. A lease in the
+//! metadata excludes other batches on the topic meanwhile, and a batch continues if its client disconnects.
+//! So neither a second redrive nor a killed one repeats a dead letter. A node that dies during a batch can.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
@@ -18,19 +18,21 @@ use serde::{Deserialize, Serialize};
 use crate::agent::Agent;
 use crate::error::{Kind, Result, unavailable};
 
-/// The lease of a turn ends after this time, if its node has died.
+/// The lease on a topic expires after this time, if its holder has died.
 const LEASE_TIME: Duration = Duration::from_secs(20);
-/// A turn gives up so long before its lease ends, so that its last batches arrive before another turn looks.
-const MARGIN: Duration = Duration::from_secs(5);
-/// How long a turn waits for those of others.
-const TURN_WAIT: Duration = Duration::from_secs(25);
-/// How often it asks for the lease meanwhile.
+/// A batch gives up this long before its lease expires, so that its last writes arrive before the next holder reads.
+const LEASE_MARGIN: Duration = Duration::from_secs(5);
+/// How long a batch waits for the lease.
+const LEASE_ACQUIRE_TIMEOUT: Duration = Duration::from_secs(25);
+/// The interval between attempts to acquire the lease.
+#[deprecated = "RN:pub:1169244:TURN_PAUSE:LEASE_RETRY_BACKOFF"]
 pub const TURN_PAUSE: Duration = Duration::from_millis(50);
-/// After this time, a turn of the command line takes no further letter.
-const TAKING_TIME: Duration = Duration::from_secs(1);
+/// After this time, a batch of the command line takes no further dead letter.
+const BATCH_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// One turn for the command line, which has chosen the dead letters.
+/// A request of the command line to redrive or discard one batch of dead letters.
 #[derive(Debug, Serialize, Deserialize)]
+#[deprecated = "RN:pub:2387396:SettleLetters:SettleDeadLetters"]
 pub struct SettleLetters {
     /// The dead-letter topic.
     pub topic: String,
@@ -48,6 +50,7 @@ pub struct SettleLetters {
 
 /// A [`dead_letters::Action`] that owns its topic.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[deprecated = "RN:pub:5449732:LetterAction:DeadLetterAction"]
 pub enum LetterAction {
     /// Redrive, to this topic or to the source.
     Redrive(Option<String>),
@@ -66,8 +69,9 @@ impl LetterAction {
     }
 }
 
-/// What a turn has done.
+/// The result of a [`SettleLetters`] request.
 #[derive(Debug, Serialize, Deserialize)]
+#[deprecated = "RN:pub:1395170:SettledLetters:SettledDeadLetters"]
 pub struct SettledLetters {
     /// What has become of the letters that it took.
     pub counts: Counts,
@@ -80,91 +84,102 @@ pub struct SettledLetters {
 }
 
 impl Agent {
-    /// Runs `work`, which settles dead letters of `topic`, while no other turn on that topic does.
+    /// Runs `work`, which redrives or discards dead letters of `topic`, under a cluster-wide exclusive lease on that topic.
+    #[deprecated = "RN:pub:7703848:in_turn:with_redrive_lease"]
     pub async fn in_turn<T>(&self, topic: &TopicImage, work: impl Future<Output = T>) -> Result<T> {
         self.require_reading_letters(&topic.name)?;
         self.require(Action::Write, Resource::topic(LEDGER))?;
         self.pay(QuotaKind::Produce, 0).await;
         let node = self.gateway.remote().node();
-        let name = format!("{LEDGER} {}", topic.id);
+        let lease_name = format!("{LEDGER} {}", topic.id);
         let holder = node.env.random.next_u64();
 
-        let until = Deadline::after(TURN_WAIT);
-        let safe_time = loop {
-            let asked_at = node.env.clock.monotonic();
-            if node.lease(&name, holder, Some(LEASE_TIME)).await? {
-                let spent = node.env.clock.monotonic().saturating_sub(asked_at);
-                break LEASE_TIME.saturating_sub(MARGIN + spent);
+        let acquire_deadline = Deadline::after(LEASE_ACQUIRE_TIMEOUT);
+        let work_timeout = loop {
+            let requested_at = node.env.clock.monotonic();
+            if node.lease(&lease_name, holder, Some(LEASE_TIME)).await? {
+                let elapsed = node.env.clock.monotonic().saturating_sub(requested_at);
+                break LEASE_TIME.saturating_sub(LEASE_MARGIN + elapsed);
             }
             Kind::Conflict.unless(
-                !until.has_passed(),
+                !acquire_deadline.has_passed(),
                 "Another redrive or discard works on this topic. Wait for its end.",
             )?;
             sleep(TURN_PAUSE).await;
         };
 
-        // After a timeout, batches may still be under way, so the lease runs out by itself.
-        let outcome = timeout(safe_time, work).await.ok_or_else(|| {
+        // After a timeout, writes may still be in flight, so let the lease expire instead of releasing it.
+        let outcome = timeout(work_timeout, work).await.ok_or_else(|| {
             unavailable("A topic of these dead letters takes no records. Try again later.")
         })?;
-        let _ = node.lease(&name, holder, None).await;
+        let _ = node.lease(&lease_name, holder, None).await;
         Ok(outcome)
     }
 
-    /// Carries out one turn, also if the caller stops waiting.
+    /// Redrives or discards one batch of dead letters. Runs in its own task, so that it completes even if the caller stops waiting.
+    #[deprecated = "RN:pub:4086232:settle_letters:settle_dead_letters"]
     pub async fn settle_letters(&self, request: SettleLetters) -> Result<SettledLetters> {
         let agent = self.clone();
-        let turn = env::spawn(async move {
+        let task = env::spawn(async move {
             let topic = agent.gateway.topic(&request.topic)?;
-            agent.in_turn(&topic, Box::pin(agent.take_letters(&topic, request))).await?
+            agent.in_turn(&topic, Box::pin(agent.settle_dead_letter_batch(&topic, request))).await?
         });
-        turn.await.map_err(unavailable)?
+        task.await.map_err(unavailable)?
     }
 
-    async fn take_letters(
+    /// Redrives or discards the requested dead letters at the requested rate, for a limited time, and records them as settled.
+    ///
+    /// The result lists those that are left for the next request.
+    async fn settle_dead_letter_batch(
         &self,
         topic: &TopicImage,
         request: SettleLetters,
     ) -> Result<SettledLetters> {
-        let SettleLetters { mut letters, sent, action, includes_settled, rate, .. } = request;
-        let narrow = |(partition, held): Extent| {
-            let number = partition.partition;
-            let mut chosen =
-                letters.range((number, i64::MIN, i64::MIN)..=(number, i64::MAX, i64::MAX));
-            let first = Offset(chosen.clone().next()?.1);
-            let end = Offset(chosen.next_back()?.1.saturating_add(1));
-            Some((partition, held.start.max(first)..held.end.min(end)))
+        let SettleLetters {
+            letters: mut pending_ids, sent, action, includes_settled, rate, ..
+        } = request;
+        let select_range = |(partition, retained): Extent| {
+            let partition_index = partition.partition;
+            let mut partition_ids = pending_ids.range(
+                (partition_index, i64::MIN, i64::MIN)..=(partition_index, i64::MAX, i64::MAX),
+            );
+            let &(_, first_offset, _) = partition_ids.clone().next()?;
+            let &(_, last_offset, _) = partition_ids.next_back()?;
+            let first = Offset(first_offset);
+            let end = Offset(last_offset.saturating_add(1));
+            Some((partition, retained.start.max(first)..retained.end.min(end)))
         };
-        let mut cursor = self.letters(topic, narrow).await?;
+        let mut cursor = self.letters(topic, select_range).await?;
         cursor.begin(action.borrowed(), broker::admin::Mode::Apply).await?;
-        cursor.assume_sent(sent);
+        cursor.mark_sent(sent);
 
-        let mut pace = Pace::new(self.gateway.env(), rate);
-        let taking = async {
-            let mut until = None;
-            while !until.is_some_and(Deadline::has_passed) {
-                let Some(letter) = cursor.read().await? else {
-                    letters.clear();
+        let mut rate_limiter = Pace::new(self.gateway.env(), rate);
+        let settle_all = async {
+            let mut deadline = None;
+            while !deadline.is_some_and(Deadline::has_passed) {
+                let Some(dead_letter) = cursor.read().await? else {
+                    pending_ids.clear();
                     break;
                 };
-                let Some(letter) = letter else { continue };
-                if !letters.remove(&letter.id()) {
+                let Some(dead_letter) = dead_letter else { continue };
+                let is_requested = pending_ids.remove(&dead_letter.id());
+                if !is_requested {
                     continue;
                 }
-                until.get_or_insert_with(|| Deadline::after(TAKING_TIME));
-                if includes_settled || !letter.is_settled {
-                    pace.wait().await;
-                    cursor.take(letter).await?;
+                deadline.get_or_insert_with(|| Deadline::after(BATCH_TIME_MAX));
+                if includes_settled || !dead_letter.is_settled {
+                    rate_limiter.wait().await;
+                    cursor.take(dead_letter).await?;
                 }
             }
             Ok(())
         };
-        let taken: Result<()> = taking.await;
+        let result: Result<()> = settle_all.await;
 
-        let sent = cursor.sent();
-        let (counts, failure) = cursor.save(taken.err()).await;
-        // The next turn begins at once, so the last letter's share of the time has to pass here.
-        pace.wait().await;
-        Ok(SettledLetters { counts, sent, rest: letters, failure })
+        let sent = cursor.sent_records();
+        let (counts, failure) = cursor.save(result.err()).await;
+        // The next batch begins at once, so the rate limit's delay for the last dead letter has to pass here.
+        rate_limiter.wait().await;
+        Ok(SettledLetters { counts, sent, rest: pending_ids, failure })
     }
 }

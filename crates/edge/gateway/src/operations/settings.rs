@@ -11,13 +11,14 @@ use wire::messages::describe_configs::{
 };
 
 use crate::agent::Agent;
-use crate::error::{Result, check, incomplete};
+use crate::error::{Result, check_error_code, incomplete};
 
 /// Kafka's number for a node as a resource.
-const NODE: i8 = 4;
+const BROKER_RESOURCE_TYPE: i8 = 4;
 
-/// Whose settings are meant.
+/// The resource whose settings are described or changed.
 #[derive(Clone, Copy, Debug)]
+#[deprecated = "RN:pub:9166248:SettingsOf:SettingsTarget"]
 pub enum SettingsOf<'a> {
     /// A topic's.
     Topic(&'a str),
@@ -48,32 +49,32 @@ impl<'a> SettingsOf<'a> {
 }
 
 impl Agent {
-    fn require_settings(&self, of: SettingsOf<'_>) -> Result<()> {
-        if self.may(Action::AlterConfigs, of.resource()) {
+    fn require_describe_configs(&self, target: SettingsOf<'_>) -> Result<()> {
+        if self.may(Action::AlterConfigs, target.resource()) {
             return Ok(());
         }
-        self.require(Action::DescribeConfigs, of.resource())
+        self.require(Action::DescribeConfigs, target.resource())
     }
 
     /// The settings of a topic.
     pub fn topic_settings(&self, name: &str) -> Result<Vec<DescribedConfig>> {
-        self.require_settings(SettingsOf::Topic(name))?;
+        self.require_describe_configs(SettingsOf::Topic(name))?;
         Ok(self.gateway.broker.settings().describe_topic_config(name))
     }
 
     /// The settings of a group.
     pub fn group_settings(&self, name: &str) -> Result<Vec<DescribedConfig>> {
-        self.require_settings(SettingsOf::Group(name))?;
+        self.require_describe_configs(SettingsOf::Group(name))?;
         Ok(self.gateway.broker.settings().describe_group_config(name))
     }
 
     /// The settings of a node, each with the values that it overrides.
     #[env::boxed]
     pub async fn node_settings(&self, node: NodeId) -> Result<DescribeConfigsResult> {
-        self.require_settings(SettingsOf::Node(node))?;
+        self.require_describe_configs(SettingsOf::Node(node))?;
         let resource_name = node.to_string().into();
         let resources = vec![DescribeConfigsResource {
-            resource_type: NODE,
+            resource_type: BROKER_RESOURCE_TYPE,
             resource_name,
             configuration_keys: None,
         }];
@@ -82,19 +83,25 @@ impl Agent {
             include_synonyms: true,
             include_documentation: false,
         };
-        let result =
-            self.gateway.peers.ask(node, &request).await?.results.pop().ok_or_else(incomplete)?;
-        check(result.error_code, result.error_message.as_deref()).map(|()| result)
+        let result = self
+            .gateway
+            .kafka_clients
+            .ask(node, &request)
+            .await?
+            .results
+            .pop()
+            .ok_or_else(incomplete)?;
+        check_error_code(result.error_code, result.error_message.as_deref()).map(|()| result)
     }
 
-    /// Sets settings, and resets those without a value. All change, or none.
+    /// Sets the given settings atomically, and resets those whose value is `None`.
     pub async fn change_settings(
         &self,
-        of: SettingsOf<'_>,
+        target: SettingsOf<'_>,
         changes: &BTreeMap<String, Option<String>>,
         dry_run: bool,
     ) -> Result<()> {
-        let resource = match of {
+        let resource = match target {
             SettingsOf::Topic(name) => ConfigResource::Topic(name.to_owned()),
             SettingsOf::Group(name) => ConfigResource::Group(name.to_owned()),
             SettingsOf::Node(node) => ConfigResource::Broker(node),
@@ -106,7 +113,7 @@ impl Agent {
         self.execute(AlterRequest { resource, change }, Mode::of_flag(dry_run)).await?;
 
         // The caller reads a node's settings from that node next.
-        if matches!(of, SettingsOf::Node(_)) && !dry_run {
+        if matches!(target, SettingsOf::Node(_)) && !dry_run {
             self.gateway.remote().spread_metadata().await;
         }
         Ok(())
@@ -125,7 +132,8 @@ pub struct PreviewNodeSetting {
 }
 
 impl Agent {
-    /// The cluster's value of a shared setting, if that would overrule the node's new one.
+    /// If a cluster-wide value of a setting would override the proposed value for one node, returns the cluster-wide value.
+    #[deprecated = "RN:pub:1361310:overruling_value:overriding_cluster_value"]
     pub async fn overruling_value(&self, preview: PreviewNodeSetting) -> Result<Option<String>> {
         let PreviewNodeSetting { node, key, value } = preview;
         self.require(Action::DescribeConfigs, Resource::CLUSTER)?;
@@ -135,7 +143,7 @@ impl Agent {
         };
         self.gateway.remote().node().catch_up().await;
         let image = self.gateway.image();
-        let shared = image.shared_setting_if(node, &key, &value);
-        Ok(shared.filter(|shared| *shared != value).map(str::to_owned))
+        let cluster_value = image.shared_setting_if(node, &key, &value);
+        Ok(cluster_value.filter(|cluster_value| *cluster_value != value).map(str::to_owned))
     }
 }

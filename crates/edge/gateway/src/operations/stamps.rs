@@ -1,4 +1,4 @@
-//! Checks the stamps in the batches of a caller, before they leave for their leader.
+//! Checks the headers that assert a sender's identity, before a caller's batch is sent to its leader.
 //!
 //! The leader cannot do that, because a batch on the link may have the records of several callers.
 
@@ -13,39 +13,44 @@ use crate::agent::Agent;
 use crate::error::{Kind, Result};
 
 impl Agent {
-    /// Removes the stamps that are not true of the caller from an uncompressed batch. `owner` is
-    /// the caller's `rocketmq.owner`, if the protocol has added that header.
+    /// Removes the identity headers that do not match the caller from an uncompressed batch.
+    ///
+    /// `owner` is the caller's `rocketmq.owner`, if the protocol has added that header.
+    #[deprecated = "RN:pub:5737636:without_false_claims:without_forged_headers"]
     pub fn without_false_claims(&self, bytes: Bytes, owner: Option<&str>) -> Result<Bytes> {
         let Some(claimant) = self.as_sender().claimant else { return Ok(bytes) };
         let batch = parse_uncompressed(&bytes)?;
         let records = batch.records(batch.record_section());
         match remove_false_claims(records, Claimant { owner, ..claimant }) {
-            Some(section) => rebuild(&batch, &section),
+            Some(record_section) => rebuild_batch(&batch, &record_section),
             None => Ok(bytes),
         }
     }
 
-    /// Names the caller as the author of each delayed record in an uncompressed batch. The batch
-    /// must go to a topic with `delivery.delay`, whose leader hides that header.
+    /// Adds a header that names the caller as the author to each delayed record in an uncompressed batch.
+    ///
+    /// The batch must go to a topic with `delivery.delay`, whose leader hides that header.
+    #[deprecated = "RN:pub:2074099:with_author:with_author_headers"]
     pub fn with_author(&self, bytes: Bytes) -> Result<Bytes> {
         let Some(author) = self.as_sender().author else { return Ok(bytes) };
         let batch = parse_uncompressed(&bytes)?;
         let records = batch.records(batch.record_section()).flatten();
-        if !records.clone().any(|record| has_delay(&record)) {
+        if !records.clone().any(|record| has_delay_header(&record)) {
             return Ok(bytes);
         }
 
         let author = author.encode();
-        let mut section = Vec::with_capacity(bytes.len());
+        let mut record_section = Vec::with_capacity(bytes.len());
         for record in records {
-            let stamp = has_delay(&record).then_some((AUTHOR.as_bytes(), Some(author.as_bytes())));
-            write_record(&mut section, &record, record.headers.chain(stamp));
+            let author_header =
+                has_delay_header(&record).then_some((AUTHOR.as_bytes(), Some(author.as_bytes())));
+            write_record(&mut record_section, &record, record.headers.chain(author_header));
         }
-        rebuild(&batch, &section)
+        rebuild_batch(&batch, &record_section)
     }
 
-    /// Like [`Agent::without_false_claims`], for the headers of one record.
-    pub(super) fn remove_false_headers(&self, headers: &mut Vec<RecordHeader>) {
+    /// Removes or corrects the identity headers of one record that do not match the caller.
+    pub(super) fn remove_forged_headers(&self, headers: &mut Vec<RecordHeader>) {
         let Some(claimant) = self.as_sender().claimant else { return };
         headers.retain_mut(|header| {
             match claimant.judge((header.name.as_bytes(), header.value.as_deref())) {
@@ -57,16 +62,18 @@ impl Agent {
         });
     }
 
-    /// Like [`Agent::with_author`], for one record to any topic.
-    pub(super) fn stamp_author(&self, record: &mut NewRecord) {
+    /// Adds a header that names the caller as the author, if the record is delayed and its topic has `delivery.delay`.
+    pub(super) fn add_author_header(&self, record: &mut NewRecord) {
         let Some(author) = self.as_sender().author else { return };
-        let delays = || {
+        let topic_has_delivery_delay = || {
             let topic = self.gateway.topic(&record.topic).ok();
             topic
                 .and_then(|topic| self.gateway.topic_config(topic.id))
                 .is_some_and(|config| config.delivery_delay)
         };
-        if record.headers.iter().any(|header| is_delay(header.name.as_bytes())) && delays() {
+        if record.headers.iter().any(|header| is_delay_header(header.name.as_bytes()))
+            && topic_has_delivery_delay()
+        {
             let value = Some(author.encode().into());
             record.headers.push(RecordHeader { name: AUTHOR.to_owned(), value });
         }
@@ -77,12 +84,12 @@ impl Agent {
     }
 }
 
-fn is_delay(name: &[u8]) -> bool {
+fn is_delay_header(name: &[u8]) -> bool {
     name == DELIVER_AT.as_bytes() || name == DELIVER_AFTER.as_bytes()
 }
 
-fn has_delay(record: &Record<'_>) -> bool {
-    { record.headers }.any(|(name, _)| is_delay(name))
+fn has_delay_header(record: &Record<'_>) -> bool {
+    { record.headers }.any(|(name, _)| is_delay_header(name))
 }
 
 fn parse_uncompressed(bytes: &[u8]) -> Result<Batch<'_>> {
@@ -92,7 +99,7 @@ fn parse_uncompressed(bytes: &[u8]) -> Result<Batch<'_>> {
     Ok(batch)
 }
 
-fn rebuild(batch: &Batch<'_>, section: &[u8]) -> Result<Bytes> {
-    let rebuilt = recompress_section(batch, Codec::None, None, section);
+fn rebuild_batch(batch: &Batch<'_>, record_section: &[u8]) -> Result<Bytes> {
+    let rebuilt = recompress_section(batch, Codec::None, None, record_section);
     Ok(rebuilt.map_err(|error| Kind::TooLarge.because(error))?.into())
 }

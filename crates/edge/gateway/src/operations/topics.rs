@@ -11,30 +11,31 @@ use wire::messages::delete_records::{
 };
 
 use crate::agent::{Agent, refuse_internal};
-use crate::error::{Kind, Result, check, incomplete, unavailable};
-use crate::limits::REPLICAS_WAIT;
+use crate::error::{Kind, Result, check_error_code, incomplete, unavailable};
+use crate::limits::REPLICATION_TIMEOUT;
 use crate::peers::insist;
 
 impl Agent {
     /// Creates a topic, if the caller may create this one or any.
     #[env::boxed]
-    pub async fn create_topic(&self, new: CreateTopic) -> Result<Arc<TopicImage>> {
-        let name = new.name.clone();
+    pub async fn create_topic(&self, request: CreateTopic) -> Result<Arc<TopicImage>> {
+        let name = request.name.clone();
         refuse_internal(&name)?;
-        self.execute(new, Mode::Apply).await?;
+        self.execute(request, Mode::Apply).await?;
         self.gateway.topic(&name)
     }
 
     /// Creates a topic, or returns the existing one if another caller has created it first.
     #[env::boxed]
-    pub async fn create_missing_topic(&self, new: CreateTopic) -> Result<Arc<TopicImage>> {
-        let name = new.name.clone();
-        match self.create_topic(new).await {
-            // This node may not have heard of it yet.
+    #[deprecated = "RN:pub:6368469:create_missing_topic:get_or_create_topic"]
+    pub async fn create_missing_topic(&self, request: CreateTopic) -> Result<Arc<TopicImage>> {
+        let name = request.name.clone();
+        match self.create_topic(request).await {
+            // The topic exists, but this node's metadata may not have it yet.
             Err(error) if error.is(Kind::Conflict) => {
                 insist(|| {
                     std::future::ready(
-                        self.gateway.topic(&name).map_err(|it| unavailable(it.message)),
+                        self.gateway.topic(&name).map_err(|error| unavailable(error.message)),
                     )
                 })
                 .await
@@ -49,7 +50,7 @@ impl Agent {
         self.require_change(Action::Create, name)?;
         let is_required = true;
         let outcome = self.gateway.broker.replicas().dead_letter_topic(name, is_required).await;
-        self.audit("CreateTopics", name, outcome.map_err(|it| Kind::Invalid.because(it)))?;
+        self.audit("CreateTopics", name, outcome.map_err(|error| Kind::Invalid.because(error)))?;
         self.gateway.topic(name)
     }
 
@@ -61,29 +62,32 @@ impl Agent {
         self.execute(deletion, Mode::Apply).await
     }
 
-    /// Adds partitions until there are `total`.
+    /// Adds partitions until there are `partition_count`.
     #[env::boxed]
-    pub async fn grow_topic(&self, topic: &TopicImage, total: i32) -> Result<()> {
+    #[deprecated = "RN:pub:5080970:grow_topic:add_partitions"]
+    pub async fn grow_topic(&self, topic: &TopicImage, partition_count: i32) -> Result<()> {
         refuse_internal(&topic.name)?;
-        let growth = GrowTopic { name: topic.name.to_string(), total, assignments: None };
-        self.execute(growth, Mode::Apply).await
+        let request =
+            GrowTopic { name: topic.name.to_string(), total: partition_count, assignments: None };
+        self.execute(request, Mode::Apply).await
     }
 
-    /// Deletes the records of partitions below these offsets. A failure names the partitions that are trimmed.
+    /// Deletes the records of each partition below its new start offset. An error names the partitions that were already trimmed.
     #[env::boxed]
-    pub async fn trim(&self, topic: &TopicImage, starts: &[(i32, i64)]) -> Result<()> {
+    #[deprecated = "RN:pub:4274630:trim:delete_records"]
+    pub async fn trim(&self, topic: &TopicImage, start_offsets: &[(i32, i64)]) -> Result<()> {
         self.require_change(Action::Delete, &topic.name)?;
         let mut trimmed = Vec::new();
         let mut outcome = Ok(());
-        for &(partition, start) in starts {
-            match insist(|| self.trim_partition(topic, partition, start)).await {
+        for &(partition, start_offset) in start_offsets {
+            match insist(|| self.delete_partition_records(topic, partition, start_offset)).await {
                 Ok(()) => trimmed.push(partition.to_string()),
                 // Stop here, because the other partitions would take as long to fail.
                 Err(error) if !error.is(Kind::Conflict) => {
                     outcome = Err(error);
                     break;
                 }
-                refused => outcome = outcome.and(refused),
+                conflict => outcome = outcome.and(conflict),
             }
         }
 
@@ -93,27 +97,36 @@ impl Agent {
             error.message += &format!(" These partitions are trimmed: {}.", trimmed.join(", "));
         }
 
-        self.gateway.surveyor().note_change(true);
+        self.gateway.surveyor().invalidate();
         self.audit("DeleteRecords", &topic.name, outcome)
     }
 
     /// Sends one `DeleteRecords` request to the partition's leader, which deletes the records below `offset`.
-    async fn trim_partition(&self, topic: &TopicImage, number: i32, offset: i64) -> Result<()> {
-        let partitions = vec![DeleteRecordsPartition { partition_index: number, offset }];
+    async fn delete_partition_records(
+        &self,
+        topic: &TopicImage,
+        partition: i32,
+        offset: i64,
+    ) -> Result<()> {
+        let partitions = vec![DeleteRecordsPartition { partition_index: partition, offset }];
         let request = DeleteRecordsRequest {
             topics: vec![DeleteRecordsTopic { name: (&*topic.name).into(), partitions }],
-            timeout_ms: REPLICAS_WAIT.as_millis().try_into().unwrap_or(i32::MAX),
+            timeout_ms: REPLICATION_TIMEOUT.as_millis().try_into().unwrap_or(i32::MAX),
         };
-        let peers = &self.gateway.peers;
-        let response = peers.ask(peers.leader(topic.id, number)?, &request).await?;
-        let answer =
-            response.topics.first().and_then(|it| it.partitions.first()).ok_or_else(incomplete)?;
+        let kafka_clients = &self.gateway.kafka_clients;
+        let response =
+            kafka_clients.ask(kafka_clients.leader(topic.id, partition)?, &request).await?;
+        let result = response
+            .topics
+            .first()
+            .and_then(|topic_result| topic_result.partitions.first())
+            .ok_or_else(incomplete)?;
 
-        match ErrorCode::from_wire(answer.error_code) {
+        match ErrorCode::from_wire(result.error_code) {
             ErrorCode::PolicyViolation => Err(Kind::Conflict.because(format_args!(
-                "Partition {number} keeps its records: one of them still waits for its delivery."
+                "Partition {partition} keeps its records: one of them still waits for its delivery."
             ))),
-            _ => check(answer.error_code, None),
+            _ => check_error_code(result.error_code, None),
         }
     }
 }

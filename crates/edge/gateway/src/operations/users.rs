@@ -37,10 +37,11 @@ impl Agent {
     pub async fn delete_user(&self, name: &str) -> Result<()> {
         self.require_for_cluster(Action::Alter)?;
         let accounts = self.gateway.accounts();
-        self.require_user(&*accounts.newest_policy().await?, name)?;
+        self.require_user_exists(&*accounts.newest_policy().await?, name)?;
 
-        let mut outcomes = accounts.change_policy(self.caller(), vec![self.deletion(name)]).await?;
-        outcomes.pop().unwrap_or(Ok(())).map_err(|invalid| deletion_error(name, invalid))
+        let mut outcomes =
+            accounts.change_policy(self.caller(), vec![self.user_deletion_change(name)]).await?;
+        outcomes.pop().unwrap_or(Ok(())).map_err(|error| deletion_error(name, error))
     }
 
     /// Fails as [`Agent::delete_user`] would, and changes nothing. The caller only has to be
@@ -48,17 +49,18 @@ impl Agent {
     #[env::boxed]
     pub async fn check_user_deletion(&self, name: &str) -> Result<()> {
         self.require_for_cluster(Action::Describe)?;
-        let before = self.gateway.accounts().newest_policy().await?;
-        self.require_user(&before, name)?;
+        let policy_before = self.gateway.accounts().newest_policy().await?;
+        self.require_user_exists(&policy_before, name)?;
 
-        let deletion = self.deletion(name);
-        before.check(&deletion).map_err(|invalid| deletion_error(name, invalid))?;
+        let deletion = self.user_deletion_change(name);
+        policy_before.check(&deletion).map_err(|error| deletion_error(name, error))?;
         let Some(administrators) = self.gateway.guard().administrators() else { return Ok(()) };
 
-        let mut after = Policy::clone(&before);
-        after.apply(&deletion);
-        let checked = administrators.check_change(&before, &after, self.caller().login());
-        checked.map_err(|invalid| deletion_error(name, invalid))
+        let mut policy_after = Policy::clone(&policy_before);
+        policy_after.apply(&deletion);
+        let checked =
+            administrators.check_change(&policy_before, &policy_after, self.caller().login());
+        checked.map_err(|error| deletion_error(name, error))
     }
 
     /// The salts of a user's SCRAM credentials. SCRAM shows them to every client.
@@ -82,10 +84,11 @@ impl Agent {
     pub fn has_credential(&self, name: &str, hash: Hash, credential: &Credential) -> Result<bool> {
         self.require_for_cluster(Action::Alter)?;
         let policy = self.gateway.guard().policy();
-        Ok(policy.users().get(name).and_then(|all| all.get(&hash)) == Some(credential))
+        Ok(policy.users().get(name).and_then(|credentials| credentials.get(&hash))
+            == Some(credential))
     }
 
-    fn deletion(&self, name: &str) -> Change {
+    fn user_deletion_change(&self, name: &str) -> Change {
         let env = self.gateway.env();
         let successor = UserId(env.random.next_u64());
         Change::DeleteUser { user: name.to_owned(), at_ms: env.clock.wall_ms(), successor }
@@ -93,7 +96,7 @@ impl Agent {
 
     /// Fails if there can be no user with this name. Where a certificate or a bearer token is a
     /// login, any name may have one.
-    fn require_user(&self, policy: &Policy, name: &str) -> Result<()> {
+    fn require_user_exists(&self, policy: &Policy, name: &str) -> Result<()> {
         let may_log_in = self.gateway.guard().administrators().is_some_and(|settings| {
             settings.trusts_issuers || settings.listed_users.iter().any(|user| user == name)
         });

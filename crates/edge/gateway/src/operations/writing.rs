@@ -11,14 +11,14 @@ use wire::{ApiKey, ErrorCode};
 use crate::agent::Agent;
 use crate::error::{Kind, Result};
 use crate::idempotency::{FindBatches, IdempotencyKey};
-use crate::limits::{REPLICAS_WAIT, RETRY_WAIT};
+use crate::limits::{REPLICATION_TIMEOUT, RETRY_TIMEOUT};
 use crate::recoveries::RecoveryCheck;
 use crate::request::Request;
 use crate::router::RequestDeadlines;
 use crate::stored::Response;
 
 /// Partitions that one operation writes at a time.
-const PARALLEL_MAX: usize = 8;
+const CONCURRENT_PARTITIONS_MAX: usize = 8;
 
 /// Whether consumers see a message at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,14 +35,15 @@ pub enum Deferral {
 }
 
 impl Agent {
-    /// The caller's key for a request. `content` is a checksum of the request.
+    /// The caller's key for a request. `checksum` is a checksum of the request.
     #[must_use]
-    pub fn idempotency_key(&self, key: &[u8], content: u32) -> IdempotencyKey {
-        IdempotencyKey::new(self.caller().principal(), key, content)
+    pub fn idempotency_key(&self, key: &[u8], checksum: u32) -> IdempotencyKey {
+        IdempotencyKey::new(self.caller().principal(), key, checksum)
     }
 
     /// The number of records in each batch that earlier attempts with `key` have stored in a partition.
     #[env::boxed]
+    #[deprecated = "RN:pub:7222415:stored_batches:stored_batch_lengths"]
     pub async fn stored_batches(
         &self,
         topic: &TopicImage,
@@ -52,55 +53,67 @@ impl Agent {
         self.require_change(Action::Write, &topic.name)?;
         let request = FindBatches { partition: (topic.name.clone(), partition), key: key.clone() };
         let router = &self.gateway.router;
-        router.at_leader(&request.partition, &request, router.within(REPLICAS_WAIT)).await
+        router.at_leader(&request.partition, &request, router.within(REPLICATION_TIMEOUT)).await
     }
 
-    /// Appends a batch, and returns its first offset. A half message has a batch of its own.
+    /// Appends a batch as the caller, and returns its first offset. A RocketMQ half (transactional) message must be alone in its batch.
     #[env::boxed]
     pub async fn send(
         &self,
         topic: &TopicImage,
         partition: i32,
         batch: Bytes,
-        hiding: Deferral,
-        within: Duration,
+        deferral: Deferral,
+        timeout: Duration,
     ) -> Result<i64> {
         self.require_change(Action::Write, &topic.name)?;
         let gateway = &self.gateway;
-        let deadlines = self.gateway.router.within(within);
-        self.throttle(QuotaKind::Produce, within).await?;
+        let deadlines = self.gateway.router.within(timeout);
+        self.throttle(QuotaKind::Produce, timeout).await?;
         self.charge(QuotaKind::Produce, batch.len());
 
-        if hiding != Deferral::None && !gateway.wait_for_config(topic.id).await?.delivery_delay {
-            Box::pin(self.allow_hidden_records(topic)).await?;
+        if deferral != Deferral::None && !gateway.wait_for_config(topic.id).await?.delivery_delay {
+            Box::pin(self.enable_delivery_delay(topic)).await?;
         }
 
-        let owner = self.sender().filter(|_| hiding != Deferral::None).map(messages::owner_of);
+        let owner = self.sender().filter(|_| deferral != Deferral::None).map(messages::owner_of);
         let batch = self.without_false_claims(batch, owner.as_deref())?;
 
-        let Deferral::Half { check_after_ms } = hiding else {
-            let is_delayed = hiding == Deferral::Delayed;
+        let Deferral::Half { check_after_ms } = deferral else {
+            let is_delayed = deferral == Deferral::Delayed;
             let batch = if is_delayed { self.with_author(batch)? } else { batch };
             let producer = &gateway.remote().producer;
-            let stored = producer.append((topic, partition), batch, is_delayed, deadlines).await?;
-            return Ok(stored.offset);
+            let response =
+                producer.append((topic, partition), batch, is_delayed, deadlines).await?;
+            return Ok(response.offset);
         };
 
-        // A half message that nobody resolves ends in this dead-letter topic.
-        let unresolved =
+        // A half (transactional) message that is never committed or rolled back goes to this dead-letter topic.
+        let dead_letter_topic =
             gateway.config().dead_letter_topic_of(&[messages::UNRESOLVED, &topic.name].concat());
-        self.require_not_denied(Action::Write, &unresolved)?;
+        self.require_not_denied(Action::Write, &dead_letter_topic)?;
 
-        let place = (topic.name.clone(), partition);
-        let first = Request::Prepare { place: place.clone(), batch: batch.clone(), check_after_ms };
-        let retry = Request::PrepareAgain { place: place.clone(), batch, check_after_ms };
-        let prepared =
-            Box::pin(gateway.router.at_leader_then(&place, &first, &retry, deadlines)).await?;
+        let topic_partition = (topic.name.clone(), partition);
+        let first_request = Request::Prepare {
+            place: topic_partition.clone(),
+            batch: batch.clone(),
+            check_after_ms,
+        };
+        let retry_request =
+            Request::PrepareAgain { place: topic_partition.clone(), batch, check_after_ms };
+        let prepared = Box::pin(gateway.router.at_leader_then(
+            &topic_partition,
+            &first_request,
+            &retry_request,
+            deadlines,
+        ))
+        .await?;
         Ok(prepared.offset)
     }
 
-    /// Appends batches to several partitions, and returns the outcome of each batch. The batches of one partition keep
-    /// their order, and none is sent after one has failed.
+    /// Appends batches to several partitions, and returns the result of each batch.
+    ///
+    /// The batches of one partition keep their order, and none is sent after one has failed. A batch also fails if an unclean recovery of its partition may have discarded it before the last append ended.
     #[env::boxed]
     pub async fn append(
         &self,
@@ -115,29 +128,31 @@ impl Agent {
         let node = self.gateway.remote().node();
         let append_in_order = |partition: i32, batches: Vec<Bytes>| async move {
             let mut outcomes: Vec<Result<Response>> = Vec::new();
-            let mut appends = Vec::new();
-            for (number, batch) in batches.into_iter().enumerate() {
+            let mut recovery_checks = Vec::new();
+            for (batch_index, batch) in batches.into_iter().enumerate() {
                 let outcome = if let Some(Err(error)) = outcomes.last() {
                     Err(error.clone())
                 } else {
-                    let key = key.map(|key| (key, number));
-                    counted(Box::pin(self.append_one(topic, partition, batch, key))).await
+                    let key = key.map(|key| (key, batch_index));
+                    with_produce_metrics(Box::pin(self.append_one(topic, partition, batch, key)))
+                        .await
                 };
                 outcomes.push(outcome);
-                appends.push(RecoveryCheck::now(node, topic.id, partition));
+                recovery_checks.push(RecoveryCheck::now(node, topic.id, partition));
             }
-            (outcomes, appends)
+            (outcomes, recovery_checks)
         };
         let per_partition: Vec<_> = partitions
             .into_iter()
             .map(|(partition, batches)| append_in_order(partition, batches))
             .collect();
-        let ended: Vec<_> = stream::iter(per_partition).buffered(PARALLEL_MAX).collect().await;
+        let partition_results: Vec<_> =
+            stream::iter(per_partition).buffered(CONCURRENT_PARTITIONS_MAX).collect().await;
 
-        let mut confirmed = Vec::with_capacity(ended.len());
-        for (mut outcomes, appends) in ended {
-            for (outcome, appended) in outcomes.iter_mut().zip(appends) {
-                if let Err(error) = appended.confirm(node) {
+        let mut confirmed = Vec::with_capacity(partition_results.len());
+        for (mut outcomes, recovery_checks) in partition_results {
+            for (outcome, recovery_check) in outcomes.iter_mut().zip(recovery_checks) {
+                if let Err(error) = recovery_check.confirm(node) {
                     *outcome = Err(error);
                 }
             }
@@ -146,8 +161,9 @@ impl Agent {
         Ok(confirmed)
     }
 
-    /// Checks the stamps of a batch and appends it, without checking a permission. An idempotency
-    /// key comes with the batch's number in its request.
+    /// Removes forged identity headers from a batch and appends it, without checking a permission.
+    ///
+    /// An idempotency key comes with the batch's index in its request.
     pub(crate) async fn append_one(
         &self,
         topic: &TopicImage,
@@ -161,63 +177,73 @@ impl Agent {
         }
 
         let router = &self.gateway.router;
-        let retries_until = router.now() + RETRY_WAIT;
+        let retries_until = router.now() + RETRY_TIMEOUT;
         let deadlines = RequestDeadlines {
-            until: retries_until.max(router.now() + REPLICAS_WAIT),
+            until: retries_until.max(router.now() + REPLICATION_TIMEOUT),
             retries_until,
         };
 
-        let place = (topic, partition);
+        let topic_partition = (topic, partition);
         match key {
-            Some((key, number)) => self.append_keyed(place, batch, key, number, deadlines).await,
+            Some((key, batch_index)) => {
+                self.append_keyed(topic_partition, batch, key, batch_index, deadlines).await
+            }
             None => {
                 let is_delayed = false;
-                self.gateway.remote().producer.append(place, batch, is_delayed, deadlines).await
+                self.gateway
+                    .remote()
+                    .producer
+                    .append(topic_partition, batch, is_delayed, deadlines)
+                    .await
             }
         }
     }
 
-    /// Appends a batch to a topic's partition, at most once for each key and `number`.
-    /// This checks no permission, so only the drivers of protocols may call it.
+    /// Appends a batch to a partition, at most once for each idempotency key and `batch_index`.
+    ///
+    /// This checks no permission, so only the background tasks of protocols may call it.
     #[env::boxed]
+    #[deprecated = "RN:pub:8597828:append_keyed:append_with_idempotency_key"]
     pub async fn append_keyed(
         &self,
         target: (&TopicImage, i32),
         batch: Bytes,
         key: &IdempotencyKey,
-        number: usize,
+        batch_index: usize,
         deadlines: RequestDeadlines,
     ) -> Result<Response> {
         let (topic, partition) = target;
         let router = &self.gateway.router;
-        let place = (topic.name.clone(), partition);
-        let task = Request::Store {
-            place: place.clone(),
+        let topic_partition = (topic.name.clone(), partition);
+        let request = Request::Store {
+            place: topic_partition.clone(),
             topic: topic.id,
-            batch: key.stamp(&batch, number)?,
+            batch: key.set_producer(&batch, batch_index)?,
             is_delayed: false,
         };
 
-        router.at_leader(&place, &task, deadlines).await.map_err(|error| match error.kind {
-            Kind::OutOfSequence => {
-                Kind::Conflict.because("The idempotency key was used for another request.")
+        router.at_leader(&topic_partition, &request, deadlines).await.map_err(|error| {
+            match error.kind {
+                Kind::OutOfSequence => {
+                    Kind::Conflict.because("The idempotency key was used for another request.")
+                }
+                _ => error,
             }
-            _ => error,
         })
     }
 
-    /// Switches `delivery.delay` on, if the caller could also do that by hand.
-    async fn allow_hidden_records(&self, topic: &TopicImage) -> Result<()> {
-        let need = |why: &str| {
+    /// Sets `delivery.delay=true` on a topic, which delayed and transactional messages need. The caller must be allowed to alter its configs.
+    async fn enable_delivery_delay(&self, topic: &TopicImage) -> Result<()> {
+        let error_message = |reason: &str| {
             format!(
-                "delayed and transactional messages need delivery.delay=true on the topic: {why}"
+                "delayed and transactional messages need delivery.delay=true on the topic: {reason}"
             )
         };
         self.require_change(Action::AlterConfigs, &topic.name)
-            .map_err(|error| error.kind.because(need(&error.message)))?;
+            .map_err(|error| error.kind.because(error_message(&error.message)))?;
 
         let config = self.gateway.wait_for_config(topic.id).await?;
-        Kind::Conflict.unless(!config.log.cleanup.compact, need("it is compacted"))?;
+        Kind::Conflict.unless(!config.log.cleanup.compact, error_message("it is compacted"))?;
 
         let edit = ("delivery.delay".to_owned(), RequestedEdit::Set("true".to_owned()));
         let resource = ConfigResource::Topic(topic.name.to_string());
@@ -225,13 +251,13 @@ impl Agent {
 
         self.execute(request, broker::admin::Mode::Apply).await.map_err(|error| match error.kind {
             Kind::Unavailable => error,
-            _ => Kind::Conflict.because(need(&error.message)),
+            _ => Kind::Conflict.because(error_message(&error.message)),
         })
     }
 }
 
 /// Runs an append, and counts it in the metrics as a Produce request.
-async fn counted(append: impl Future<Output = Result<Response>>) -> Result<Response> {
+async fn with_produce_metrics(append: impl Future<Output = Result<Response>>) -> Result<Response> {
     let _stopwatch = monitor::requests::begin(ApiKey::Produce);
     append.await.inspect_err(|error| {
         let code = match error.kind {
