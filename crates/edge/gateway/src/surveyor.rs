@@ -218,7 +218,7 @@ async fn refresh_stats(
         let in_partition = consumed
             .get(&topic)
             .into_iter()
-            .flatten()
+            .flat_map(|queue| &queue.offsets)
             .filter(|(consumed_partition, _)| *consumed_partition == partition);
         let consumed_ranges = in_partition
             .map(|(_, range)| range.start.max(retained.start)..range.end.min(retained.end));

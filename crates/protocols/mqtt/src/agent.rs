@@ -34,20 +34,20 @@ impl MqttAgent {
         MqttAgent { fanout: agent.gateway().part(), agent }
     }
 
-    /// Whether the ACLs allow the caller `action` on the MQTT topic `name`, whose records are stored in `topic`.
-    pub(crate) fn may_name(&self, action: Action, name: &str, topic: &str) -> bool {
-        let who = (self.caller().principal(), self.caller().address(), &**self.client());
-        self.gateway().guard().permits_names(who, action, (name, topic))
+    /// Whether the ACLs allow the caller `action` on the MQTT topic `mqtt_topic`, whose records are stored in `topic`.
+    pub(crate) fn is_authorized(&self, action: Action, mqtt_topic: &str, topic: &str) -> bool {
+        let identity = (self.caller().principal(), self.caller().address(), &**self.client());
+        self.gateway().guard().permits_names(identity, action, (mqtt_topic, topic))
     }
 
-    /// Fails unless the caller may publish to the MQTT topic `name`. For `$delayed/SECONDS/NAME`, it checks `NAME`.
-    pub(crate) fn require_publishing(&self, config: &MqttConfig, name: &str) -> Result<()> {
-        let name = published_name(name)?;
-        self.require_name(Action::Write, name, &config.rule_for(name).topic)
+    /// Fails unless the caller may publish to the MQTT topic `mqtt_topic`. For `$delayed/SECONDS/NAME`, it checks `NAME`.
+    pub(crate) fn authorize_publish(&self, config: &MqttConfig, mqtt_topic: &str) -> Result<()> {
+        let mqtt_topic = published_name(mqtt_topic)?;
+        self.authorize(Action::Write, mqtt_topic, &config.rule_for(mqtt_topic).topic)
     }
 
     /// Whether the caller may publish to or read at least one MQTT topic.
-    pub(crate) fn has_names(&self) -> bool {
+    pub(crate) fn has_any_mqtt_permission(&self) -> bool {
         let config = self.gateway().config();
         let policy = self.gateway().guard().policy();
         Decision::may_use_names(
@@ -58,24 +58,24 @@ impl MqttAgent {
         )
     }
 
-    /// Fails unless the ACLs allow the caller `action` on an MQTT topic name or filter. A refusal goes to the audit log.
-    pub(crate) fn require_name(&self, action: Action, name: &str, topic: &str) -> Result<()> {
-        if self.may_name(action, name, topic) {
+    /// Fails unless the ACLs allow the caller `action` on an MQTT topic name or filter. A denial goes to the audit log.
+    pub(crate) fn authorize(&self, action: Action, mqtt_topic: &str, topic: &str) -> Result<()> {
+        if self.is_authorized(action, mqtt_topic, topic) {
             return Ok(());
         }
 
         let user = self.caller().principal();
         let action = action.name();
         // A line of the audit log must not grow with what a client sends.
-        let name = &name[..name.floor_char_boundary(ID_BYTES_MAX)];
+        let mqtt_topic = &mqtt_topic[..mqtt_topic.floor_char_boundary(ID_BYTES_MAX)];
         self.gateway().guard().denied(
             self.caller(),
             action,
-            &format!("MQTT name {name}"),
+            &format!("MQTT name {mqtt_topic}"),
             "no rule allows it, or one denies it",
         );
         Err(Kind::Denied.because(format_args!(
-            "{user} lacks the permission '{action}' on the MQTT name {name}."
+            "{user} lacks the permission '{action}' on the MQTT name {mqtt_topic}."
         )))
     }
 }

@@ -26,26 +26,26 @@ use env::net::Stream;
 use gateway::Eviction;
 use listeners::{Backlog, Decoded, Input, Output, Reading, linger};
 
-use self::framing::{next_frame, note_limit};
-use self::intake::{Intake, Request};
-use self::pacing::{Deadlines, Saving};
-use self::window::Window;
+use self::framing::{next_frame, record_limit_error};
+use self::intake::{Request, RequestQueue};
+use self::pacing::{Deadlines, SessionSaves};
+use self::window::SendWindow;
 use crate::codec::encode::Recipient;
 use crate::codec::packets::{Ack, Fault, Packet, Reason, Version};
 use crate::codec::{self, encode};
-use crate::limits::{ANSWER_BYTES_MAX, EVICTED_TIME, READS_MAX, TAKEOVER_READ_TIME};
+use crate::limits::{EVICTED_TIME, READS_MAX, RESPONSE_BYTES_MAX, TAKEOVER_READ_TIME};
 use crate::machine::{Progress, Release};
 use crate::session::subscribing::SubscriptionRequest;
 use crate::session::{ResumedProgress, Session};
 
-/// What CONNECT and CONNACK have settled.
+/// The parameters that CONNECT and CONNACK have negotiated.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Negotiated {
     pub version: Version,
     pub is_bridge: bool,
     pub keep_alive_seconds: u16,
     /// The most messages that the client has not acknowledged.
-    pub window: u16,
+    pub in_flight_max: u16,
     pub expiry_seconds: u32,
     /// The largest packet that the client accepts.
     pub sent_bytes_max: u32,
@@ -54,7 +54,7 @@ pub(crate) struct Negotiated {
 }
 
 /// The state of one connection.
-pub(crate) struct Client {
+pub(crate) struct Connection {
     stream: Stream,
     input: Input,
     output: Output,
@@ -62,9 +62,9 @@ pub(crate) struct Client {
     session: Session,
     logout: Logout,
     backlog: Backlog,
-    intake: Intake,
-    window: Window,
-    saving: Saving,
+    request_queue: RequestQueue,
+    send_window: SendWindow,
+    saves: SessionSaves,
     deadlines: Deadlines,
     phase: Phase,
     /// A write has failed, so all output is discarded. What the client has sent before may still be readable.
@@ -82,7 +82,7 @@ enum Phase {
     /// the client may have sent messages and DISCONNECT before it connected again.
     TakenOver,
     /// The connection neither reads nor delivers. It closes when its requests are done.
-    Ending(End),
+    Ending(CloseReason),
 }
 
 /// Why a connection has stopped reading for now.
@@ -90,13 +90,13 @@ enum Phase {
 enum ReadStop {
     /// The connection has read all that has arrived.
     Drained,
-    /// The connection lacks room for more, or has used up its turn.
+    /// The connection's buffers are full, or it yields to other connections.
     Paused,
 }
 
 /// Why a connection ends.
 #[derive(Clone, Copy, Debug)]
-enum End {
+enum CloseReason {
     /// The client has sent DISCONNECT.
     Disconnected { keeps_will: bool },
     /// The socket is closed without a DISCONNECT.
@@ -111,55 +111,53 @@ enum BlockingRequest {
     Subscribe { id: u16, requests: Vec<Option<SubscriptionRequest>> },
     /// Prepares the topic that stores messages with this MQTT topic name.
     CreateTopicFor(String),
-    /// Asks for room for a retained message with this name and size.
-    FindRetainedRoom(String, usize),
+    /// Asks the shard to reserve space for a retained message with this MQTT topic and size.
+    ReserveRetainedSpace(String, usize),
 }
 
-impl From<Fault> for End {
-    fn from(fault: Fault) -> End {
-        End::Fault(fault)
+impl From<Fault> for CloseReason {
+    fn from(error: Fault) -> CloseReason {
+        CloseReason::Fault(error)
     }
 }
 
-impl From<gateway::Error> for End {
-    fn from(error: gateway::Error) -> End {
+impl From<gateway::Error> for CloseReason {
+    fn from(error: gateway::Error) -> CloseReason {
         tracing::debug!(error = error.message, "an MQTT connection cannot go on");
-        End::Fault(match error.kind {
+        CloseReason::Fault(match error.kind {
             gateway::Kind::NotHeld => Reason::SESSION_TAKEN_OVER
-                .because("the session has ended, or another connection has it"),
+                .error("the session has ended, or another connection has it"),
             gateway::Kind::TooLarge => {
-                Reason::QUOTA_EXCEEDED.because("the session is too large for the share of its user")
+                Reason::QUOTA_EXCEEDED.error("the session is too large for the share of its user")
             }
-            _ => Reason::SERVER_BUSY.because("the cluster is not available; connect again"),
+            _ => Reason::SERVER_BUSY.error("the cluster is not available; connect again"),
         })
     }
 }
 
 /// The reason code and the text for a client whose connection the broker ends.
-fn fault_of(eviction: Eviction) -> Fault {
+fn eviction_error(eviction: Eviction) -> Fault {
     match eviction {
         Eviction::TakenOver => {
-            Reason::SESSION_TAKEN_OVER.because("another connection has this client id")
+            Reason::SESSION_TAKEN_OVER.error("another connection has this client id")
         }
         Eviction::Operator => {
-            Reason::ADMINISTRATIVE_ACTION.because("an operator has ended the connection")
+            Reason::ADMINISTRATIVE_ACTION.error("an operator has ended the connection")
         }
-        Eviction::Lost => {
-            Reason::SERVER_BUSY.because("the node has lost its cluster; connect again")
-        }
-        Eviction::Stopping => Reason::SERVER_SHUTTING_DOWN.because("the node stops"),
+        Eviction::Lost => Reason::SERVER_BUSY.error("the node has lost its cluster; connect again"),
+        Eviction::Stopping => Reason::SERVER_SHUTTING_DOWN.error("the node stops"),
     }
 }
 
 impl Negotiated {
     fn recipient(self) -> Recipient {
-        Recipient { version: self.version, bytes_max: self.sent_bytes_max as usize }
+        Recipient { version: self.version, packet_bytes_max: self.sent_bytes_max as usize }
     }
 }
 
 impl Phase {
     /// Why the connection ends, once that is decided.
-    fn end(self) -> Option<End> {
+    fn close_reason(self) -> Option<CloseReason> {
         match self {
             Phase::Open | Phase::TakenOver => None,
             Phase::Ending(end) => Some(end),
@@ -171,7 +169,8 @@ impl Phase {
     }
 }
 
-impl Client {
+impl Connection {
+    /// Creates the connection for an accepted client. A resumed session brings its unacknowledged messages in both directions.
     pub(crate) fn new(
         stream: Stream,
         input: Input,
@@ -179,20 +178,20 @@ impl Client {
         negotiated: Negotiated,
         session: Session,
         resumed: Option<ResumedProgress>,
-    ) -> Box<Client> {
+    ) -> Box<Connection> {
         let ResumedProgress { progress, is_stale } = resumed.unwrap_or_default();
-        let Progress { sent, last_id, received, outboxes, .. } = progress;
-        Box::new(Client {
+        let Progress { sent, last_id, received: unreleased, outboxes: outbox_count, .. } = progress;
+        Box::new(Connection {
             stream,
             input,
             output,
             negotiated,
-            intake: Intake::new(received, outboxes, session.is_recovered()),
+            request_queue: RequestQueue::new(unreleased, outbox_count, session.is_recovered()),
             logout: session.agent().logout(),
             backlog: Backlog::default(),
             session,
-            window: Window::new(sent, last_id, is_stale),
-            saving: Saving::new(negotiated.expiry_seconds > 0),
+            send_window: SendWindow::new(sent, last_id, is_stale),
+            saves: SessionSaves::new(negotiated.expiry_seconds > 0),
             deadlines: Deadlines::new(negotiated.keep_alive_seconds),
             phase: Phase::Open,
             is_write_closed: false,
@@ -201,7 +200,7 @@ impl Client {
     }
 
     /// Serves the connection until it ends, and then releases its session.
-    pub(crate) async fn run(mut self: Box<Client>) {
+    pub(crate) async fn run(mut self: Box<Connection>) {
         let end = loop {
             let request = poll_fn(|context| match self.poll(context) {
                 Ok(None) => Poll::Pending,
@@ -216,40 +215,43 @@ impl Client {
             };
             if let Err(end) = outcome {
                 // A reason that was decided earlier, such as a DISCONNECT, takes precedence.
-                break self.phase.end().unwrap_or(end);
+                break self.phase.close_reason().unwrap_or(end);
             }
         };
         Box::pin(self.close(end)).await;
     }
 
-    async fn run_blocking(&mut self, request: BlockingRequest) -> Result<(), End> {
+    /// Awaits a request during which the connection does nothing else. The keep-alive timer restarts afterwards, because nothing was read meanwhile.
+    async fn run_blocking(&mut self, request: BlockingRequest) -> Result<(), CloseReason> {
         match request {
             BlockingRequest::Subscribe { id, requests } => self.subscribe(id, requests).await?,
             BlockingRequest::CreateTopicFor(name) => self.session.prepare(&name).await?,
-            BlockingRequest::FindRetainedRoom(name, bytes) => {
-                self.intake.has_retained_room =
-                    Some(self.session.has_retained_room(&name, bytes).await?);
+            BlockingRequest::ReserveRetainedSpace(name, bytes) => {
+                self.request_queue.has_retained_space =
+                    Some(self.session.reserve_retained_space(&name, bytes).await?);
             }
         }
         self.deadlines.restart_keep_alive(self.negotiated.keep_alive_seconds);
         Ok(())
     }
 
-    /// Does all that can be done now: reads, stores, delivers and writes. An error ends the connection at once.
-    fn poll(&mut self, context: &mut Context<'_>) -> Result<Option<BlockingRequest>, End> {
-        let is_logged_in = self.logout.poll(context).is_pending();
-        Reason::NOT_AUTHORIZED.unless(is_logged_in, "the authentication has ended")?;
+    /// Makes all progress that is possible now: reads packets, stores messages, delivers messages and writes to the socket.
+    ///
+    /// Returns a request that the caller has to await, if there is one. An error ends the connection at once.
+    fn poll(&mut self, context: &mut Context<'_>) -> Result<Option<BlockingRequest>, CloseReason> {
+        let is_authenticated = self.logout.poll(context).is_pending();
+        Reason::NOT_AUTHORIZED.ensure(is_authenticated, "the authentication has ended")?;
         self.poll_eviction(context);
         self.poll_save(context)?;
 
-        self.read(context);
+        self.read_packets(context);
         let was_reading_paused = !self.may_read();
-        let blocking = self.poll_intake(context)?;
+        let blocking_request = self.poll_requests(context)?;
 
         // The last requests may wait for a disk for a long time, so other members take the shared messages over.
         if self.phase.is_ending() && self.session.is_held() {
             self.session.stop_sharing();
-            self.window.return_leases();
+            self.send_window.return_leases();
         }
 
         let is_delivery_blocked = match self.phase {
@@ -257,13 +259,14 @@ impl Client {
             Phase::Open | Phase::TakenOver | Phase::Ending(_) => false,
         };
         self.begin_save(context)?;
-        self.send(context);
+        self.flush_output(context);
 
-        let reading = if blocking.is_some() { Reading::PausedByNode } else { self.reading() };
-        self.settle_input(context, reading);
+        let reading =
+            if blocking_request.is_some() { Reading::PausedByNode } else { self.read_state() };
+        self.release_input_memory(context, reading);
         if let Phase::Ending(end) = self.phase
-            && self.intake.is_idle()
-            && blocking.is_none()
+            && self.request_queue.is_idle()
+            && blocking_request.is_none()
         {
             return Err(end);
         }
@@ -275,7 +278,7 @@ impl Client {
         if std::mem::take(&mut self.needs_another_poll) || can_read_again || can_deliver_again {
             context.waker().wake_by_ref();
         }
-        Ok(blocking)
+        Ok(blocking_request)
     }
 
     /// Leaves [`Phase::Open`] once the session is evicted, and starts the time limits for that.
@@ -284,36 +287,37 @@ impl Client {
         if matches!(self.phase, Phase::Open) {
             self.phase = match eviction {
                 Eviction::TakenOver => Phase::TakenOver,
-                _ => Phase::Ending(fault_of(eviction).into()),
+                _ => Phase::Ending(eviction_error(eviction).into()),
             };
         }
-        self.deadlines.end.get_or_insert_with(|| Deadline::after(EVICTED_TIME));
-        self.deadlines.reading.get_or_insert_with(|| Deadline::after(TAKEOVER_READ_TIME));
+        self.deadlines.forced_close.get_or_insert_with(|| Deadline::after(EVICTED_TIME));
+        self.deadlines.takeover_read.get_or_insert_with(|| Deadline::after(TAKEOVER_READ_TIME));
     }
 
     /// Reads packets if the phase allows it. Moves to [`Phase::Ending`] after the last one.
-    fn read(&mut self, context: &mut Context<'_>) {
+    fn read_packets(&mut self, context: &mut Context<'_>) {
         if self.phase.is_ending() {
             return;
         }
 
         let outcome = if self.may_read() { self.poll_input(context) } else { Ok(ReadStop::Paused) };
         let is_taken_over = matches!(self.phase, Phase::TakenOver);
-        let is_out_of_time = || self.deadlines.reading.is_some_and(|it| it.has_passed());
+        let is_out_of_time =
+            || self.deadlines.takeover_read.is_some_and(|deadline| deadline.has_passed());
         match outcome {
             Err(end) => self.phase = Phase::Ending(end),
             Ok(stop) if is_taken_over && (stop == ReadStop::Drained || is_out_of_time()) => {
-                self.phase = Phase::Ending(fault_of(Eviction::TakenOver).into());
+                self.phase = Phase::Ending(eviction_error(Eviction::TakenOver).into());
             }
             Ok(_) => {}
         }
     }
 
-    /// Writes the output to the socket. Ends the connection if the node cannot afford what stays unsent.
-    fn send(&mut self, context: &mut Context<'_>) {
+    /// Writes the output to the socket. Ends the connection if its unsent bytes hold memory that other connections wait for.
+    fn flush_output(&mut self, context: &mut Context<'_>) {
         let mut is_socket_full = false;
         if !self.is_write_closed {
-            match self.output.poll_send(context, &mut self.stream, self.saving.done) {
+            match self.output.poll_send(context, &mut self.stream, self.saves.last_completed) {
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(_)) => self.is_write_closed = true,
                 Poll::Pending => is_socket_full = true,
@@ -321,27 +325,28 @@ impl Client {
         }
 
         let unsent = if is_socket_full { self.output.unsent() } else { None };
-        let is_in_the_way = self.backlog.is_in_the_way(
+        let is_evicted_for_memory = self.backlog.is_in_the_way(
             context,
             (self.session.agent().gateway().budget(), "mqtt"),
             unsent,
         );
-        self.is_write_closed |= is_in_the_way;
+        self.is_write_closed |= is_evicted_for_memory;
         if self.is_write_closed {
             self.output = Output::default();
         }
 
-        if is_in_the_way {
+        if is_evicted_for_memory {
             self.session.stall();
             // A DISCONNECT of the client still decides about the will. A fault can no longer be sent.
-            if !matches!(self.phase, Phase::Ending(End::Disconnected { .. })) {
-                self.phase = Phase::Ending(End::Closed);
+            if !matches!(self.phase, Phase::Ending(CloseReason::Disconnected { .. })) {
+                self.phase = Phase::Ending(CloseReason::Closed);
             }
         }
     }
 
-    fn reading(&self) -> Reading {
-        if self.intake.is_full() {
+    /// Whether the connection reads, or else whether the broker or the client has caused the pause.
+    fn read_state(&self) -> Reading {
+        if self.request_queue.is_full() {
             Reading::PausedByNode
         } else if self.may_read() {
             Reading::Active
@@ -350,30 +355,30 @@ impl Client {
         }
     }
 
-    fn decoded(&self) -> Decoded {
-        Decoded { requests: self.intake.bytes, partial: 0 }
+    fn decoded_bytes(&self) -> Decoded {
+        Decoded { requests: self.request_queue.bytes, partial: 0 }
     }
 
-    /// Returns unneeded memory. Ends the connection if its client stalls while others wait for that.
-    fn settle_input(&mut self, context: &mut Context<'_>, reading: Reading) {
-        let decoded = self.decoded();
+    /// Frees unneeded input buffers. Ends the connection if its client stalls while other connections wait for that memory.
+    fn release_input_memory(&mut self, context: &mut Context<'_>, reading: Reading) {
+        let decoded = self.decoded_bytes();
         if !self.phase.is_ending()
             && self.input.settle(context, "mqtt", &self.stream, decoded, reading).is_err()
         {
-            self.phase = Phase::Ending(End::Closed);
+            self.phase = Phase::Ending(CloseReason::Closed);
         }
         if self.phase.is_ending() {
             self.input.abandon(decoded.requests);
         }
     }
 
-    /// Whether there is room for more requests and for their answers.
+    /// Whether the request queue and the buffer of responses are both below their limits.
     fn may_read(&self) -> bool {
-        !self.intake.is_full() && self.output.own_len() < ANSWER_BYTES_MAX
+        !self.request_queue.is_full() && self.output.own_len() < RESPONSE_BYTES_MAX
     }
 
     /// Reads from the socket, and handles each complete packet.
-    fn poll_input(&mut self, context: &mut Context<'_>) -> Result<ReadStop, End> {
+    fn poll_input(&mut self, context: &mut Context<'_>) -> Result<ReadStop, CloseReason> {
         const TOO_LARGE: &str = "the packet is larger than mqtt.max.packet.bytes";
         let bytes_max = self.negotiated.received_bytes_max as usize;
 
@@ -381,7 +386,7 @@ impl Client {
             while let Some(frame) = next_frame(&mut self.input, bytes_max, TOO_LARGE)? {
                 self.deadlines.packet = None;
                 let packet = codec::packet(&frame, self.negotiated.version)?;
-                self.take_packet(packet, frame.len())?;
+                self.handle_packet(packet, frame.len())?;
                 if !self.may_read() {
                     return Ok(ReadStop::Paused);
                 }
@@ -389,7 +394,7 @@ impl Client {
 
             let next_len = codec::frame_len(self.input.bytes())?.unwrap_or(0);
             let budget = self.session.agent().gateway().budget();
-            let decoded = self.decoded();
+            let decoded = self.decoded_bytes();
             if self.input.poll_room(context, budget, decoded, next_len).is_pending() {
                 return Ok(ReadStop::Paused);
             }
@@ -398,7 +403,7 @@ impl Client {
                 Poll::Ready(Ok(())) => {
                     self.deadlines.restart_keep_alive(self.negotiated.keep_alive_seconds);
                 }
-                Poll::Ready(Err(_)) => return Err(End::Closed),
+                Poll::Ready(Err(_)) => return Err(CloseReason::Closed),
                 Poll::Pending => return Ok(ReadStop::Drained),
             }
         }
@@ -408,61 +413,73 @@ impl Client {
     }
 
     /// Queues a request, or handles a packet that does not wait in the queue. `bytes` is the size of the packet.
-    fn take_packet(&mut self, packet: Packet, bytes: usize) -> Result<(), End> {
+    fn handle_packet(&mut self, packet: Packet, bytes: usize) -> Result<(), CloseReason> {
         match packet {
-            Packet::Publish(publish) => self.take_publish(publish, bytes)?,
-            Packet::Ack(Ack::Released, id, _) => self.intake.push(Request::Release(id), bytes),
-            Packet::Ack(kind, id, reason) => self.take_ack(kind, id, reason),
+            Packet::Publish(publish) => self.queue_publish(publish, bytes)?,
+            Packet::Ack(Ack::Released, id, _) => {
+                self.request_queue.push(Request::PubRel(id), bytes);
+            }
+            Packet::Ack(kind, id, reason) => self.handle_ack(kind, id, reason),
             Packet::Subscribe(id, requests) => {
                 let bytes = bytes + size_of_val(&*requests);
-                self.intake.push(Request::Subscribe(id, requests), bytes);
+                self.request_queue.push(Request::Subscribe(id, requests), bytes);
             }
             Packet::Unsubscribe(id, filters) => {
                 let bytes = bytes + size_of_val(&*filters);
-                self.intake.push(Request::Unsubscribe(id, filters), bytes);
+                self.request_queue.push(Request::Unsubscribe(id, filters), bytes);
             }
             Packet::Ping => self.output.tail().extend(encode::PINGRESP),
             Packet::Disconnect(reason, expiry_seconds) => {
                 if let Some(seconds) = expiry_seconds {
-                    self.change_expiry(seconds)?;
+                    self.change_session_expiry(seconds)?;
                 }
-                return Err(End::Disconnected { keeps_will: reason != Reason::SUCCESS });
+                return Err(CloseReason::Disconnected { keeps_will: reason != Reason::SUCCESS });
             }
         }
         Ok(())
     }
 
     /// Applies the session expiry interval of a DISCONNECT.
-    fn change_expiry(&mut self, seconds: u32) -> Result<(), Fault> {
+    fn change_session_expiry(&mut self, seconds: u32) -> Result<(), Fault> {
         let seconds_max = self.session.agent().gateway().config().mqtt.expiry_seconds_max;
         let seconds = seconds.min(seconds_max);
         let is_allowed = self.negotiated.expiry_seconds > 0 || seconds == 0;
         Reason::PROTOCOL_ERROR
-            .unless(is_allowed, "the session began without an expiry interval")?;
+            .ensure(is_allowed, "the session began without an expiry interval")?;
         self.negotiated.expiry_seconds = seconds;
         Ok(())
     }
 
     /// Releases the session, sends the last packets, and closes the socket.
-    async fn close(self: Box<Client>, end: End) {
+    async fn close(self: Box<Connection>, end: CloseReason) {
         tracing::debug!(client = &**self.session.agent().client(), ?end, "MQTT connection ends");
-        if let End::Fault(fault) = end {
-            note_limit(fault.reason, fault.text);
+        if let CloseReason::Fault(error) = end {
+            record_limit_error(error.reason, error.text);
         }
 
         let progress = self.progress();
-        let Client { stream, mut output, negotiated, session, saving, window, intake, .. } = *self;
+        let Connection {
+            stream,
+            mut output,
+            negotiated,
+            session,
+            saves: saving,
+            send_window: window,
+            request_queue: intake,
+            ..
+        } = *self;
         let is_revoked = session.agent().gateway().guard().is_revoked(session.agent().caller());
-        let keeps_will = !is_revoked && !matches!(end, End::Disconnected { keeps_will: false });
+        let keeps_will =
+            !is_revoked && !matches!(end, CloseReason::Disconnected { keeps_will: false });
         session
             .release(progress, Release { keeps_will, expiry_seconds: negotiated.expiry_seconds });
 
-        output.drop_held(saving.done);
+        output.drop_held(saving.last_completed);
         intake.abandon();
         drop((window, saving));
 
-        if let End::Fault(fault) = end {
-            encode::disconnect(output.tail(), negotiated.recipient(), fault);
+        if let CloseReason::Fault(error) = end {
+            encode::disconnect(output.tail(), negotiated.recipient(), error);
         }
         linger(stream, output).await;
     }

@@ -31,12 +31,12 @@ pub(crate) const READS_MAX: usize = 8; // internal
 /// Mosquitto: 1.5 times the keep-alive.
 pub(crate) const PACKET_TIME: Duration = Duration::from_secs(120);
 /// A connection reads no further while its requests take this much memory.
-pub(crate) const INTAKE_BYTES_MAX: usize = 2 << 20; // internal
+pub(crate) const REQUEST_QUEUE_BYTES_MAX: usize = 2 << 20; // internal
 
 /// A connection takes no further message while so much is unsent.
 pub(crate) const DELIVERY_BYTES_MAX: usize = 64 << 10; // internal
-/// It reads no further while so many answers are unsent.
-pub(crate) const ANSWER_BYTES_MAX: usize = 512 << 10; // internal
+/// It reads no further while so many responses are unsent.
+pub(crate) const RESPONSE_BYTES_MAX: usize = 512 << 10; // internal
 /// A subscriber that takes nothing for so long keeps only its cursors.
 pub(crate) const STALL_TIME: Duration = Duration::from_secs(2); // internal
 
@@ -49,17 +49,17 @@ pub(crate) const EVICTED_TIME: Duration = Duration::from_secs(2); // internal
 /// How long a node that stops waits for its sessions to be stored.
 pub(crate) const STOP_TIME: Duration = Duration::from_secs(10); // internal
 /// A node that cannot serve for so many seconds sends its clients away.
-pub(crate) const OBSTACLE_SECONDS_MAX: u32 = 8; // internal
+pub(crate) const UNAVAILABLE_SECONDS_MAX: u32 = 8; // internal
 
-/// Wills and other chores that a node works on at the same time. A lost node can leave very many.
-pub(crate) const CHORES_MAX: usize = 512; // internal
+/// Wills and other jobs that a node works on at the same time. A lost node can leave very many.
+pub(crate) const CONCURRENT_JOBS_MAX: usize = 512; // internal
 /// How often a node looks for new rules, partitions, lost nodes and due wills.
-pub(crate) const PATROL_PERIOD: Duration = Duration::from_millis(250); // internal
+pub(crate) const MAINTENANCE_PERIOD: Duration = Duration::from_millis(250); // internal
 /// A message of a shared subscription goes to another member so long after its node has died.
 pub(crate) const SHARED_LEASE: Duration = Duration::from_secs(15); // internal
 /// A message that waits for one member of a share is offered again after this time, in case its node has died or has missed
 /// the return of that member.
-pub(crate) const SHARED_KEPT_TIME: Duration = Duration::from_secs(60); // internal
+pub(crate) const SHARED_SUSPEND_TIME: Duration = Duration::from_secs(60); // internal
 /// How long a lease waits for a message.
 pub(crate) const SHARED_WAIT: Duration = Duration::from_secs(2); // internal
 
@@ -71,8 +71,8 @@ pub(crate) const COPIES_BYTES_MAX: usize = 16 << 20;
 /// Total size of a session's subscriptions. Each change rewrites all of them.
 /// Mosquitto: none found.
 pub(crate) const FILTERS_BYTES_MAX: usize = 12 << 20;
-/// So many subscriptions of a session count against no share.
-pub(crate) const SUBSCRIPTIONS_FREE: usize = 1_000; // internal
+/// So many subscriptions of a session count against no per-user limit.
+pub(crate) const SMALL_SESSION_SUBSCRIPTIONS_MAX: usize = 1_000; // internal
 /// Memory in one shard for all sessions that have over 1,000 subscriptions or long topic filters. A per-user limit also applies.
 /// Mosquitto: none found.
 pub(crate) const LARGE_SESSIONS_BYTES_MAX: usize = 128 << 20;

@@ -29,12 +29,12 @@ pub(crate) enum Dropped {
     Expired,
     /// A message is larger than its subscriber allows.
     TooLarge,
-    /// A message with QoS 0 came while its subscriber was away. Only those that a session reads past are counted.
+    /// A message with QoS 0 came while its subscriber was offline. Only those that a session reads past are counted.
     Offline,
-    /// Retention removed a record where messages waited for a session. It may have had another name. A feed or a scan that is
+    /// Retention removed a record where messages waited for a session. It may have had another name. A fetcher or a scan that is
     /// overtaken counts one.
     Overtaken,
-    /// There was no room to retain a message.
+    /// There was no capacity to retain a message.
     NotRetained,
     /// Compaction removed a record where messages waited for a session. It may have had another name.
     Compacted,
@@ -72,19 +72,19 @@ impl Dropped {
 
     /// Counts several.
     pub(crate) fn add(self, count: u64) {
-        self.add_about(count, DropDetails::default());
+        self.add_with_details(count, DropDetails::default());
     }
 
-    /// Counts a message with a name.
-    pub(crate) fn count_named(self, name: &str) {
-        self.add_about(1, DropDetails::detail(name));
+    /// Counts one message, and logs a detail such as its MQTT topic.
+    pub(crate) fn count_with_detail(self, name: &str) {
+        self.add_with_details(1, DropDetails::detail(name));
     }
 
-    /// Counts several, of which more is known.
-    pub(crate) fn add_about(self, count: u64, about: DropDetails<'_>) {
-        // The guard notes its own refusals.
+    /// Counts several messages, and logs their details.
+    pub(crate) fn add_with_details(self, count: u64, details: DropDetails<'_>) {
+        // The authorizer logs its own denials.
         if self != Dropped::Denied {
-            drops::note("mqtt", Dropped::ALL[self as usize].1, count, about);
+            drops::note("mqtt", Dropped::ALL[self as usize].1, count, details);
         }
         DROPPED[self as usize].fetch_add(count, Relaxed);
     }
@@ -94,8 +94,8 @@ impl Dropped {
     }
 }
 
-pub(crate) fn dropped_in_all() -> u64 {
-    DROPPED.iter().map(|it| it.load(Relaxed)).sum()
+pub(crate) fn total_dropped() -> u64 {
+    DROPPED.iter().map(|counter| counter.load(Relaxed)).sum()
 }
 
 /// The rows for the table of metrics.
@@ -104,11 +104,11 @@ pub static METRICS: &[Metric] = &[
     gauge("walser_mqtt_connections", "Open MQTT connections.", |_, out| out.one(CONNECTIONS.load(Relaxed)))
         .panel("MQTT connections", "instance"),
     gauge("walser_mqtt_sessions", "MQTT sessions that this node coordinates, with and without a connection.",
-        |it, out| out.one(census(it).sessions)),
+        |scrape, out| out.one(node_stats(scrape).sessions)),
     gauge("walser_mqtt_retained", "Retained messages that this node holds.",
-        |it, out| out.one(census(it).retained)),
+        |scrape, out| out.one(node_stats(scrape).retained)),
     gauge("walser_mqtt_retained_bytes", "The memory of those messages.",
-        |it, out| out.one(census(it).retained_bytes)),
+        |scrape, out| out.one(node_stats(scrape).retained_bytes)),
     counter("walser_mqtt_published", "Messages that MQTT clients published.", |_, out| out.one(PUBLISHED.load(Relaxed))),
     counter("walser_mqtt_delivered", "Messages sent to MQTT subscribers.", |_, out| out.one(DELIVERED.load(Relaxed)))
         .panel("MQTT deliveries", "instance"),
@@ -127,8 +127,8 @@ fn dropped(scrape: &Scrape, out: &mut Samples<'_>) {
     }
 }
 
-fn census(scrape: &Scrape) -> Census {
-    let mut all = Vec::new();
-    scrape.look(|shard: &SessionShard| all.push(shard.census()));
-    all.into_iter().sum()
+fn node_stats(scrape: &Scrape) -> Census {
+    let mut shard_stats = Vec::new();
+    scrape.look(|shard: &SessionShard| shard_stats.push(shard.census()));
+    shard_stats.into_iter().sum()
 }

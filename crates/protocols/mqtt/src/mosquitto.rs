@@ -12,7 +12,7 @@ use gateway::Accounts;
 use self::settings::Limits;
 
 /// The beginnings of options that say how Mosquitto stores, logs and runs.
-const NEEDLESS: [&str; 11] = [
+const IGNORED_OPTION_PREFIXES: [&str; 11] = [
     "autosave_",
     "connection_messages",
     "log_",
@@ -26,7 +26,7 @@ const NEEDLESS: [&str; 11] = [
     "protocol",
 ];
 /// The prefixes of the options of bridges. They get no note of their own: one note covers a whole bridge, as one covers a certificate.
-const OF_BRIDGES: [&str; 12] = [
+const BRIDGE_OPTION_PREFIXES: [&str; 12] = [
     "address",
     "bridge_",
     "cleansession",
@@ -40,14 +40,15 @@ const OF_BRIDGES: [&str; 12] = [
     "topic",
     "try_private",
 ];
-const TLS: [&str; 6] = ["cafile", "capath", "certfile", "keyfile", "ciphers", "tls_version"];
+const TLS_OPTIONS: [&str; 6] =
+    ["cafile", "capath", "certfile", "keyfile", "ciphers", "tls_version"];
 
 /// The files that a configuration names.
 pub trait Files {
     /// The text of a file.
     fn read(&mut self, path: &str) -> Result<String, String>;
-    /// The paths of a folder's files that end in `.conf`, sorted.
-    fn list(&mut self, folder: &str) -> Result<Vec<String>, String>;
+    /// The paths of a directory's files that end in `.conf`, sorted.
+    fn list(&mut self, directory: &str) -> Result<Vec<String>, String>;
 }
 
 /// What a configuration means here.
@@ -65,6 +66,13 @@ pub struct Translation {
     pub notes: Vec<String>,
 }
 
+/// Only the main configuration file can include others.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ConfigFile {
+    Main,
+    Included,
+}
+
 #[derive(Default)]
 struct Options {
     /// Each with whether it has TLS.
@@ -80,29 +88,30 @@ struct Options {
     limits: Limits,
 }
 
-/// The lines that say something, with their numbers.
+/// The lines that are neither empty nor comments, with their numbers.
 fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    let all = text.split("\r\n").flat_map(|it| it.split(['\n', '\r'])).map(str::trim);
-    (1..).zip(all).filter(|(_, it)| !it.is_empty() && !it.starts_with('#'))
+    let trimmed = text.split("\r\n").flat_map(|part| part.split(['\n', '\r'])).map(str::trim);
+    (1..).zip(trimmed).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
 }
 
 /// Reads a file, and fails on invalid UTF-8 outside comments. `files` has replaced such bytes with U+FFFD.
 fn read(files: &mut dyn Files, path: &str) -> Result<String, String> {
     let text = files.read(path)?;
-    let odd = lines(&text).find(|it| it.1.contains(char::REPLACEMENT_CHARACTER)).map(|it| it.0);
-    odd.map_or(Ok(text), |number| Err(format!("line {number} of {path} is not UTF-8")))
+    let invalid_line = lines(&text)
+        .find(|(_, line)| line.contains(char::REPLACEMENT_CHARACTER))
+        .map(|(number, _)| number);
+    invalid_line.map_or(Ok(text), |number| Err(format!("line {number} of {path} is not UTF-8")))
 }
 
 fn first_word(line: &str) -> (&str, &str) {
     line.split_once(char::is_whitespace).map_or((line, ""), |(word, rest)| (word, rest.trim()))
 }
 
-/// Reads `mosquitto.conf` and what it names. A file that is missing is an error, because the rights could come out wider.
+/// Translates `mosquitto.conf` and the files that it names. A missing file is an error, because the permissions could come out wider.
 pub fn translate(text: &str, files: &mut dyn Files) -> Result<Translation, String> {
     let mut translation = Translation::default();
     let mut options = Options::default();
-    let may_include = true;
-    translation.read_options(text, &mut options, files, may_include)?;
+    translation.read_options(text, &mut options, files, ConfigFile::Main)?;
     if lines(text).any(|(_, line)| first_word(line).0 == "pattern")
         || lines(text).all(|(_, line)| ["user", "topic"].contains(&first_word(line).0))
     {
@@ -129,21 +138,22 @@ pub fn translate(text: &str, files: &mut dyn Files) -> Result<Translation, Strin
         users.extend(translation.read_passwords(path, &read(files, path)?));
     }
     for path in &options.acl_files {
-        translation.read_rules(path, &read(files, path)?, &users)?;
+        translation.read_acls(path, &read(files, path)?, &users)?;
     }
     if options.acl_files.is_empty() && !options.has_plugin && !users.is_empty() {
         translation.notes.push(
             "there is no acl_file, so each of these users may read and write all MQTT names"
                 .to_owned(),
         );
-        users.iter().for_each(|user| translation.add_rules(user, "readwrite", "#"));
+        users.iter().for_each(|user| translation.add_acls(user, "readwrite", "#"));
     }
 
-    let has_rights =
+    let has_access_control =
         !options.password_files.is_empty() || !options.acl_files.is_empty() || options.has_plugin;
     let has_tls = options.listeners.iter().any(|(_, has_tls)| *has_tls);
-    translation.needs_login =
-        has_rights || has_tls || !(options.allows_anonymous || options.listeners.is_empty());
+    translation.needs_login = has_access_control
+        || has_tls
+        || !(options.allows_anonymous || options.listeners.is_empty());
     if options.allows_anonymous && translation.needs_login {
         translation.notes.push(
             "anonymous clients are left out: a broker with authentication lets none in".to_owned(),
@@ -164,7 +174,7 @@ pub fn translate(text: &str, files: &mut dyn Files) -> Result<Translation, Strin
         translation.settings.push("allow.insecure.listeners=true".to_owned());
     }
     let addresses = Vec::from_iter(options.listeners.into_iter().map(|(address, _)| address));
-    let listeners = settings::bindable(&addresses).join(",");
+    let listeners = settings::bindable_addresses(&addresses).join(",");
     translation.settings.insert(
         0,
         format!(
@@ -182,11 +192,11 @@ impl Translation {
         text: &str,
         options: &mut Options,
         files: &mut dyn Files,
-        may_include: bool,
+        file: ConfigFile,
     ) -> Result<(), String> {
         for (number, line) in lines(text) {
             let (name, value) = first_word(line);
-            if !name.bytes().all(|it| it.is_ascii_alphanumeric() || b"_.-".contains(&it)) {
+            if !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte)) {
                 return Err(format!("line {number} is no option of mosquitto.conf"));
             }
 
@@ -200,18 +210,26 @@ impl Translation {
                     );
                 }
                 "listener" => self.add_listener(value, options),
-                "include_dir" if may_include => {
+                "include_dir" if file == ConfigFile::Main => {
                     for path in files.list(value)? {
-                        self.read_options(&read(files, &path)?, options, files, false)
-                            .map_err(|it| format!("{path}: {it}"))?;
+                        self.read_options(
+                            &read(files, &path)?,
+                            options,
+                            files,
+                            ConfigFile::Included,
+                        )
+                        .map_err(|error| format!("{path}: {error}"))?;
                     }
                 }
                 "password_file" => _ = options.password_files.insert(value.to_owned()),
                 "acl_file" => _ = options.acl_files.insert(value.to_owned()),
                 "allow_anonymous" => options.allows_anonymous |= value == "true",
                 "certfile" => {
-                    *options.listeners.last_mut().map_or(&mut options.has_tls, |it| &mut it.1) =
-                        true;
+                    // The certificate belongs to the latest listener, or else to the default one.
+                    match options.listeners.last_mut() {
+                        Some((_, has_tls)) => *has_tls = true,
+                        None => options.has_tls = true,
+                    }
                     self.notes.push(format!("the certificate {value} is left out; devices that check it need it in ssl.keystore.location"));
                 }
                 "connection" => {
@@ -225,11 +243,11 @@ impl Translation {
                         .push(format!("the plugin {value} is left out, with its users and ACLs; use 'walser user' and 'walser acl'"));
                 }
                 _ if options.limits.read(name, value) => {}
-                _ if NEEDLESS
+                _ if IGNORED_OPTION_PREFIXES
                     .iter()
-                    .chain(&OF_BRIDGES)
-                    .chain(&TLS)
-                    .any(|it| name.starts_with(it))
+                    .chain(&BRIDGE_OPTION_PREFIXES)
+                    .chain(&TLS_OPTIONS)
+                    .any(|prefix| name.starts_with(prefix))
                     || name == "user" => {}
                 // Its value may be a secret.
                 _ => self.notes.push(format!("the option {name} is left out")),
@@ -276,22 +294,22 @@ impl Translation {
     }
 
     /// Translates an ACL file. A line that cannot be read is an error, because it may be a denial, or begin the rules of another user.
-    fn read_rules(&mut self, path: &str, text: &str, users: &[String]) -> Result<(), String> {
+    fn read_acls(&mut self, path: &str, text: &str, users: &[String]) -> Result<(), String> {
         let mut user = None;
-        let has_users = lines(text).any(|it| first_word(it.1).0 == "user");
+        let has_users = lines(text).any(|(_, line)| matches!(first_word(line), ("user", _)));
         for (number, line) in lines(text) {
             let (word, rest) = first_word(line);
             let (access, filter) = match first_word(rest) {
                 (_, "") => ("readwrite", rest),
                 both => both,
             };
-            let is_rule = ["read", "write", "readwrite", "deny"].contains(&access)
+            let is_acl = ["read", "write", "readwrite", "deny"].contains(&access)
                 && names::is_filter(filter);
 
             let mut note = |text: &str| self.notes.push(format!("line {number} of {path} {text}"));
             match (word, user) {
                 ("user", _) if !rest.is_empty() => user = Some(rest),
-                _ if !is_rule || !["topic", "pattern"].contains(&word) => {
+                _ if !is_acl || !["topic", "pattern"].contains(&word) => {
                     return Err(format!("line {number} of {path} is no ACL of Mosquitto"));
                 }
                 ("topic", None) => note("is left out: it is for anonymous clients"),
@@ -299,13 +317,13 @@ impl Translation {
                     note("is left out: its user's name has a meaning of its own here");
                 }
                 ("topic", Some(name)) if !filter.contains("%u") && !filter.contains("%c") => {
-                    self.add_rules(name, access, filter);
+                    self.add_acls(name, access, filter);
                 }
                 ("pattern", _) if names::Pattern::is_valid(filter) => {
                     if access == "deny" && has_users {
                         note("counts for all users; in Mosquitto, a user's own ACLs come first");
                     }
-                    self.add_rules(WILDCARD, access, filter);
+                    self.add_acls(WILDCARD, access, filter);
                 }
                 ("pattern", _)
                     if !filter.contains("%c")
@@ -315,20 +333,21 @@ impl Translation {
                         "has %u inside a level, so it counts only for the users of the password file",
                     );
                     // Mosquitto lets no pattern apply to a user with such a name.
-                    let plain = users.iter().filter(|it| !it.contains(['+', '#', '/', '%']));
-                    let filters = plain
-                        .map(|it| (it, filter.replace("%u", it)))
-                        .filter(|it| names::Pattern::is_valid(&it.1));
-                    filters.for_each(|(name, filter)| self.add_rules(name, access, &filter));
+                    let eligible_users =
+                        users.iter().filter(|user| !user.contains(['+', '#', '/', '%']));
+                    let filters = eligible_users
+                        .map(|user| (user, filter.replace("%u", user)))
+                        .filter(|(_, filter)| names::Pattern::is_valid(filter));
+                    filters.for_each(|(name, filter)| self.add_acls(name, access, &filter));
                 }
                 _ if access == "deny" => {
                     note(
                         "has a placeholder that Walser cannot fill, so it denies that whole level",
                     );
-                    let levels = filter
-                        .split('/')
-                        .map(|it| if it.contains("%u") || it.contains("%c") { "+" } else { it });
-                    self.add_rules(
+                    let levels = filter.split('/').map(|level| {
+                        if level.contains("%u") || level.contains("%c") { "+" } else { level }
+                    });
+                    self.add_acls(
                         if word == "topic" { user.unwrap_or(WILDCARD) } else { WILDCARD },
                         access,
                         &Vec::from_iter(levels).join("/"),
@@ -338,69 +357,87 @@ impl Translation {
             }
         }
 
-        if self.accounts.rules.iter().any(|it| it.allows && it.principal == principal_of(WILDCARD))
+        if self
+            .accounts
+            .rules
+            .iter()
+            .any(|acl| acl.allows && acl.principal == principal_of(WILDCARD))
         {
             self.notes.push(format!("the patterns of {path} count for every user of this broker, also for those of other protocols"));
         }
 
-        self.fence_dollars();
+        self.deny_dollar_topics();
         Ok(())
     }
 
-    /// A leading wildcard covers names with `$` here, and not in Mosquitto. So this adds denials for `$SYS` and the other such names in the rules.
-    fn fence_dollars(&mut self) {
-        fn first(rule: &Acl) -> &str {
-            rule.names().and_then(|it| it.split('/').next()).unwrap_or_default()
+    /// Adds denials for `$SYS` and the other `$` topics in the ACLs, because a leading wildcard covers them in Walser but not in Mosquitto. Where an explicit ACL rules a denial out, it adds a note instead.
+    fn deny_dollar_topics(&mut self) {
+        fn first_level(acl: &Acl) -> &str {
+            acl.names().and_then(|pattern| pattern.split('/').next()).unwrap_or_default()
         }
-        let allowing = self.accounts.rules.iter().filter(|it| it.allows);
+        let allow_acls = self.accounts.rules.iter().filter(|acl| acl.allows);
         let everybody = principal_of(WILDCARD);
-        let named = Vec::from_iter(allowing.clone().filter(|it| first(it).starts_with('$')));
+        let dollar_acls =
+            Vec::from_iter(allow_acls.clone().filter(|acl| first_level(acl).starts_with('$')));
 
         let mut denials = BTreeSet::new();
-        let mut open = BTreeSet::new();
-        for level in BTreeSet::from_iter(named.iter().map(|it| first(it)).chain(["$SYS"])) {
+        let mut warnings = BTreeSet::new();
+        for level in
+            BTreeSet::from_iter(dollar_acls.iter().map(|acl| first_level(acl)).chain(["$SYS"]))
+        {
             let name = format!("{NAMES}{level}/#");
-            for wide in allowing.clone().filter(|it| matches!(first(it), "#" | "+")) {
-                let is_shared = |it: &Acl| {
-                    it.principal == wide.principal
-                        || [&it.principal, &wide.principal].contains(&&everybody)
+            for wildcard_acl in
+                allow_acls.clone().filter(|acl| matches!(first_level(acl), "#" | "+"))
+            {
+                let has_common_principal = |acl: &Acl| {
+                    acl.principal == wildcard_acl.principal
+                        || [&acl.principal, &wildcard_acl.principal].contains(&&everybody)
                 };
-                let mut own = named
+                let mut explicit_acls = dollar_acls
                     .iter()
-                    .filter(|it| first(it) == level && it.action == wide.action && is_shared(it))
+                    .filter(|acl| {
+                        first_level(acl) == level
+                            && acl.action == wildcard_acl.action
+                            && has_common_principal(acl)
+                    })
                     .peekable();
-                if own.peek().is_none() {
-                    denials.insert(Acl { name: name.clone(), allows: false, ..wide.clone() });
-                } else if !own.any(|it| {
-                    it.name == name && (it.principal == wide.principal || it.principal == everybody)
+                if explicit_acls.peek().is_none() {
+                    denials.insert(Acl {
+                        name: name.clone(),
+                        allows: false,
+                        ..wildcard_acl.clone()
+                    });
+                } else if !explicit_acls.any(|acl| {
+                    acl.name == name
+                        && (acl.principal == wildcard_acl.principal || acl.principal == everybody)
                 }) {
-                    open.insert(format!(
+                    warnings.insert(format!(
                         "a leading wildcard lets {} {} more below {level} than in Mosquitto",
-                        wide.principal,
-                        wide.action.name()
+                        wildcard_acl.principal,
+                        wildcard_acl.action.name()
                     ));
                 }
             }
         }
 
-        let fenced = BTreeSet::from_iter(denials.iter().map(|it| &it.name));
-        self.notes.extend(fenced.iter().map(|it| format!("users with a leading wildcard get a denial for {it}, which it does not cover in Mosquitto")));
-        self.notes.extend(open);
+        let denied_resources = BTreeSet::from_iter(denials.iter().map(|acl| &acl.name));
+        self.notes.extend(denied_resources.iter().map(|resource| format!("users with a leading wildcard get a denial for {resource}, which it does not cover in Mosquitto")));
+        self.notes.extend(warnings);
         self.accounts.rules.extend(denials);
     }
 
     /// Adds the ACLs for one rule of Mosquitto. `access` is `read`, `write`, `readwrite` or `deny`.
-    fn add_rules(&mut self, user: &str, access: &str, filter: &str) {
+    fn add_acls(&mut self, user: &str, access: &str, filter: &str) {
         let name = format!("{NAMES}{filter}");
         let allows = access != "deny";
         let actions = [Action::Read, Action::Write]
             .into_iter()
-            .filter(|it| !allows || access.contains(it.name()));
-        let rules = actions.map(|it| Acl {
+            .filter(|action| !allows || access.contains(action.name()));
+        let acls = actions.map(|action| Acl {
             allows,
-            ..Acl::allowing(&principal_of(user), it, Resource::topic(&name))
+            ..Acl::allowing(&principal_of(user), action, Resource::topic(&name))
         });
-        self.accounts.rules.extend(rules);
+        self.accounts.rules.extend(acls);
     }
 }
 

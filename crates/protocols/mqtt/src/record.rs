@@ -1,6 +1,6 @@
-//! A named message as a record, and any record as a named message.
+//! Converts an MQTT message to a record, and any record to an MQTT message.
 //!
-//! The key is the name without its rule's prefix, and the value is the payload. All else is in headers.
+//! The key is the MQTT topic without its mapping's prefix, and the value is the payload. All else is in headers.
 
 use std::borrow::Cow;
 
@@ -26,20 +26,21 @@ const UTF8: &str = "mqtt.utf8";
 /// Precedes a user property whose name means something to the broker or to another protocol.
 const ESCAPE: &str = "mqtt.user.";
 
-/// At least the bytes that a message adds to a batch, without its publisher.
+/// An upper bound for the bytes that a message adds to a batch, without its publisher's client id.
 pub(crate) fn size_of(message: &Message) -> usize {
-    const OWN_HEADERS: usize = 192;
-    let properties = message.properties.as_ref().map_or(0, |it| {
-        let texts = it.content_type.iter().chain(&it.reply_to).map(String::len);
-        let user = it.user.iter().map(|(name, value)| ESCAPE.len() + name.len() + value.len() + 8);
-        texts.chain(user).chain(it.correlation.iter().map(Bytes::len)).sum()
+    const BROKER_HEADER_BYTES: usize = 192;
+    let properties = message.properties.as_ref().map_or(0, |properties| {
+        let texts = properties.content_type.iter().chain(&properties.reply_to).map(String::len);
+        let user =
+            properties.user.iter().map(|(name, value)| ESCAPE.len() + name.len() + value.len() + 8);
+        texts.chain(user).chain(properties.correlation.iter().map(Bytes::len)).sum()
     });
-    OWN_HEADERS + message.name.len() + message.payload.len() + properties
+    BROKER_HEADER_BYTES + message.name.len() + message.payload.len() + properties
 }
 
 /// The record key for an MQTT topic name: the name without the prefix of its mapping.
-pub(crate) fn key_of<'a>(rule: &Rule, name: &'a str) -> &'a [u8] {
-    name.strip_prefix(&*rule.prefix).unwrap_or(name).as_bytes()
+pub(crate) fn key_of<'a>(mapping: &Rule, mqtt_topic: &'a str) -> &'a [u8] {
+    mqtt_topic.strip_prefix(&*mapping.prefix).unwrap_or(mqtt_topic).as_bytes()
 }
 
 /// The header name for a user property.
@@ -47,63 +48,68 @@ fn escape_if_reserved(name: &str) -> Cow<'_, str> {
     if is_reserved(name) { format!("{ESCAPE}{name}").into() } else { name.into() }
 }
 
-/// Adds a message to a batch as a record. `more` has further headers, which come first.
+/// Adds a message to a batch as a record. `extra_headers` has further headers, which come first.
 pub(crate) fn push(
     batch: &mut BatchBuilder,
     now: Timestamp,
     key: &[u8],
     message: &Message,
     publisher: &str,
-    more: &[(&str, &str)],
+    extra_headers: &[(&str, &str)],
 ) {
     let digit = |number: u8| -> &[u8] { [b"0", b"1", b"2"][usize::from(number.min(2))] };
-    let none = Properties::default();
-    let expires = message.expires_ms.map(|it| it.to_string());
-    let properties = message.properties.as_deref().unwrap_or(&none);
+    let no_properties = Properties::default();
+    let expires = message.expires_ms.map(|expires_ms| expires_ms.to_string());
+    let properties = message.properties.as_deref().unwrap_or(&no_properties);
     let broker_headers = [
         (CLIENT, Some(publisher.as_bytes())),
         (QOS, (message.qos != 1).then(|| digit(message.qos))),
         (RETAIN, message.is_retained.then(|| digit(1))),
         (EXPIRES, expires.as_ref().map(String::as_bytes)),
-        (UTF8, properties.is_text.map(|it| digit(it.into()))),
+        (UTF8, properties.is_text.map(|is_text| digit(is_text.into()))),
         (CONTENT_TYPE, properties.content_type.as_ref().map(String::as_bytes)),
         (CORRELATION_ID, properties.correlation.as_deref()),
         (REPLY_TO, properties.reply_to.as_ref().map(String::as_bytes)),
     ];
 
     let names: Vec<_> = properties.user.iter().map(|(name, _)| escape_if_reserved(name)).collect();
-    let user = names
+    let user_headers = names
         .iter()
         .zip(&properties.user)
         .map(|(name, (_, value))| (&**name, Some(value.as_bytes())));
-    let headers: Vec<_> = more
+    let headers: Vec<_> = extra_headers
         .iter()
         .map(|(name, value)| (*name, Some(value.as_bytes())))
         .chain(broker_headers)
-        .filter(|it| it.1.is_some())
-        .chain(user)
+        .filter(|(_, value)| value.is_some())
+        .chain(user_headers)
         .collect();
     batch.push(now, Some(key), Some(&message.payload), &headers);
 }
 
 /// Whether the first record of a batch from [`push`] has this as its first header.
-pub(crate) fn begins_with(batch: &[u8], header: &str) -> bool {
+pub(crate) fn has_first_header(batch: &[u8], header: &str) -> bool {
     let first = Batch::parse(batch)
         .ok()
-        .and_then(|it| gateway::stored::parse(it.record_section()).headers.next());
-    first.is_some_and(|it| it.0 == header.as_bytes())
+        .and_then(|batch| gateway::stored::parse(batch.record_section()).headers.next());
+    first.is_some_and(|(name, _)| name == header.as_bytes())
 }
 
 /// The MQTT topic name of a record: the prefix of its mapping, followed by its key.
 ///
 /// If that is not a valid name, it is the prefix without its slash, or else the name of the topic.
-pub(crate) fn name_of<'a>(rule: &'a Rule, record: &Record<'a>) -> Cow<'a, str> {
-    let key = record.key.and_then(|it| str::from_utf8(it).ok());
-    let name = key.map(|key| {
-        if rule.prefix.is_empty() { key.into() } else { Cow::from([&rule.prefix, key].concat()) }
+pub(crate) fn mqtt_topic_of<'a>(mapping: &'a Rule, record: &Record<'a>) -> Cow<'a, str> {
+    let key = record.key.and_then(|key| str::from_utf8(key).ok());
+    let mqtt_topic = key.map(|key| {
+        if mapping.prefix.is_empty() {
+            key.into()
+        } else {
+            Cow::from([&mapping.prefix, key].concat())
+        }
     });
-    name.filter(|it| names::is_name(it) && !special::is_system(it))
-        .unwrap_or_else(|| rule.prefix.strip_suffix('/').unwrap_or(&rule.topic).into())
+    mqtt_topic
+        .filter(|mqtt_topic| names::is_name(mqtt_topic) && !special::is_system_topic(mqtt_topic))
+        .unwrap_or_else(|| mapping.prefix.strip_suffix('/').unwrap_or(&mapping.topic).into())
 }
 
 fn is_set(value: &[u8]) -> bool {
@@ -121,13 +127,14 @@ pub(crate) fn has_qos_0(record: &Record<'_>) -> bool {
     messages::text(record, QOS) == Some("0")
 }
 
-/// The message in a record that lies in `bytes`. Headers that MQTT cannot carry are left out.
-pub(crate) fn message_of(name: &str, record: &Record<'_>, bytes: &Bytes) -> Message {
+/// Converts a record to a message for the MQTT topic `mqtt_topic`. `bytes` is the buffer that holds the record. Headers that MQTT cannot carry are left out.
+pub(crate) fn message_of(mqtt_topic: &str, record: &Record<'_>, bytes: &Bytes) -> Message {
     fn text(bytes: &[u8]) -> Option<&str> {
-        str::from_utf8(bytes).ok().filter(|it| names::is_text(it))
+        str::from_utf8(bytes).ok().filter(|text| names::is_text(text))
     }
-    let payload = record.value.map(|it| bytes.slice_ref(it)).unwrap_or_default();
-    let mut message = Message { name: name.to_owned(), payload, qos: 1, ..Message::default() };
+    let payload = record.value.map(|value| bytes.slice_ref(value)).unwrap_or_default();
+    let mut message =
+        Message { name: mqtt_topic.to_owned(), payload, qos: 1, ..Message::default() };
     let mut properties = Properties::default();
     for (header, value) in shared_headers(record) {
         let (Ok(header), value) = (str::from_utf8(header), value.unwrap_or_default()) else {
@@ -137,7 +144,7 @@ pub(crate) fn message_of(name: &str, record: &Record<'_>, bytes: &Bytes) -> Mess
             CLIENT => message.publisher = bytes.slice_ref(value),
             QOS => message.qos = if let [digit @ b'0'..=b'2'] = value { digit - b'0' } else { 1 },
             RETAIN => message.is_retained |= is_set(value),
-            EXPIRES => message.expires_ms = text(value).and_then(|it| it.parse().ok()),
+            EXPIRES => message.expires_ms = text(value).and_then(|text| text.parse().ok()),
             UTF8 => properties.is_text = Some(is_set(value)),
             CONTENT_TYPE => properties.content_type = text(value).map(str::to_owned),
             CORRELATION_ID if value.len() <= names::BYTES_MAX => {
@@ -145,13 +152,13 @@ pub(crate) fn message_of(name: &str, record: &Record<'_>, bytes: &Bytes) -> Mess
             }
             REPLY_TO => {
                 properties.reply_to =
-                    text(value).filter(|it| names::is_name(it)).map(str::to_owned);
+                    text(value).filter(|topic| names::is_name(topic)).map(str::to_owned);
             }
             _ => {
                 let header = text(header.strip_prefix(ESCAPE).unwrap_or(header).as_bytes());
-                properties
-                    .user
-                    .extend(header.zip(text(value)).map(|it| (it.0.to_owned(), it.1.to_owned())));
+                properties.user.extend(
+                    header.zip(text(value)).map(|(key, value)| (key.to_owned(), value.to_owned())),
+                );
             }
         }
     }
@@ -197,7 +204,7 @@ mod tests {
 
         let record = gateway::stored::parse(Batch::parse(&bytes).unwrap().record_section());
         assert!(!is_retained(&record));
-        assert_eq!(message_of(&name_of(&rule("a/"), &record), &record, &bytes), sent);
+        assert_eq!(message_of(&mqtt_topic_of(&rule("a/"), &record), &record, &bytes), sent);
     }
 
     #[test]
@@ -213,7 +220,10 @@ mod tests {
             ("", Some(b"\n"), "topic"),
             ("", Some(b"$SYS/broker/uptime"), "topic"),
         ] {
-            assert_eq!(name_of(&rule(prefix), &Record { key, ..Record::default() }), expected);
+            assert_eq!(
+                mqtt_topic_of(&rule(prefix), &Record { key, ..Record::default() }),
+                expected
+            );
         }
     }
 }

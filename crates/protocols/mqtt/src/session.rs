@@ -30,7 +30,7 @@ use crate::machine::{
     Backlog, Claim, Holder, Marks, Message, Page, Peer, PendingRetained, Progress, Release, Reply,
     Request, RetainedMessage, Save, SentMessage, Source, Subscription, Will, mark_of,
 };
-use crate::special::{is_silent, split_delay};
+use crate::special::{drops_denied_silently, split_delay};
 
 /// The most claims that one connection makes. Clients that share an id could otherwise take the session from each other for ever.
 const CLAIMS_MAX: usize = 8;
@@ -39,6 +39,7 @@ const CLAIMS_MAX: usize = 8;
 #[derive(Debug)]
 pub struct AttachRequest {
     /// The level of its protocol.
+    #[deprecated = "RN:pub:4376241:level:protocol_level"]
     pub level: u8,
     /// Whether an earlier session ends.
     pub is_clean: bool,
@@ -47,6 +48,7 @@ pub struct AttachRequest {
     /// Its will.
     pub will: Option<Box<Will>>,
     /// The most messages that it holds without acknowledging them.
+    #[deprecated = "RN:pub:5378086:window:in_flight_max"]
     pub window: u16,
 }
 
@@ -67,40 +69,40 @@ pub struct Session {
     /// Identifies this connection as the holder of the session.
     pub(crate) token: u64,
     /// The token of the session's first holder.
-    pub(crate) birth: u64,
+    pub(crate) first_holder_token: u64,
     /// The leader epoch in which the session's shard last lost records in a forced recovery, or 0.
-    pub(crate) recovery: u32,
-    pub(crate) window: u16,
-    saves: u64,
-    /// Sorted by slot.
-    pub(crate) subscriptions: Vec<SubscriptionSlot>,
+    pub(crate) recovery_epoch: u32,
+    pub(crate) in_flight_max: u16,
+    save_count: u64,
+    /// Sorted by subscription key.
+    pub(crate) subscriptions: Vec<KeyedSubscription>,
     /// An index of `subscriptions`. Only a session with many of them has one.
-    directory: Option<Box<Directory>>,
+    subscription_index: Option<Box<SubscriptionIndex>>,
     /// The state of the broker's statistics, while the session subscribes below `$SYS`.
-    figures: Option<Box<SysStatistics>>,
+    sys_stats: Option<Box<SysStatistics>>,
     pub(crate) has_unsaved_subscriptions: bool,
-    /// Shared subscriptions from this slot on have not joined their shares.
-    pub(crate) unjoined_from: u64,
-    pub(crate) current: Option<CurrentChunk>,
+    /// Shared subscriptions from this subscription key on have not joined their shares.
+    pub(crate) first_unjoined_subscription_key: u64,
+    pub(crate) current_chunk: Option<CurrentChunk>,
     /// The offsets at which logs were truncated, until the connection has called [`Session::mark_lost`].
-    pub(crate) cuts: Marks,
+    pub(crate) truncations: Marks,
     /// Empty unless a subscription has begun while a transaction was open.
     pub(crate) held_back: Vec<HeldBack>,
-    /// `None` while the session only takes what the feeds bring.
+    /// `None` while the session only takes what the fetchers bring.
     pub(crate) catch_up: Option<Box<CatchUp>>,
     /// Runs while the client's quota is used up.
-    pub(crate) pause: Option<broker::security::Pause>,
+    pub(crate) throttle: Option<broker::security::Pause>,
     /// Lets the sources of messages take turns.
-    pub(crate) turn: usize,
+    pub(crate) rotation: usize,
     /// The progress that the release will store.
     final_progress: Option<Box<Progress>>,
     /// What the release will say about the will and the expiry.
     release: Release,
 }
 
-/// A subscription with its slot, the number by which this node knows it.
-pub(crate) struct SubscriptionSlot {
-    pub slot: u64,
+/// A subscription with its key, the number by which this node knows it.
+pub(crate) struct KeyedSubscription {
+    pub subscription_key: u64,
     pub subscription: Subscription,
 }
 
@@ -108,7 +110,7 @@ pub(crate) struct SubscriptionSlot {
 ///
 /// The shards had not seen them either, so those with the retain flag complete its retained messages.
 pub(crate) struct HeldBack {
-    pub slot: u64,
+    pub subscription_key: u64,
     pub partition: PartitionId,
     /// They end before this offset.
     pub end: i64,
@@ -116,19 +118,22 @@ pub(crate) struct HeldBack {
     pub sends_retained: bool,
 }
 
-/// The index of a slot in subscriptions that are sorted by slot.
-fn index_of(subscriptions: &[SubscriptionSlot], slot: u64) -> Option<usize> {
-    subscriptions.binary_search_by_key(&slot, |it| it.slot).ok()
+/// The index of a subscription key in subscriptions that are sorted by subscription key.
+fn index_of(subscriptions: &[KeyedSubscription], subscription_key: u64) -> Option<usize> {
+    subscriptions.binary_search_by_key(&subscription_key, |entry| entry.subscription_key).ok()
 }
 
-/// The subscription in a slot. `subscriptions` is sorted by slot.
-fn in_slot(subscriptions: &[SubscriptionSlot], slot: u64) -> Option<&Subscription> {
-    Some(&subscriptions[index_of(subscriptions, slot)?].subscription)
+/// The subscription with this key. `subscriptions` is sorted by subscription key.
+fn find_subscription(
+    subscriptions: &[KeyedSubscription],
+    subscription_key: u64,
+) -> Option<&Subscription> {
+    Some(&subscriptions[index_of(subscriptions, subscription_key)?].subscription)
 }
 
-/// The slots of a session's subscriptions by their texts, and their bytes.
-struct Directory {
-    slots: HashMap<String, u64>,
+/// The subscription keys of a session's subscriptions by their texts, and their bytes.
+struct SubscriptionIndex {
+    subscription_keys: HashMap<String, u64>,
     bytes: usize,
 }
 
@@ -136,9 +141,9 @@ struct Directory {
 struct SysStatistics {
     timer: Timer,
     /// The messages that are still to be sent, in reverse order.
-    due: Vec<Message>,
-    /// The slots of its subscriptions below `$SYS`.
-    slots: Vec<u64>,
+    unsent: Vec<Message>,
+    /// The subscription keys of its subscriptions below `$SYS`.
+    subscription_keys: Vec<u64>,
     /// Whether the next values are a subscription's first, which are sent as retained messages.
     is_first: bool,
 }
@@ -148,7 +153,7 @@ pub(crate) struct CurrentChunk {
     pub chunk: Arc<Chunk>,
     /// The matches that are still to be sent, in reverse order.
     pub hits: Vec<Hit>,
-    /// Below this offset, the client was away.
+    /// Below this offset, the client was offline.
     pub online_from: i64,
 }
 
@@ -156,25 +161,25 @@ pub(crate) struct CurrentChunk {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Hit {
     /// The index of the message in its chunk.
-    pub place: u32,
-    pub slot: u64,
+    pub message_index: u32,
+    pub subscription_key: u64,
 }
 
-/// What a session reads by itself, because the feeds do not bring it.
+/// What a session reads by itself, because the fetchers do not bring it.
 #[derive(Default)]
 pub(crate) struct CatchUp {
     /// One for each partition, until that is live.
     pub backlog: Vec<PartitionBacklog>,
     pub read: Option<PartitionRead>,
     /// Subscriptions that get retained messages before anything else.
-    pub owed: VecDeque<OwedRetained>,
-    /// The rest of a page for the first subscription in `owed`.
+    pub pending_retained: VecDeque<RetainedCursor>,
+    /// The rest of a page for the first subscription in `pending_retained`.
     pub page: Option<RetainedPage>,
     pub next_page: Option<AbortOnDrop<Result<Page>>>,
     pub epoch_checks: Vec<EpochCheck>,
 }
 
-/// What has waited in one partition while the client was away.
+/// What has waited in one partition while the client was offline.
 pub(crate) struct PartitionBacklog {
     /// Where the shard has found matching messages.
     pub indexed: Backlog,
@@ -190,9 +195,9 @@ pub(crate) struct PartitionRead {
 }
 
 /// A subscription that has not got all its retained messages yet.
-pub(crate) struct OwedRetained {
-    pub slot: u64,
-    pub owed: PendingRetained,
+pub(crate) struct RetainedCursor {
+    pub subscription_key: u64,
+    pub pending: PendingRetained,
     /// From these offsets on, the subscription gets messages from the partitions instead.
     pub barrier: Marks,
 }
@@ -206,11 +211,11 @@ pub(crate) struct RetainedPage {
 
 impl CatchUp {
     pub(crate) fn backlog_of(&self, partition: PartitionId) -> Option<&PartitionBacklog> {
-        self.backlog.iter().find(|it| it.indexed.partition == partition)
+        self.backlog.iter().find(|backlog| backlog.indexed.partition == partition)
     }
 
     pub(crate) fn forget_backlog(&mut self, partition: PartitionId) {
-        self.backlog.retain(|it| it.indexed.partition != partition);
+        self.backlog.retain(|backlog| backlog.indexed.partition != partition);
     }
 }
 
@@ -226,7 +231,7 @@ pub(crate) struct EpochCheck {
 impl CurrentChunk {
     /// The next message to send, with its offset.
     pub(crate) fn next_message(&self) -> Option<&(i64, Arc<Message>)> {
-        self.chunk.messages.get(self.hits.last()?.place as usize)
+        self.chunk.messages.get(self.hits.last()?.message_index as usize)
     }
 
     /// The partition and the offset of the next message to send.
@@ -237,36 +242,40 @@ impl CurrentChunk {
 }
 
 impl Session {
-    /// Asks whether the retained messages have room for one of `name` with so many bytes.
-    pub(crate) async fn has_retained_room(&self, name: &str, bytes: usize) -> Result<bool> {
-        self.remote().has_retained_room(name, bytes).await
+    /// Asks the shard to reserve `bytes` for a retained message of `mqtt_topic`. Returns false if it is full.
+    pub(crate) async fn reserve_retained_space(
+        &self,
+        mqtt_topic: &str,
+        bytes: usize,
+    ) -> Result<bool> {
+        self.shard_client().reserve_retained_space(mqtt_topic, bytes).await
     }
 }
 
 impl MqttAgent {
-    /// Takes `bytes` for a retained message from this node's allowance. Returns false if [`Session::has_retained_room`] has to ask.
-    pub(crate) fn take_retained_room(&self, name: &str, bytes: usize) -> bool {
-        self.fanout.remote.take_retained_room(name, bytes)
+    /// Deducts `bytes` for a retained message from this node's allowance. Returns false if the shard has to reserve them instead.
+    pub(crate) fn use_retained_allowance(&self, mqtt_topic: &str, bytes: usize) -> bool {
+        self.fanout.shard_client.use_retained_allowance(mqtt_topic, bytes)
     }
-    /// Takes the session of this agent's client id, also from another connection. If an earlier session goes on, this also
-    /// returns its progress.
+    /// Claims the session of this agent's client id, and takes it over from another connection if necessary. If an earlier session is resumed, this also returns its progress.
     pub async fn attach(
         self,
         request: AttachRequest,
     ) -> Result<(Session, Option<ResumedProgress>)> {
         let fanout = self.fanout.clone();
         let gateway = self.gateway().clone();
-        let remote = &fanout.remote;
-        let AttachRequest { level, is_clean, expiry_seconds, will, window } = request;
+        let shard_client = &fanout.shard_client;
+        let AttachRequest { level: protocol_level, is_clean, expiry_seconds, will, window } =
+            request;
 
         let will = self.check_will(will).await?;
-        if expiry_seconds > 0 && !self.has_names() {
+        if expiry_seconds > 0 && !self.has_any_mqtt_permission() {
             return Err(self.deny_connect(
                 "A user who may neither publish nor subscribe cannot keep a session.",
             ));
         }
         self.require_service()?;
-        remote.ensure_shards().await?;
+        shard_client.ensure_shards().await?;
 
         let node = gateway.node();
         let token = gateway.env().random.next_u64();
@@ -274,28 +283,35 @@ impl MqttAgent {
         let peer = Peer {
             principal: self.caller().principal().into(),
             address: self.caller().address(),
-            level,
+            level: protocol_level,
         };
         let holder = Holder { node: node.0, epoch, token };
-        let is_guarded = !gateway.guard().is_open();
-        let mut claim =
-            Claim { holder, peer, is_guarded, is_clean, expiry_seconds, will, replaces: None };
+        let has_authentication = !gateway.guard().is_open();
+        let mut claim = Claim {
+            holder,
+            peer,
+            is_guarded: has_authentication,
+            is_clean,
+            expiry_seconds,
+            will,
+            replaces: None,
+        };
 
-        // From here on, a failure releases the session: a claim may count although its answer was lost.
+        // From here on, a failure releases the session: a claim may count although its reply was lost.
         let mut session =
             Session::new(self, token, window, Release { keeps_will: false, expiry_seconds });
         for _ in 0..CLAIMS_MAX {
             let client = session.agent.client();
-            match remote
-                .ask(client, Request::Claim(client.clone(), Box::new(claim.clone())))
+            match shard_client
+                .call(client, Request::Claim(client.clone(), Box::new(claim.clone())))
                 .await?
             {
                 Reply::Claimed(None) => return Ok((session, None)),
                 Reply::Claimed(Some(resumed)) => {
-                    let shards = remote.topic(SESSIONS_TOPIC)?;
+                    let shards = shard_client.topic(SESSIONS_TOPIC)?;
                     let shard =
-                        shards.partition(remote.shard_of(client)?).ok_or_else(incomplete)?;
-                    session.recovery = shard.safety.forced_epoch().0.unsigned_abs();
+                        shards.partition(shard_client.shard_of(client)?).ok_or_else(incomplete)?;
+                    session.recovery_epoch = shard.safety.forced_epoch().0.unsigned_abs();
 
                     let is_stale = resumed.is_stale;
                     if let Some(progress) = session.resume(*resumed).await? {
@@ -305,16 +321,16 @@ impl MqttAgent {
                 Reply::Held(holder) => {
                     // After a freeze, the holder may be the next connection of this very client.
                     session.flow.require_epoch()?;
-                    remote.evict(holder, Eviction::TakenOver).await;
+                    shard_client.evict(holder, Eviction::TakenOver).await;
                     claim.replaces = Some(holder);
                 }
                 Reply::Foreign => {
-                    let why = "The session of this client id belongs to another user.";
-                    return Err(session.agent.deny_connect(why));
+                    let reason = "The session of this client id belongs to another user.";
+                    return Err(session.agent.deny_connect(reason));
                 }
                 Reply::Full => {
-                    let why = "The cluster has mqtt.max.sessions sessions, or the user has its share of them.";
-                    return Err(Kind::Busy.because(why));
+                    let reason = "The cluster has mqtt.max.sessions sessions, or the user has its share of them.";
+                    return Err(Kind::Busy.because(reason));
                 }
                 _ => return Err(incomplete()),
             }
@@ -330,51 +346,53 @@ impl MqttAgent {
     async fn check_will(&self, will: Option<Box<Will>>) -> Result<Option<Box<Will>>> {
         let Some(Will { message, .. }) = will.as_deref() else { return Ok(None) };
         let config = self.gateway().config();
-        match self.require_publishing(&config.mqtt, &message.name) {
-            Err(error) if error.is(Kind::Denied) && is_silent(&config.mqtt, &message.name) => {
+        match self.authorize_publish(&config.mqtt, &message.name) {
+            Err(error)
+                if error.is(Kind::Denied) && drops_denied_silently(&config.mqtt, &message.name) =>
+            {
                 return Ok(None);
             }
-            allowed => allowed?,
+            authorization => authorization?,
         }
 
-        let (delay_seconds, name) = split_delay(&message.name)?;
+        let (delay_seconds, mqtt_topic) = split_delay(&message.name)?;
         if delay_seconds > 0 {
-            self.fanout.remote.check_delay(&config, name)?;
+            self.fanout.shard_client.check_delay(&config, mqtt_topic)?;
         }
         self.pay(QuotaKind::Produce, crate::record::size_of(message)).await;
         Ok(will)
     }
 
     /// Writes a refused CONNECT to the audit log, and returns its error.
-    fn deny_connect(&self, why: &str) -> gateway::Error {
+    fn deny_connect(&self, reason: &str) -> gateway::Error {
         let resource = format!("MQTT client {}", self.client());
-        self.gateway().guard().denied(self.caller(), "connect", &resource, why);
-        Kind::Denied.because(why)
+        self.gateway().guard().denied(self.caller(), "connect", &resource, reason);
+        Kind::Denied.because(reason)
     }
 }
 
 impl Session {
     fn new(agent: MqttAgent, token: u64, window: u16, release: Release) -> Session {
         Session {
-            inbox: agent.fanout.remote.inboxes.add(token),
+            inbox: agent.fanout.shard_client.inboxes.add(token),
             flow: agent.flow(),
             agent,
             token,
-            birth: token,
-            recovery: 0,
-            window,
-            saves: 0,
+            first_holder_token: token,
+            recovery_epoch: 0,
+            in_flight_max: window,
+            save_count: 0,
             subscriptions: Vec::new(),
-            directory: None,
-            figures: None,
+            subscription_index: None,
+            sys_stats: None,
             has_unsaved_subscriptions: false,
-            unjoined_from: 0,
-            current: None,
-            cuts: Marks::new(),
+            first_unjoined_subscription_key: 0,
+            current_chunk: None,
+            truncations: Marks::new(),
             held_back: Vec::new(),
             catch_up: None,
-            pause: None,
-            turn: 0,
+            throttle: None,
+            rotation: 0,
             final_progress: None,
             release,
         }
@@ -388,30 +406,33 @@ impl Session {
 
     /// See [`AttachRequest::window`].
     #[must_use]
+    #[deprecated = "RN:pub:9153091:window:in_flight_max"]
     pub fn window(&self) -> u16 {
-        self.window
+        self.in_flight_max
     }
 
     /// Whether the session may have resumed from an older state than its client knows, because an operator has discarded the
     /// newer ones.
     #[must_use]
     pub fn is_recovered(&self) -> bool {
-        self.recovery > 0
+        self.recovery_epoch > 0
     }
 
-    /// Leaves the messages of its shared subscriptions to the other members.
+    /// Leaves its shared subscriptions on this node, so that the other members get their messages.
+    #[deprecated = "RN:pub:2217042:stop_sharing:leave_shared_subscriptions"]
     pub fn stop_sharing(&self) {
-        for SubscriptionSlot { slot, subscription } in &self.subscriptions {
+        for KeyedSubscription { subscription_key, subscription } in &self.subscriptions {
             if let Some(membership) = &subscription.membership {
-                self.agent.fanout.shares.leave(&membership.share, *slot);
+                self.agent.fanout.shares.leave(&membership.share, *subscription_key);
             }
         }
         // Dropping a lease returns its message.
         while self.inbox.take_leased().is_some() {}
     }
 
-    /// Whether a message or a save waits for room on a disk.
+    /// Whether a message or a save waits for free disk space.
     #[must_use]
+    #[deprecated = "RN:pub:8516167:is_held:is_waiting_for_disk"]
     pub fn is_held(&self) -> bool {
         self.flow.is_held()
     }
@@ -437,7 +458,11 @@ impl Session {
         async move {
             agent.pay(QuotaKind::Produce, size_of(&save)).await;
             let request = Request::Save(agent.client().clone(), save);
-            let reply = agent.fanout.remote.ask_for(&flow, agent.client(), request).await?;
+            let reply = agent
+                .fanout
+                .shard_client
+                .call_with_backpressure(&flow, agent.client(), request)
+                .await?;
             Kind::TooLarge.unless(
                 !matches!(reply, Reply::Full),
                 "The user has its share of the subscriptions.",
@@ -455,51 +480,54 @@ impl Session {
         self.release = release;
     }
 
-    pub(crate) fn remote(&self) -> &Arc<ShardClient> {
-        &self.agent.fanout.remote
+    pub(crate) fn shard_client(&self) -> &Arc<ShardClient> {
+        &self.agent.fanout.shard_client
     }
 
-    /// The slots and filters of the subscriptions that are not shared.
+    /// The subscription keys and filters of the subscriptions that are not shared.
     pub(crate) fn filters(&self) -> impl Iterator<Item = (u64, &str)> {
         self.subscriptions
             .iter()
-            .filter(|it| it.subscription.membership.is_none())
-            .map(|it| (it.slot, &*it.subscription.filter))
+            .filter(|entry| entry.subscription.membership.is_none())
+            .map(|entry| (entry.subscription_key, &*entry.subscription.filter))
     }
 
-    /// Marks those sent messages whose records a log has lost, so that no new record is sent in their place. Call this
-    /// before each further message joins them.
+    /// Invalidates the offsets of sent messages that a log truncation has removed, so that no new record is retransmitted in their place. Call this before each further message joins them.
+    #[deprecated = "RN:pub:1140245:mark_lost:invalidate_truncated"]
     pub fn mark_lost<'a>(&mut self, sent: impl Iterator<Item = &'a mut SentMessage>) {
-        if !self.cuts.is_empty() {
+        if !self.truncations.is_empty() {
             for sent in sent {
-                self.mark_if_lost(sent);
+                self.invalidate_if_truncated(sent);
             }
-            self.cuts = Marks::new();
+            self.truncations = Marks::new();
         }
     }
 
-    /// Makes the offset of a sent message invalid if it is at or beyond a cut.
-    fn mark_if_lost(&self, sent: &mut SentMessage) {
+    /// Invalidates the offset of a sent message if a log truncation has removed it.
+    fn invalidate_if_truncated(&self, sent: &mut SentMessage) {
         if let Source::Record(partition, offset) | Source::Retained(_, partition, offset) =
             &mut sent.source
-            && self.cuts.iter().any(|(cut, end)| *cut == *partition && *end <= *offset)
+            && self
+                .truncations
+                .iter()
+                .any(|(truncated, end)| *truncated == *partition && *end <= *offset)
         {
             *offset = -1;
         }
     }
 
     /// Whether a subscription that is not shared can match names with this prefix.
-    pub(crate) fn reaches(&self, prefix: &str) -> bool {
+    pub(crate) fn can_match_prefix(&self, prefix: &str) -> bool {
         self.filters().any(|(_, filter)| names::reaches(filter, prefix))
     }
 
-    pub(crate) fn subscription(&self, slot: u64) -> Option<&Subscription> {
-        in_slot(&self.subscriptions, slot)
+    pub(crate) fn subscription(&self, subscription_key: u64) -> Option<&Subscription> {
+        find_subscription(&self.subscriptions, subscription_key)
     }
 
-    /// Makes the next save. It has the subscriptions only if they have changed.
+    /// Builds the next save request. It has the subscriptions only if they have changed, and the progress only if the session is persistent.
     fn snapshot(&mut self, progress: Option<Progress>) -> Box<Save> {
-        let progress = progress.map(|it| self.add_cursors(it));
+        let progress = progress.map(|progress| self.add_cursors(progress));
         if self.has_unsaved_subscriptions
             && let Some(progress) = &progress
         {
@@ -508,103 +536,120 @@ impl Session {
 
         let progress = if self.release.expiry_seconds > 0 { progress } else { None };
         let subscriptions = std::mem::take(&mut self.has_unsaved_subscriptions)
-            .then(|| self.subscriptions.iter().map(|it| self.to_stored(it)).collect());
-        self.saves += 1;
-        Box::new(Save { token: self.token, number: self.saves, subscriptions, progress })
+            .then(|| self.subscriptions.iter().map(|entry| self.to_stored(entry)).collect());
+        self.save_count += 1;
+        Box::new(Save { token: self.token, number: self.save_count, subscriptions, progress })
     }
 
-    /// A subscription as the next connection needs it: it begins after the records that are held back.
+    /// A subscription as the next connection needs it: it begins after the older records that an open transaction has held back.
     fn to_stored(
         &self,
-        SubscriptionSlot { slot, subscription }: &SubscriptionSlot,
+        KeyedSubscription { subscription_key, subscription }: &KeyedSubscription,
     ) -> Subscription {
         let mut stored = subscription.clone();
-        for held in self.held_back.iter().filter(|held| held.slot == *slot) {
-            stored.since.retain(|(partition, _)| *partition != held.partition);
-            stored.since.push((held.partition, held.end));
+        for held_back in self
+            .held_back
+            .iter()
+            .filter(|held_back| held_back.subscription_key == *subscription_key)
+        {
+            stored.since.retain(|(partition, _)| *partition != held_back.partition);
+            stored.since.push((held_back.partition, held_back.end));
             stored.since.sort_unstable();
         }
         stored
     }
 
-    /// The retained messages that the next connection has to send. It skips the records that are held back, so it asks the shards
-    /// for those too.
-    fn owed_retained(&self) -> Vec<PendingRetained> {
-        let mut owed = BTreeMap::new();
-        for OwedRetained { slot, owed: pending, .. } in self.catch_up.iter().flat_map(|it| &it.owed)
+    /// The retained messages that the next connection still has to send. That connection skips the records that an open transaction has held back, so it fetches all retained messages of those subscriptions again.
+    fn pending_retained(&self) -> Vec<PendingRetained> {
+        let mut pending_by_slot = BTreeMap::new();
+        for RetainedCursor { subscription_key, pending, .. } in
+            self.catch_up.iter().flat_map(|catch_up| &catch_up.pending_retained)
         {
-            owed.entry(*slot).or_insert_with(|| pending.clone());
+            pending_by_slot.entry(*subscription_key).or_insert_with(|| pending.clone());
         }
-        for held in self.held_back.iter().filter(|held| held.sends_retained) {
-            if let Some(subscription) = self.subscription(held.slot) {
+        for held_back in self.held_back.iter().filter(|held_back| held_back.sends_retained) {
+            if let Some(subscription) = self.subscription(held_back.subscription_key) {
                 let filter = subscription.filter.clone();
-                owed.insert(held.slot, PendingRetained { filter, after: String::new() });
+                pending_by_slot.insert(
+                    held_back.subscription_key,
+                    PendingRetained { filter, after: String::new() },
+                );
             }
         }
-        owed.into_values().collect()
+        pending_by_slot.into_values().collect()
     }
 
-    /// Completes the connection's progress with the cursors, their epochs, and the retained messages that are owed.
+    /// Completes the connection's progress with the session's next offset in each partition, their leader epochs, and the retained messages that are not sent yet.
     fn add_cursors(&mut self, mut progress: Progress) -> Progress {
         let epochs = self.epochs();
-        let mut cursors = self.agent.fanout.positions(|prefix| self.reaches(prefix));
+        let mut cursors = self.agent.fanout.positions(|prefix| self.can_match_prefix(prefix));
 
-        self.take_cuts();
+        self.apply_truncations();
         for sent in &mut progress.sent {
-            self.mark_if_lost(sent);
+            self.invalidate_if_truncated(sent);
         }
 
-        self.inbox.cursors(&mut cursors);
-        cursors.extend(self.current.as_ref().and_then(CurrentChunk::cursor));
-        self.held_back.retain(|held| cursors.get(&held.partition).is_none_or(|at| *at < held.end));
-        let owed = self.owed_retained();
+        self.inbox.apply_cursors(&mut cursors);
+        cursors.extend(self.current_chunk.as_ref().and_then(CurrentChunk::cursor));
+        self.held_back.retain(|held_back| {
+            cursors.get(&held_back.partition).is_none_or(|cursor| *cursor < held_back.end)
+        });
+        let owed = self.pending_retained();
         Progress { cursors: cursors.into_iter().collect(), owed, epochs, ..progress }
     }
 
     /// Drops the start offsets of subscriptions that the cursors have reached, because they exclude nothing any more.
     fn forget_reached_starts(&mut self, cursors: &Marks) {
-        for SubscriptionSlot { subscription, .. } in &mut self.subscriptions {
+        for KeyedSubscription { subscription, .. } in &mut self.subscriptions {
             subscription
                 .since
                 .retain(|(partition, start)| mark_of(cursors, *partition) < Some(*start));
             subscription.since.shrink_to_fit();
         }
-        if let Some(directory) = &mut self.directory {
-            directory.measure(&self.subscriptions);
+        if let Some(directory) = &mut self.subscription_index {
+            directory.recount_bytes(&self.subscriptions);
         }
     }
 }
 
 /// About the bytes of a save without its outbox, which counts when it is appended.
 fn size_of(Save { subscriptions, progress, .. }: &Save) -> usize {
-    let filters =
-        subscriptions.iter().flatten().map(|it| it.filter.len() + size_of_val(&*it.since));
-    let progress = progress.iter().map(|it| size_of_val(&*it.cursors) + size_of_val(&*it.received));
+    let filters = subscriptions
+        .iter()
+        .flatten()
+        .map(|subscription| subscription.filter.len() + size_of_val(&*subscription.since));
+    let progress = progress
+        .iter()
+        .map(|progress| size_of_val(&*progress.cursors) + size_of_val(&*progress.received));
     filters.chain(progress).sum()
 }
 
 impl Drop for Session {
+    /// Unregisters the subscriptions from this node, and releases the session at its shard in the background.
     fn drop(&mut self) {
         let progress = self.final_progress.take();
         let release = self.release;
-        let save = self.snapshot(progress.map(|it| *it));
+        let save = self.snapshot(progress.map(|progress| *progress));
 
         let fanout = &self.agent.fanout;
-        fanout.remove(self.filters());
+        fanout.remove_subscriptions(self.filters());
         self.stop_sharing();
         self.inbox.clear();
 
-        let remote = fanout.remote.clone();
+        let shard_client = fanout.shard_client.clone();
         let client = self.agent.client().clone();
         let token = self.token;
-        fanout.remote.spawn(async move {
+        fanout.shard_client.spawn(async move {
             // Retry until it is stored. Otherwise the session would stay held, and its will unsent, as long as this node lives.
             let request = Request::Release(client.clone(), save, release);
-            while remote.ask(&client, request.clone()).await.is_err_and(|it| !it.is(Kind::NoTopic))
+            while shard_client
+                .call(&client, request.clone())
+                .await
+                .is_err_and(|error| !error.is(Kind::NoTopic))
             {
                 sleep(RETRY_PAUSE).await;
             }
-            remote.inboxes.remove(token);
+            shard_client.inboxes.remove(token);
         });
     }
 }

@@ -7,36 +7,42 @@ use gateway::{Kind, Result};
 const DELAY_SECONDS_MAX: u32 = 4_294_967;
 
 /// Whether only the broker publishes under this name. Mosquitto's bridges report their states below `$SYS` too.
-pub(crate) fn is_system(name: &str) -> bool {
-    let is_figure = name.starts_with("$SYS/broker/") || name.starts_with("$SYS/brokers/");
-    is_figure && !names::matches("$SYS/broker/connection/+/state", name)
+pub(crate) fn is_system_topic(mqtt_topic: &str) -> bool {
+    let is_broker_stat =
+        mqtt_topic.starts_with("$SYS/broker/") || mqtt_topic.starts_with("$SYS/brokers/");
+    is_broker_stat && !names::matches("$SYS/broker/connection/+/state", mqtt_topic)
 }
 
-/// The name that a client needs the permission for, to publish to `text`. Fails if no client may.
+/// The MQTT topic that a client needs write permission for, to publish to `text`. Fails if no client may.
 pub(crate) fn published_name(text: &str) -> Result<&str> {
-    let (_, name) = split_delay(text)?;
-    Kind::Denied.unless(!is_system(name), "Only the broker publishes below $SYS/broker.")?;
-    Ok(name)
+    let (_, mqtt_topic) = split_delay(text)?;
+    Kind::Denied
+        .unless(!is_system_topic(mqtt_topic), "Only the broker publishes below $SYS/broker.")?;
+    Ok(mqtt_topic)
 }
 
-/// Whether a denied message or will is dropped, instead of ending its connection. A bridge must get in without further rights.
-pub(crate) fn is_silent(config: &MqttConfig, name: &str) -> bool {
-    config.drops_denied || name.starts_with("$SYS/")
+/// Whether a denied message or will is dropped, instead of ending its connection. A bridge must be able to connect without further permissions.
+pub(crate) fn drops_denied_silently(config: &MqttConfig, mqtt_topic: &str) -> bool {
+    config.drops_denied || mqtt_topic.starts_with("$SYS/")
 }
 
-/// The seconds and the name in `$delayed/SECONDS/NAME`. Any other name has no delay.
+/// Splits `$delayed/SECONDS/NAME` into the delay and the MQTT topic. Any other topic has no delay.
 pub(crate) fn split_delay(text: &str) -> Result<(u32, &str)> {
-    let has_number =
-        |rest: &&str| rest.starts_with(|it: char| it.is_ascii_digit() || it == '-' || it == '+');
+    let has_number = |rest: &&str| {
+        rest.starts_with(|first: char| first.is_ascii_digit() || first == '-' || first == '+')
+    };
     let Some(rest) = text.strip_prefix("$delayed/").filter(has_number) else {
         return Ok((0, text));
     };
 
-    let parts =
-        rest.split_once('/').and_then(|(seconds, name)| Some((seconds.parse().ok()?, name)));
+    let parts = rest
+        .split_once('/')
+        .and_then(|(seconds, mqtt_topic)| Some((seconds.parse().ok()?, mqtt_topic)));
     parts
-        .filter(|(seconds, name)| {
-            *seconds <= DELAY_SECONDS_MAX && !name.is_empty() && !name.starts_with("$delayed/")
+        .filter(|(seconds, mqtt_topic)| {
+            *seconds <= DELAY_SECONDS_MAX
+                && !mqtt_topic.is_empty()
+                && !mqtt_topic.starts_with("$delayed/")
         })
         .ok_or_else(|| {
             Kind::Invalid.because(format_args!(
@@ -51,7 +57,7 @@ mod tests {
 
     #[test]
     fn only_the_figures_below_sys_belong_to_the_broker() {
-        assert_eq!(["$SYS/broker/uptime", "$SYS/app/state"].map(is_system), [true, false]);
+        assert_eq!(["$SYS/broker/uptime", "$SYS/app/state"].map(is_system_topic), [true, false]);
     }
 
     #[test]

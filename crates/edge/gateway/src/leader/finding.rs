@@ -26,7 +26,7 @@ impl RequestHandler {
         let partition = self.replicas.topic(TopicRef::Id(topic_id))?.partition(partition_index)?;
         let direction = if range.is_backward { Direction::Backward } else { Direction::Forward };
         let isolation =
-            if range.is_uncommitted { Isolation::Uncommitted } else { Isolation::Committed };
+            if range.is_uncommitted { Isolation::ClientUncommitted } else { Isolation::Committed };
 
         let downloads = self.replicas.downloads.clone();
         let search_step = downloaded(&self.replicas.cold_reads, BUCKET_WAIT, move || {

@@ -125,7 +125,7 @@ impl Gateway {
                     |topic| async move {
                         let remaining = deadline.saturating_sub(agent.gateway.router.now());
                         let consumed = match stats.topic(topic.id).records {
-                            0 => Some(Consumed::new()),
+                            0 => Some(Consumed::default()),
                             _ => timeout(remaining, agent.consumed_letters(&topic.name))
                                 .await
                                 .and_then(Result::ok),

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::machine::Message;
 
-/// A request. Each has the arguments and the answer of the agent's operation.
+/// A request. Each has the arguments and the response of the agent's operation.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MqttRequest {

@@ -21,7 +21,7 @@ pub fn routes() -> Vec<Route> {
     use Action::{Alter, Describe};
     use Need::{Cluster, Login};
     vec![
-        route("GET mqtt", Cluster(Describe), show, "Counts MQTT sessions and retained messages, and lists the topic mappings"),
+        route("GET mqtt", Cluster(Describe), overview, "Counts MQTT sessions and retained messages, and lists the topic mappings"),
         route("GET mqtt/sessions", Cluster(Describe), sessions, "Lists MQTT sessions"),
         route("GET mqtt/sessions/{client}", Cluster(Describe), session, "Describes an MQTT session and its subscriptions"),
         route("DELETE mqtt/sessions/{client}", Cluster(Alter), delete, "Disconnects an MQTT client and deletes its session"),
@@ -161,23 +161,26 @@ struct NewMqttMessage {
 }
 
 impl From<Summary> for MqttSession {
-    fn from(it: Summary) -> MqttSession {
+    fn from(summary: Summary) -> MqttSession {
         MqttSession {
-            client: it.client.to_string(),
-            node: it.holder.map(|by| by.node),
-            since: it.since_ms,
-            user: it.peer.user().to_owned(),
-            address: it.peer.address.to_string(),
-            version: it.peer.version(),
-            expiry_seconds: Some(it.expiry_seconds).filter(|it| *it != u32::MAX),
-            subscription_count: it.subscriptions,
-            will: it.will,
+            client: summary.client.to_string(),
+            node: summary.holder.map(|holder| holder.node),
+            since: summary.since_ms,
+            user: summary.peer.user().to_owned(),
+            address: summary.peer.address.to_string(),
+            version: summary.peer.version(),
+            expiry_seconds: Some(summary.expiry_seconds).filter(|seconds| *seconds != u32::MAX),
+            subscription_count: summary.subscriptions,
+            will: summary.will,
         }
     }
 }
 
 /// Converts a retained message for the API. `bytes` is the size of the whole payload, of which the message may have only the start.
-fn shown(RetainedMessage { timestamp, message, .. }: RetainedMessage, bytes: usize) -> MqttMessage {
+fn to_api_message(
+    RetainedMessage { timestamp, message, .. }: RetainedMessage,
+    bytes: usize,
+) -> MqttMessage {
     let Message { name, payload, qos, .. } = message;
     let text = match str::from_utf8(&payload) {
         // The beginning of a payload can end inside a character.
@@ -190,8 +193,8 @@ fn shown(RetainedMessage { timestamp, message, .. }: RetainedMessage, bytes: usi
     MqttMessage { name, qos, timestamp, bytes, payload: text.map(str::to_owned), payload_base64 }
 }
 
-/// Answers with the numbers of sessions and retained messages, and with the topic mappings.
-async fn show(call: Call, (): ()) -> Result<Json<Mqtt>> {
+/// Responds with the numbers of sessions and retained messages, and with the topic mappings.
+async fn overview(call: Call, (): ()) -> Result<Json<Mqtt>> {
     let Census { sessions, connected, shares, retained, retained_bytes } =
         agent(&call).count_sessions().await?;
     let rules = agent(&call)
@@ -210,23 +213,24 @@ async fn show(call: Call, (): ()) -> Result<Json<Mqtt>> {
 }
 
 /// Lists one page of sessions. The cursor is the client id of the last one, if more follow.
-async fn sessions(call: Call, Query(wanted): Query<Clients>) -> Result<Json<Part<MqttSession>>> {
-    let count = limit(wanted.limit, 100)?;
-    let mut all = agent(&call).sessions(&wanted.prefix, &wanted.cursor, count + 1).await?;
-    let has_more = all.len() > count;
-    all.truncate(count);
-    let cursor = if has_more { all.last().map(|it| it.client.to_string()) } else { None };
-    Ok(Json(Part { items: all.into_iter().map(MqttSession::from).collect(), cursor }))
+async fn sessions(call: Call, Query(query): Query<Clients>) -> Result<Json<Part<MqttSession>>> {
+    let count = limit(query.limit, 100)?;
+    let mut summaries = agent(&call).sessions(&query.prefix, &query.cursor, count + 1).await?;
+    let has_more = summaries.len() > count;
+    summaries.truncate(count);
+    let cursor =
+        if has_more { summaries.last().map(|summary| summary.client.to_string()) } else { None };
+    Ok(Json(Part { items: summaries.into_iter().map(MqttSession::from).collect(), cursor }))
 }
 
 async fn session(call: Call, (): ()) -> Result<Json<MqttSessionDetails>> {
     let (summary, subscriptions) = agent(&call).session(call.name("client")).await?;
-    let subscriptions = subscriptions.iter().map(|it| MqttSubscription {
-        filter: it.text(),
-        qos: it.qos,
-        no_local: it.skips_own,
-        retain_as_published: it.keeps_retain,
-        id: it.id,
+    let subscriptions = subscriptions.iter().map(|subscription| MqttSubscription {
+        filter: subscription.text(),
+        qos: subscription.qos,
+        no_local: subscription.skips_own,
+        retain_as_published: subscription.keeps_retain,
+        id: subscription.id,
     });
     Ok(Json(MqttSessionDetails { session: summary.into(), subscriptions: subscriptions.collect() }))
 }
@@ -253,27 +257,25 @@ async fn names(
     let mut messages = Vec::new();
     for branch in branches {
         match branch.kept {
-            Some((kept, bytes)) => messages.push(shown(kept, bytes)),
+            Some((retained, bytes)) => messages.push(to_api_message(retained, bytes)),
             None => prefixes.push(branch.path),
         }
     }
     Ok(Json(MqttNames { prefixes, messages, has_more }))
 }
 
-async fn retained(call: Call, Query(wanted): Query<Selection>) -> Result<Json<Part<MqttMessage>>> {
-    let page =
-        agent(&call).retained(wanted.filter.as_deref().unwrap_or("#"), &wanted.cursor).await?;
-    let items = page
-        .found
-        .into_iter()
-        .map(|it| (it.message.payload.len(), it))
-        .map(|(bytes, it)| shown(it, bytes));
+async fn retained(call: Call, Query(query): Query<Selection>) -> Result<Json<Part<MqttMessage>>> {
+    let page = agent(&call).retained(query.filter.as_deref().unwrap_or("#"), &query.cursor).await?;
+    let items = page.found.into_iter().map(|retained| {
+        let payload_bytes = retained.message.payload.len();
+        to_api_message(retained, payload_bytes)
+    });
     Ok(Json(Part { items: items.collect(), cursor: page.resume }))
 }
 
 /// Publishes one message, whose payload is given as text or as Base64. The default QoS is 1.
-async fn publish(call: Call, Json(new): Json<NewMqttMessage>) -> Result<()> {
-    let payload = match (new.payload, new.payload_base64) {
+async fn publish(call: Call, Json(body): Json<NewMqttMessage>) -> Result<()> {
+    let payload = match (body.payload, body.payload_base64) {
         (Some(text), None) => text.into_bytes(),
         (None, Some(text)) => {
             STANDARD.decode(text).map_err(|_| invalid("payload_base64 is not Base64."))?
@@ -281,9 +283,9 @@ async fn publish(call: Call, Json(new): Json<NewMqttMessage>) -> Result<()> {
         _ => return Err(invalid("Give either payload or payload_base64.")),
     };
 
-    let name = new.name;
-    let qos = new.qos.unwrap_or(1);
-    let is_retained = new.retain;
+    let name = body.name;
+    let qos = body.qos.unwrap_or(1);
+    let is_retained = body.retain;
     Ok(agent(&call)
         .publish(&Message { name, payload: payload.into(), qos, is_retained, ..Message::default() })
         .await?)

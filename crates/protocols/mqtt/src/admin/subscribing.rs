@@ -13,20 +13,20 @@ use crate::machine::{Progress, Subscription};
 use crate::session::subscribing::{RetainHandling, SubscriptionRequest};
 use crate::session::{AttachRequest, Session};
 
-/// About what a message takes beside its payload.
-const MESSAGE_BYTES: usize = 256;
+/// The approximate size of a message without its payload.
+const MESSAGE_OVERHEAD_BYTES: usize = 256;
 
-struct Listener(Session);
+struct CliSubscriber(Session);
 
 impl MqttAgent {
     /// Subscribes to a filter, with its retained messages. Returns the token of the subscription.
     #[env::boxed]
     pub async fn subscribe(&self, filter: &str) -> Result<String> {
-        subscriptions::open(self, self.listener(filter)).await
+        subscriptions::open(self, self.open_subscriber(filter)).await
     }
 
     /// Opens a clean session with a random client id, and subscribes it to `filter` with QoS 1.
-    async fn listener(&self, filter: &str) -> Result<Listener> {
+    async fn open_subscriber(&self, filter: &str) -> Result<CliSubscriber> {
         Kind::Invalid.unless(
             names::is_filter(filter) && !filter.starts_with("$share/") && !filter.starts_with("$queue/"),
             "A filter has levels between slashes. + and a final # are whole levels. The command cannot join a share.",
@@ -51,42 +51,45 @@ impl MqttAgent {
 
         // Operators see only what is saved.
         session.save(Progress::default()).await?;
-        Ok(Listener(session))
+        Ok(CliSubscriber(session))
     }
 }
 
-impl Subscriber for Listener {
+impl Subscriber for CliSubscriber {
     fn next(&mut self, _: u32) -> BoxFuture<'_, Result<Vec<ReceivedMessage>>> {
-        let Listener(session) = self;
+        let CliSubscriber(session) = self;
         Box::pin(poll_fn(|context| {
             if session.poll_eviction(context).is_ready() {
                 return Poll::Ready(Err(unavailable("The node has ended the session.")));
             }
 
-            let mut all = Vec::new();
+            let mut messages = Vec::new();
             let mut bytes = 0;
             let now_ms = session.agent().gateway().env().clock.wall_ms();
             while bytes < RECEIVED_BYTES_MAX
                 && let Poll::Ready(delivery) = session.poll_next(context, 1)
             {
                 let message = &delivery.message;
-                if message.expires_ms.is_none_or(|it| it > now_ms) {
-                    let headers =
-                        message.properties.iter().flat_map(|it| it.user.clone()).collect();
-                    bytes += MESSAGE_BYTES + message.payload.len();
-                    all.push(ReceivedMessage {
+                if message.expires_ms.is_none_or(|expires_ms| expires_ms > now_ms) {
+                    let headers = message
+                        .properties
+                        .iter()
+                        .flat_map(|properties| properties.user.clone())
+                        .collect();
+                    bytes += MESSAGE_OVERHEAD_BYTES + message.payload.len();
+                    messages.push(ReceivedMessage {
                         name: message.name.clone(),
                         headers,
                         payload: message.payload.to_vec(),
                     });
                 }
             }
-            if all.is_empty() { Poll::Pending } else { Poll::Ready(Ok(all)) }
+            if messages.is_empty() { Poll::Pending } else { Poll::Ready(Ok(messages)) }
         }))
     }
 
     fn evicted(&mut self) -> BoxFuture<'_, ()> {
-        let Listener(session) = self;
+        let CliSubscriber(session) = self;
         Box::pin(poll_fn(move |context| Session::poll_eviction(session, context).map(drop)))
     }
 }

@@ -8,20 +8,20 @@ use crate::limits::{ALIASES_MAX, RECEIVE_MAX};
 use crate::machine::Message;
 
 pub(crate) const PINGRESP: [u8; 2] = [0xD0, 0];
-/// The most bytes after a packet's length.
-const LENGTH_MAX: usize = (1 << 28) - 1;
+/// The largest Remaining Length of a packet.
+const REMAINING_LENGTH_MAX: usize = (1 << 28) - 1;
 
-/// What the encoding of a packet depends on at the client that receives it.
+/// The properties of a client that determine how its packets are encoded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Recipient {
     pub version: Version,
     /// The largest packet that the client accepts.
-    pub bytes_max: usize,
+    pub packet_bytes_max: usize,
 }
 
 /// The contents of a CONNACK that accepts a client.
 pub(crate) struct Connack<'a> {
-    pub has_session: bool,
+    pub is_session_present: bool,
     pub assigned_id: Option<&'a str>,
     /// Set if it is shorter than the client asked for.
     pub expiry_seconds: Option<u32>,
@@ -29,12 +29,12 @@ pub(crate) struct Connack<'a> {
 }
 
 /// A message on its way to one client.
-pub(crate) struct Outgoing<'a> {
+pub(crate) struct OutgoingPublish<'a> {
     pub message: &'a Message,
     pub qos: u8,
-    pub id: u16,
+    pub packet_id: u16,
     pub is_retained: bool,
-    pub is_repeated: bool,
+    pub is_dup: bool,
     pub subscription_ids: &'a [u32],
     pub now_ms: i64,
 }
@@ -48,72 +48,88 @@ fn put_varint(out: &mut Vec<u8>, mut value: usize) {
 }
 
 fn varint_len(value: usize) -> usize {
-    1 + [1 << 7, 1 << 14, 1 << 21].iter().filter(|it| value >= **it).count()
+    1 + [1 << 7, 1 << 14, 1 << 21].iter().filter(|threshold| value >= **threshold).count()
 }
 
 /// Appends a string or binary field after its two-byte length. Every such field has been checked to fit that length.
-fn put_counted(out: &mut Vec<u8>, bytes: impl AsRef<[u8]>) {
+fn put_length_prefixed(out: &mut Vec<u8>, bytes: impl AsRef<[u8]>) {
     let bytes = bytes.as_ref();
     let len = u16::try_from(bytes.len()).unwrap_or(0);
     out.put_u16(len);
     out.extend_from_slice(bytes.get(..len.into()).unwrap_or_default());
 }
 
-fn put_property(out: &mut Vec<u8>, number: u8, value: Option<impl AsRef<[u8]>>) {
+fn put_property(out: &mut Vec<u8>, property_id: u8, value: Option<impl AsRef<[u8]>>) {
     if let Some(value) = value {
-        out.push(number);
-        put_counted(out, value);
+        out.push(property_id);
+        put_length_prefixed(out, value);
     }
 }
 
-fn put_number<const N: usize>(out: &mut Vec<u8>, number: u8, value: Option<[u8; N]>) {
-    out.extend(value.into_iter().flat_map(|it| std::iter::once(number).chain(it)));
+fn put_integer_property<const N: usize>(
+    out: &mut Vec<u8>,
+    property_id: u8,
+    value: Option<[u8; N]>,
+) {
+    out.extend(value.into_iter().flat_map(|bytes| std::iter::once(property_id).chain(bytes)));
 }
 
-/// Appends a packet: its first byte, its length, `head`, the properties (in version 5 only), and `tail`.
+/// Appends a packet: its first byte, its length, `variable_header`, the properties (in version 5 only), and `payload`.
 fn put_packet(
     out: &mut Vec<u8>,
-    first: u8,
+    first_byte: u8,
     version: Version,
-    [head, properties, tail]: [&[u8]; 3],
+    [variable_header, properties, payload]: [&[u8]; 3],
 ) {
     let has_properties = version == Version::V5;
-    let middle = if has_properties { varint_len(properties.len()) + properties.len() } else { 0 };
-    out.push(first);
-    put_varint(out, head.len() + middle + tail.len());
-    out.extend_from_slice(head);
+    let properties_len =
+        if has_properties { varint_len(properties.len()) + properties.len() } else { 0 };
+    out.push(first_byte);
+    put_varint(out, variable_header.len() + properties_len + payload.len());
+    out.extend_from_slice(variable_header);
     if has_properties {
         put_varint(out, properties.len());
         out.extend_from_slice(properties);
     }
-    out.extend_from_slice(tail);
+    out.extend_from_slice(payload);
 }
 
 /// Encodes the Reason String property. The result is empty if the property would make the packet larger than `bytes_max`.
 fn reason_string(text: &str, bytes_max: usize) -> Vec<u8> {
+    /// The most bytes of a CONNACK or DISCONNECT besides the text.
+    const PACKET_OVERHEAD_BYTES: usize = 12;
     let mut properties = Vec::new();
     put_property(
         &mut properties,
         REASON_STRING,
-        Some(text).filter(|it| it.len() + 12 <= bytes_max),
+        Some(text).filter(|text| text.len() + PACKET_OVERHEAD_BYTES <= bytes_max),
     );
     properties
 }
 
+/// Appends a CONNACK that accepts the client and announces the broker's limits. MQTT 3.1 has no Session Present flag.
 pub(crate) fn connack(out: &mut Vec<u8>, version: Version, connack: &Connack<'_>) {
     let mut properties = Vec::new();
-    put_number(&mut properties, RECEIVE_MAXIMUM, Some(RECEIVE_MAX.to_be_bytes()));
-    put_number(&mut properties, TOPIC_ALIAS_MAXIMUM, Some(ALIASES_MAX.to_be_bytes()));
-    put_number(&mut properties, MAXIMUM_PACKET_SIZE, Some(connack.packet_bytes_max.to_be_bytes()));
-    put_number(&mut properties, SESSION_EXPIRY, connack.expiry_seconds.map(u32::to_be_bytes));
+    put_integer_property(&mut properties, RECEIVE_MAXIMUM, Some(RECEIVE_MAX.to_be_bytes()));
+    put_integer_property(&mut properties, TOPIC_ALIAS_MAXIMUM, Some(ALIASES_MAX.to_be_bytes()));
+    put_integer_property(
+        &mut properties,
+        MAXIMUM_PACKET_SIZE,
+        Some(connack.packet_bytes_max.to_be_bytes()),
+    );
+    put_integer_property(
+        &mut properties,
+        SESSION_EXPIRY,
+        connack.expiry_seconds.map(u32::to_be_bytes),
+    );
     put_property(&mut properties, ASSIGNED_CLIENT_ID, connack.assigned_id);
-    let flags = u8::from(connack.has_session && version != Version::V31);
+    let flags = u8::from(connack.is_session_present && version != Version::V31);
     put_packet(out, 0x20, version, [&[flags, 0], &properties, &[]]);
 }
 
 /// Appends a CONNACK that refuses the client. Before version 5, it appends nothing for a reason without a return code there.
-pub(crate) fn refusal(out: &mut Vec<u8>, recipient: Recipient, reason: Reason, text: &str) {
-    let Recipient { version, bytes_max } = recipient;
+pub(crate) fn connack_error(out: &mut Vec<u8>, recipient: Recipient, reason: Reason, text: &str) {
+    let Recipient { version, packet_bytes_max: bytes_max } = recipient;
     let code = match reason {
         _ if version == Version::V5 => reason.0,
         Reason::UNSUPPORTED_PROTOCOL_VERSION => 1,
@@ -127,65 +143,73 @@ pub(crate) fn refusal(out: &mut Vec<u8>, recipient: Recipient, reason: Reason, t
 }
 
 /// A DISCONNECT. Versions before 5 have none for a server, which just closes the connection.
-pub(crate) fn disconnect(out: &mut Vec<u8>, recipient: Recipient, fault: Fault) {
+pub(crate) fn disconnect(out: &mut Vec<u8>, recipient: Recipient, error: Fault) {
     if recipient.version == Version::V5 {
-        let properties = reason_string(fault.text, recipient.bytes_max);
-        put_packet(out, 0xE0, recipient.version, [&[fault.reason.0], &properties, &[]]);
+        let properties = reason_string(error.text, recipient.packet_bytes_max);
+        put_packet(out, 0xE0, recipient.version, [&[error.reason.0], &properties, &[]]);
     }
 }
 
-/// A PUBACK, PUBREC, PUBREL or PUBCOMP.
-pub(crate) fn ack(out: &mut Vec<u8>, version: Version, kind: Ack, id: u16, reason: Reason) {
-    let first = match kind {
+/// Appends a PUBACK, PUBREC, PUBREL or PUBCOMP. Only MQTT 5 has a reason code, which is omitted on success.
+pub(crate) fn ack(out: &mut Vec<u8>, version: Version, kind: Ack, packet_id: u16, reason: Reason) {
+    let first_byte = match kind {
         Ack::Accepted => 0x40,
         Ack::Received => 0x50,
         Ack::Released => 0x62,
         Ack::Completed => 0x70,
     };
-    let [high, low] = id.to_be_bytes();
+    let [high, low] = packet_id.to_be_bytes();
     if version == Version::V5 && reason != Reason::SUCCESS {
-        out.extend([first, 3, high, low, reason.0]);
+        out.extend([first_byte, 3, high, low, reason.0]);
     } else {
-        out.extend([first, 2, high, low]);
+        out.extend([first_byte, 2, high, low]);
     }
 }
 
-pub(crate) fn suback(out: &mut Vec<u8>, version: Version, id: u16, reasons: &[Reason]) {
-    let code = |it: &Reason| {
-        if version == Version::V5 { it.0 } else { it.0.min(Reason::UNSPECIFIED_ERROR.0) }
+/// Appends a SUBACK. Before MQTT 5, the only failure code is 0x80.
+pub(crate) fn suback(out: &mut Vec<u8>, version: Version, packet_id: u16, reasons: &[Reason]) {
+    let code = |reason: &Reason| {
+        if version == Version::V5 { reason.0 } else { reason.0.min(Reason::UNSPECIFIED_ERROR.0) }
     };
     put_packet(
         out,
         0x90,
         version,
-        [&id.to_be_bytes(), &[], &Vec::from_iter(reasons.iter().map(code))],
+        [&packet_id.to_be_bytes(), &[], &Vec::from_iter(reasons.iter().map(code))],
     );
 }
 
 /// Appends an UNSUBACK packet. Only MQTT 5 has reason codes in it.
-pub(crate) fn unsuback(out: &mut Vec<u8>, version: Version, id: u16, reasons: &[Reason]) {
+pub(crate) fn unsuback(out: &mut Vec<u8>, version: Version, packet_id: u16, reasons: &[Reason]) {
     let reasons = if version == Version::V5 { reasons } else { &[] };
-    let codes = reasons.iter().map(|it| it.0);
-    put_packet(out, 0xB0, version, [&id.to_be_bytes(), &[], &Vec::from_iter(codes)]);
+    let codes = reasons.iter().map(|reason| reason.0);
+    put_packet(out, 0xB0, version, [&packet_id.to_be_bytes(), &[], &Vec::from_iter(codes)]);
 }
 
-/// A PUBLISH without its payload. Returns false, and writes nothing, if the packet is too large for the client.
-pub(crate) fn publish(out: &mut Vec<u8>, recipient: Recipient, outgoing: &Outgoing<'_>) -> bool {
-    let Outgoing { message, qos, id, is_retained, is_repeated, .. } = *outgoing;
+/// Appends a PUBLISH without its payload. Returns false, and writes nothing, if the packet is too large for the client.
+pub(crate) fn publish(
+    out: &mut Vec<u8>,
+    recipient: Recipient,
+    outgoing: &OutgoingPublish<'_>,
+) -> bool {
+    let OutgoingPublish { message, qos, packet_id: id, is_retained, is_dup: is_repeated, .. } =
+        *outgoing;
     let has_properties = recipient.version == Version::V5;
-    let properties = if has_properties { properties_of(outgoing) } else { Vec::new() };
+    let properties = if has_properties { encode_publish_properties(outgoing) } else { Vec::new() };
 
     let id_len = if qos > 0 { 2 } else { 0 };
     let properties_len =
         if has_properties { varint_len(properties.len()) + properties.len() } else { 0 };
-    let length = 2 + message.name.len() + id_len + properties_len + message.payload.len();
-    if length > LENGTH_MAX || 1 + varint_len(length) + length > recipient.bytes_max {
+    let remaining_length = 2 + message.name.len() + id_len + properties_len + message.payload.len();
+    if remaining_length > REMAINING_LENGTH_MAX
+        || 1 + varint_len(remaining_length) + remaining_length > recipient.packet_bytes_max
+    {
         return false;
     }
 
     out.push(0x30 | u8::from(is_repeated) << 3 | qos << 1 | u8::from(is_retained));
-    put_varint(out, length);
-    put_counted(out, &message.name);
+    put_varint(out, remaining_length);
+    put_length_prefixed(out, &message.name);
     if qos > 0 {
         out.put_u16(id);
     }
@@ -197,14 +221,17 @@ pub(crate) fn publish(out: &mut Vec<u8>, recipient: Recipient, outgoing: &Outgoi
 }
 
 /// Encodes the MQTT 5 properties of an outgoing PUBLISH, without their total length.
-fn properties_of(Outgoing { message, subscription_ids, now_ms, .. }: &Outgoing<'_>) -> Vec<u8> {
+fn encode_publish_properties(
+    OutgoingPublish { message, subscription_ids, now_ms, .. }: &OutgoingPublish<'_>,
+) -> Vec<u8> {
     let mut out = Vec::new();
     if let Some(expires_ms) = message.expires_ms {
-        let left = u64::try_from(expires_ms.saturating_sub(*now_ms)).unwrap_or(0).div_ceil(1_000);
-        put_number(
+        let remaining_seconds =
+            u64::try_from(expires_ms.saturating_sub(*now_ms)).unwrap_or(0).div_ceil(1_000);
+        put_integer_property(
             &mut out,
             MESSAGE_EXPIRY,
-            Some(u32::try_from(left).unwrap_or(u32::MAX).to_be_bytes()),
+            Some(u32::try_from(remaining_seconds).unwrap_or(u32::MAX).to_be_bytes()),
         );
     }
 
@@ -214,13 +241,17 @@ fn properties_of(Outgoing { message, subscription_ids, now_ms, .. }: &Outgoing<'
     }
 
     if let Some(properties) = &message.properties {
-        put_number(&mut out, PAYLOAD_FORMAT, properties.is_text.map(|it| [it.into()]));
+        put_integer_property(
+            &mut out,
+            PAYLOAD_FORMAT,
+            properties.is_text.map(|is_text| [is_text.into()]),
+        );
         put_property(&mut out, CONTENT_TYPE, properties.content_type.as_ref());
         put_property(&mut out, RESPONSE_TOPIC, properties.reply_to.as_ref());
         put_property(&mut out, CORRELATION_DATA, properties.correlation.as_ref());
         for (name, value) in &properties.user {
             put_property(&mut out, USER, Some(name));
-            put_counted(&mut out, value);
+            put_length_prefixed(&mut out, value);
         }
     }
     out

@@ -1,4 +1,4 @@
-//! The packets of a client, the versions of the protocol, and the reasons for a refusal.
+//! The packets of a client, the versions of the protocol, and the reason codes.
 
 use bytes::Bytes;
 
@@ -49,13 +49,13 @@ impl Reason {
         self.0 >= Reason::UNSPECIFIED_ERROR.0
     }
 
-    pub(crate) fn because(self, text: &'static str) -> Fault {
+    pub(crate) fn error(self, text: &'static str) -> Fault {
         Fault { reason: self, text }
     }
 
     /// Fails with this reason unless a condition holds.
-    pub(crate) fn unless(self, holds: bool, text: &'static str) -> Result<(), Fault> {
-        if holds { Ok(()) } else { Err(self.because(text)) }
+    pub(crate) fn ensure(self, condition: bool, text: &'static str) -> Result<(), Fault> {
+        if condition { Ok(()) } else { Err(self.error(text)) }
     }
 }
 
@@ -72,11 +72,11 @@ pub struct Fault {
 #[derive(Debug)]
 pub struct Connect {
     pub(crate) version: Version,
-    /// Mosquitto's mark for another broker, which must not get its own messages back.
+    /// Whether the client is another broker that uses Mosquitto's bridge flag. It must not get its own messages back.
     pub(crate) is_bridge: bool,
-    pub(crate) is_clean: bool,
+    pub(crate) is_clean_start: bool,
     pub(crate) keep_alive_seconds: u16,
-    pub(crate) client: String,
+    pub(crate) client_id: String,
     pub(crate) will: Option<Box<Will>>,
     pub(crate) user: Option<String>,
     pub(crate) password: Option<Bytes>,
@@ -90,7 +90,7 @@ pub struct Connect {
 pub enum Packet {
     /// PUBLISH.
     Publish(Publish),
-    /// A step of a delivery, with its packet id.
+    /// PUBACK, PUBREC, PUBREL or PUBCOMP, with its packet id.
     Ack(Ack, u16, Reason),
     /// SUBSCRIBE. `None` stands for a filter that is not valid.
     Subscribe(u16, Vec<Option<SubscriptionRequest>>),
@@ -107,23 +107,27 @@ pub enum Packet {
 pub struct Publish {
     /// The message. Its topic name is empty if the packet has only a topic alias.
     pub(crate) message: Message,
-    pub(crate) id: u16,
+    pub(crate) packet_id: u16,
     /// The DUP flag.
-    pub(crate) is_repeated: bool,
+    pub(crate) is_dup: bool,
     pub(crate) alias: Option<u16>,
-    pub(crate) lifetime_seconds: Option<u32>,
+    pub(crate) message_expiry_seconds: Option<u32>,
 }
 
 /// The packets that acknowledge a PUBLISH.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ack {
     /// PUBACK.
+    #[deprecated = "RN:pub:7652362:Accepted:PubAck"]
     Accepted,
     /// PUBREC.
+    #[deprecated = "RN:pub:8215510:Received:PubRec"]
     Received,
     /// PUBREL.
+    #[deprecated = "RN:pub:4931241:Released:PubRel"]
     Released,
     /// PUBCOMP.
+    #[deprecated = "RN:pub:7830370:Completed:PubComp"]
     Completed,
 }
 
@@ -131,7 +135,9 @@ pub enum Ack {
 pub(crate) fn split_filter(text: &str) -> Option<(Option<&str>, &str)> {
     let (group, filter) = match text.strip_prefix("$share/") {
         Some(rest) => {
-            rest.split_once('/').filter(|it| names::is_name(it.0)).map(|it| (Some(it.0), it.1))?
+            let (group, filter) =
+                rest.split_once('/').filter(|(group, _)| names::is_name(group))?;
+            (Some(group), filter)
         }
         // EMQX's short form of a shared subscription. EMQX also calls its group `$queue`.
         None if let Some(filter) = text.strip_prefix("$queue/") => (Some("$queue"), filter),

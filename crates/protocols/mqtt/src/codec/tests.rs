@@ -4,7 +4,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 
-use super::encode::{self, Outgoing, Recipient};
+use super::encode::{self, OutgoingPublish, Recipient};
 use super::packets::{Packet, Version};
 use super::{connect, frame_len, packet};
 use crate::machine::{Message, Properties};
@@ -44,17 +44,17 @@ fn message() -> impl Strategy<Value = Message> {
 
 fn encoded(message: &Message, version: Version, bytes_max: usize) -> Option<Vec<u8>> {
     let Message { qos, is_retained, .. } = *message;
-    let outgoing = Outgoing {
+    let outgoing = OutgoingPublish {
         message,
         qos,
-        id: 9,
+        packet_id: 9,
         is_retained,
-        is_repeated: false,
+        is_dup: false,
         subscription_ids: &[],
         now_ms: 0,
     };
     let mut out = Vec::new();
-    encode::publish(&mut out, Recipient { version, bytes_max }, &outgoing)
+    encode::publish(&mut out, Recipient { version, packet_bytes_max: bytes_max }, &outgoing)
         .then(|| [&out[..], &message.payload].concat())
 }
 

@@ -11,8 +11,8 @@ use std::task::{Context, Poll, ready};
 use futures_util::FutureExt;
 
 use super::window::{InFlight, Reread};
-use super::{Client, End};
-use crate::codec::encode::{self, Outgoing};
+use super::{CloseReason, Connection};
+use crate::codec::encode::{self, OutgoingPublish};
 use crate::codec::packets::{Ack, Reason, Version};
 use crate::driver::lease::Lease;
 use crate::limits::DELIVERY_BYTES_MAX;
@@ -30,33 +30,37 @@ enum Attempt {
     Repeated,
 }
 
-impl Client {
-    /// Whether the window and the output have room for the next packet.
+impl Connection {
+    /// Whether the client's Receive Maximum and the output buffer allow the next packet.
     pub(super) fn may_deliver(&self) -> bool {
-        let has_room = self.window.sent_count() < self.negotiated.window.into();
-        // A PUBREL needs no room.
-        let next = self.window.in_flight.get(self.window.sent_count());
+        let has_credit = self.send_window.sent_count() < self.negotiated.in_flight_max.into();
+        // A PUBREL does not count against the Receive Maximum.
+        let next = self.send_window.in_flight.get(self.send_window.sent_count());
         self.output.len() < DELIVERY_BYTES_MAX
-            && (has_room || next.is_some_and(|it| it.sent.source == Source::Arrived))
+            && (has_credit
+                || next.is_some_and(|in_flight| in_flight.sent.source == Source::Arrived))
     }
 
-    /// Sends messages until none is ready or there is no room. Returns whether the client holds the deliveries up.
-    pub(super) fn poll_deliveries(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
+    /// Sends messages until none is ready, or the send window or the output buffer is full. Returns true in the second case.
+    pub(super) fn poll_deliveries(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Result<bool, CloseReason> {
         const SKIPPED_MAX: u64 = 1_024;
         let mut now_ms = None;
-        let mut sent = 0;
-        let mut skipped = 0;
+        let mut sent_count = 0;
+        let mut skipped_count = 0;
         let is_blocked = loop {
             if !self.may_deliver() {
                 break true;
             }
 
-            if !self.is_waiting() {
+            if !self.is_delivery_paused() {
                 self.deadlines.stall = None;
             }
             self.deadlines.is_stalled = false;
 
-            if self.window.unsent > 0 {
+            if self.send_window.unsent_count > 0 {
                 match self.poll_retransmit(context)? {
                     Poll::Ready(()) => continue,
                     Poll::Pending => break false,
@@ -64,32 +68,32 @@ impl Client {
             }
 
             let copies_max = self.copies_max();
-            let Poll::Ready(delivery) = self.session.poll_next(context, copies_max) else {
-                break false;
-            };
-            self.session.mark_lost(self.window.in_flight.iter_mut().map(|it| &mut it.sent));
+            let Poll::Ready(delivery) = self.session.poll_next(context, copies_max) else { break false };
+            self.session.mark_lost(
+                self.send_window.in_flight.iter_mut().map(|in_flight| &mut in_flight.sent),
+            );
             let now_ms = *now_ms.get_or_insert_with(|| self.now_ms());
             if self.deliver(delivery, now_ms) {
-                sent += 1;
+                sent_count += 1;
             } else {
-                skipped += 1;
+                skipped_count += 1;
             }
 
-            if skipped == SKIPPED_MAX {
+            if skipped_count == SKIPPED_MAX {
                 self.needs_another_poll = true;
                 break false;
             }
         };
 
-        if sent > 0 {
-            DELIVERED.fetch_add(sent, Relaxed);
+        if sent_count > 0 {
+            DELIVERED.fetch_add(sent_count, Relaxed);
         }
         Ok(is_blocked)
     }
 
     /// Whether the session takes no new messages, although the client would.
-    pub(super) fn is_waiting(&self) -> bool {
-        self.window.unsent > 0 || self.session.is_waiting()
+    pub(super) fn is_delivery_paused(&self) -> bool {
+        self.send_window.unsent_count > 0 || self.session.is_waiting()
     }
 
     fn now_ms(&self) -> i64 {
@@ -107,8 +111,8 @@ impl Client {
         };
 
         let mut is_sent = false;
-        if message.expires_ms.is_some_and(|it| it <= now_ms) {
-            Dropped::Expired.count_named(&message.name);
+        if message.expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms) {
+            Dropped::Expired.count_with_detail(&message.name);
         } else {
             let packets = copies.len().min(self.copies_max());
             let (separate, merged) = copies.split_at(packets.saturating_sub(1));
@@ -130,10 +134,9 @@ impl Client {
         if self.negotiated.version == Version::V5 { COPIES_MAX } else { 1 }
     }
 
-    /// Sends one packet for these subscriptions, with their highest QoS and all their identifiers. Takes the lease if the client has to
-    /// acknowledge it. Returns false if it is too large for the client.
+    /// Sends one PUBLISH for these subscriptions, with their highest QoS and all their identifiers. Takes the shared subscription's lease if the client has to acknowledge the packet. Returns false if it is too large for the client.
     ///
-    /// A packet without room in the window waits there as unsent. So the session saves all copies of a message together.
+    /// If the send window is full, the packet waits there as unsent. So the session saves all copies of a message together.
     fn send_copy(
         &mut self,
         message: &Arc<Message>,
@@ -142,32 +145,35 @@ impl Client {
         lease: &mut Option<Lease>,
         now_ms: i64,
     ) -> bool {
-        let qos = subscriptions.iter().map(|it| it.qos).max().unwrap_or(0);
+        let qos = subscriptions.iter().map(|options| options.qos).max().unwrap_or(0);
         let sent = SentMessage {
-            id: if qos > 0 { self.window.next_id() } else { 0 },
+            id: if qos > 0 { self.send_window.next_packet_id() } else { 0 },
             qos,
-            is_retained: subscriptions.iter().any(|it| it.is_retained),
-            subscription_ids: subscriptions.iter().filter_map(|it| it.subscription_id).collect(),
+            is_retained: subscriptions.iter().any(|options| options.is_retained),
+            subscription_ids: subscriptions
+                .iter()
+                .filter_map(|options| options.subscription_id)
+                .collect(),
             source,
         };
-        if qos == 2 && self.saving.is_persistent {
-            self.hold_output();
+        if qos == 2 && self.saves.is_persistent {
+            self.hold_output_until_saved();
         }
 
-        let must_wait = qos > 0 && (self.window.unsent > 0 || !self.may_deliver());
+        let must_wait = qos > 0 && (self.send_window.unsent_count > 0 || !self.may_deliver());
         if must_wait {
-            self.window.unsent += 1;
+            self.send_window.unsent_count += 1;
         } else if !self.write_publish(message, &sent, Attempt::First, now_ms) {
             return false;
         }
 
         if qos > 0 {
-            let waiting = must_wait.then(|| message.clone());
-            self.window.in_flight.push_back(InFlight {
+            let unsent_message = must_wait.then(|| message.clone());
+            self.send_window.in_flight.push_back(InFlight {
                 sent,
-                number: self.window.issued,
+                sequence: self.send_window.issued_ids,
                 lease: lease.take(),
-                waiting,
+                unsent_message,
             });
             self.save_soon();
         }
@@ -182,75 +188,88 @@ impl Client {
         attempt: Attempt,
         now_ms: i64,
     ) -> bool {
-        let is_repeated = attempt == Attempt::Repeated;
+        let is_dup = attempt == Attempt::Repeated;
         let SentMessage { id, qos, is_retained, ref subscription_ids, .. } = *sent;
-        let outgoing =
-            Outgoing { message, qos, id, is_retained, is_repeated, subscription_ids, now_ms };
+        let outgoing = OutgoingPublish {
+            message,
+            qos,
+            packet_id: id,
+            is_retained,
+            is_dup,
+            subscription_ids,
+            now_ms,
+        };
         let fits = encode::publish(self.output.tail(), self.negotiated.recipient(), &outgoing);
         if fits {
             self.output.put_payload(&message.payload);
         } else {
-            Dropped::TooLarge.count_named(&message.name);
+            Dropped::TooLarge.count_with_detail(&message.name);
         }
         fits
     }
 
-    /// Sends the next unsent packet: a copy that has waited for room, or one that an earlier connection has left unacknowledged.
-    fn poll_retransmit(&mut self, context: &mut Context<'_>) -> Poll<Result<(), End>> {
-        let at = self.window.sent_count();
-        let sent = self.window.in_flight[at].sent.clone();
-        if let Some(message) = self.window.in_flight[at].waiting.take() {
+    /// Sends the next unsent packet: a copy that has waited for the send window, or one that an earlier connection has left unacknowledged.
+    fn poll_retransmit(&mut self, context: &mut Context<'_>) -> Poll<Result<(), CloseReason>> {
+        let index = self.send_window.sent_count();
+        let sent = self.send_window.in_flight[index].sent.clone();
+        if let Some(message) = self.send_window.in_flight[index].unsent_message.take() {
             if self.write_publish(&message, &sent, Attempt::First, self.now_ms()) {
-                self.window.unsent -= 1;
+                self.send_window.unsent_count -= 1;
             } else {
-                self.window.remove(at);
+                self.send_window.remove(index);
             }
             return Poll::Ready(Ok(()));
         }
 
-        let has_arrived = sent.source == Source::Arrived;
-        self.window.rereading.take_if(|reread| reread.packet_id != sent.id || has_arrived);
+        let is_received = sent.source == Source::Arrived;
+        self.send_window.rereading.take_if(|reread| reread.packet_id != sent.id || is_received);
 
-        if !has_arrived {
-            let reread = self.window.rereading.get_or_insert_with(|| Reread {
+        if !is_received {
+            let reread = self.send_window.rereading.get_or_insert_with(|| Reread {
                 packet_id: sent.id,
                 message: self.session.reread(sent.source.clone()).boxed(),
             });
-            let found = ready!(reread.message.poll_unpin(context));
-            self.window.rereading = None;
+            let reread_result = ready!(reread.message.poll_unpin(context));
+            self.send_window.rereading = None;
 
-            if let Some(message) = found?
+            if let Some(message) = reread_result?
                 && self.write_publish(&message, &sent, Attempt::Repeated, self.now_ms())
             {
-                self.window.unsent -= 1;
+                self.send_window.unsent_count -= 1;
                 return Poll::Ready(Ok(()));
             }
         }
 
         // If the message is gone, the client may still hold its id.
         if sent.qos == 2 {
-            self.window.unsent -= 1;
-            self.release(at);
+            self.send_window.unsent_count -= 1;
+            self.send_pubrel(index);
         } else {
-            self.window.remove(at);
+            self.send_window.remove(index);
         }
         Poll::Ready(Ok(()))
     }
 
-    /// Takes a PUBACK, a PUBREC or a PUBCOMP. One that fits no message does no harm.
-    pub(super) fn take_ack(&mut self, kind: Ack, id: u16, reason: Reason) {
+    /// Handles a PUBACK, a PUBREC or a PUBCOMP. One that matches no message in flight does no harm.
+    pub(super) fn handle_ack(&mut self, kind: Ack, packet_id: u16, reason: Reason) {
         let qos = if kind == Ack::Accepted { 1 } else { 2 };
-        let at = self.window.in_flight.iter().position(|it| (it.sent.id, it.sent.qos) == (id, qos));
-        match (kind, at) {
-            (Ack::Received, Some(at)) if !reason.is_failure() => self.release(at),
+        let index = self
+            .send_window
+            .in_flight
+            .iter()
+            .position(|in_flight| (in_flight.sent.id, in_flight.sent.qos) == (packet_id, qos));
+        match (kind, index) {
+            (Ack::Received, Some(index)) if !reason.is_failure() => self.send_pubrel(index),
             (Ack::Received, None) if !reason.is_failure() => {
-                self.write_pubrel(id, Reason::PACKET_IDENTIFIER_NOT_FOUND);
+                self.write_pubrel(packet_id, Reason::PACKET_IDENTIFIER_NOT_FOUND);
             }
             // A PUBCOMP counts only after a PUBREC.
-            (Ack::Completed, Some(at))
-                if self.window.in_flight[at].sent.source != Source::Arrived => {}
-            (_, Some(at)) => {
-                if let Some(lease) = self.window.remove(at).and_then(|it| it.lease) {
+            (Ack::Completed, Some(index))
+                if self.send_window.in_flight[index].sent.source != Source::Arrived => {}
+            (_, Some(index)) => {
+                if let Some(lease) =
+                    self.send_window.remove(index).and_then(|in_flight| in_flight.lease)
+                {
                     lease.accept();
                 }
                 self.save_soon();
@@ -259,18 +278,18 @@ impl Client {
         }
     }
 
-    /// Marks the QoS 2 message at an index of the window as arrived, and sends its PUBREL once that is stored.
-    fn release(&mut self, at: usize) {
-        let sent = &mut self.window.in_flight[at].sent;
-        let id = sent.id;
+    /// Marks the QoS 2 message at an index of the send window as received by the client, and sends its PUBREL once that is stored.
+    fn send_pubrel(&mut self, index: usize) {
+        let sent = &mut self.send_window.in_flight[index].sent;
+        let packet_id = sent.id;
         let source = std::mem::replace(&mut sent.source, Source::Arrived);
-        if source != Source::Arrived && self.saving.is_persistent {
-            self.hold_output();
+        if source != Source::Arrived && self.saves.is_persistent {
+            self.hold_output_until_saved();
         }
 
-        // A message that is not retransmitted yet gets its PUBREL in its turn.
-        if at < self.window.sent_count() {
-            self.write_pubrel(id, Reason::SUCCESS);
+        // A message that is not retransmitted yet gets its PUBREL when the retransmission reaches it.
+        if index < self.send_window.sent_count() {
+            self.write_pubrel(packet_id, Reason::SUCCESS);
         }
     }
 

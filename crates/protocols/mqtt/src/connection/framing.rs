@@ -1,4 +1,4 @@
-//! Cuts what has arrived into packets.
+//! Splits the received bytes into packets.
 
 use bytes::Bytes;
 use listeners::Input;
@@ -6,19 +6,19 @@ use listeners::Input;
 use crate::codec::frame_len;
 use crate::codec::packets::{Fault, Reason};
 
-/// Takes the next packet out of `input`, if it is complete. One above `bytes_max` is a fault with the text `limit`.
+/// Takes the next packet out of `input`, if it is complete. One above `bytes_max` is an error with the text `too_large_text`.
 pub(crate) fn next_frame(
     input: &mut Input,
     bytes_max: usize,
-    limit: &'static str,
+    too_large_text: &'static str,
 ) -> Result<Option<Bytes>, Fault> {
     let Some(len) = frame_len(input.bytes())? else { return Ok(None) };
-    Reason::PACKET_TOO_LARGE.unless(len <= bytes_max, limit)?;
+    Reason::PACKET_TOO_LARGE.ensure(len <= bytes_max, too_large_text)?;
     Ok(input.take(len))
 }
 
-/// Logs and counts a refusal, if a limit is its reason.
-pub(crate) fn note_limit(reason: Reason, text: &str) {
+/// Logs and counts an error, if its reason is that the client has exceeded a limit.
+pub(crate) fn record_limit_error(reason: Reason, text: &str) {
     use Reason as R;
     if [
         R::PACKET_TOO_LARGE,

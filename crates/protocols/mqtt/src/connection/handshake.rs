@@ -15,8 +15,8 @@ use env::net::Stream;
 use gateway::{Agent, Gateway, Kind};
 use listeners::{ConnectionPermit, Input, Output, READ_BYTES, Tls, linger, websocket};
 
-use super::framing::{next_frame, note_limit};
-use super::{Client, Negotiated};
+use super::framing::{next_frame, record_limit_error};
+use super::{Connection, Negotiated};
 use crate::agent::MqttAgent;
 use crate::codec;
 use crate::codec::encode::{self, Connack, Recipient};
@@ -31,79 +31,80 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(1);
 struct NewConnection {
     stream: Stream,
     input: Input,
-    entrance: Entrance,
+    connection_info: Entrance,
     /// The user, if the client's certificate authenticates one.
-    certified: Option<Caller>,
+    certificate_user: Option<Caller>,
 }
 
 /// Why a CONNECT is refused.
-struct Refusal {
+struct ConnectError {
     /// Without a reason, the socket is just closed. Some clients never come back after a CONNACK that refuses them.
     reason: Option<Reason>,
     text: String,
 }
 
-impl Refusal {
-    fn new(reason: Reason, text: impl Into<String>) -> Refusal {
-        Refusal { reason: Some(reason), text: text.into() }
+impl ConnectError {
+    fn new(reason: Reason, text: impl Into<String>) -> ConnectError {
+        ConnectError { reason: Some(reason), text: text.into() }
     }
 }
 
-impl From<gateway::Error> for Refusal {
-    fn from(error: gateway::Error) -> Refusal {
+impl From<gateway::Error> for ConnectError {
+    fn from(error: gateway::Error) -> ConnectError {
         let reason = match error.kind {
             Kind::Denied => Some(Reason::NOT_AUTHORIZED),
             Kind::Busy => Some(Reason::QUOTA_EXCEEDED),
             Kind::Invalid => Some(Reason::TOPIC_NAME_INVALID),
             _ => None,
         };
-        Refusal { reason, text: error.message }
+        ConnectError { reason, text: error.message }
     }
 }
 
-/// Takes an accepted socket up to its CONNACK. Returns `None` if the client is refused or has gone.
+/// Runs the handshake of an accepted socket, up to its CONNACK. Returns `None` if the client is rejected or has disconnected.
 pub(crate) async fn open(
     gateway: Arc<Gateway>,
     stream: Stream,
     peer: SocketAddr,
-    mut place: ConnectionPermit,
+    mut permit: ConnectionPermit,
     tls: Tls,
-) -> Option<(Box<Client>, ConnectionPermit)> {
-    let stranger = gateway.guard().count_stranger(peer.ip())?;
-    let greeting = timeout(HANDSHAKE_TIME, greet(&gateway, stream, peer, tls)).await;
-    let (mut connection, frame) = greeting?
+) -> Option<(Box<Connection>, ConnectionPermit)> {
+    let unauthenticated_permit = gateway.guard().count_stranger(peer.ip())?;
+    let handshake = timeout(HANDSHAKE_TIME, read_connect_frame(&gateway, stream, peer, tls)).await;
+    let (mut connection, frame) = handshake?
         .inspect_err(|error| tracing::debug!(%peer, %error, "MQTT handshake failed"))
         .ok()?;
 
-    let (recipient, Refusal { reason, text }) = match codec::connect(&frame) {
-        Err((version, fault)) => {
-            let recipient = Recipient { version: version?, bytes_max: 0 };
-            (recipient, Refusal::new(fault.reason, fault.text))
+    let (recipient, ConnectError { reason, text }) = match codec::connect(&frame) {
+        Err((version, decode_error)) => {
+            let recipient = Recipient { version: version?, packet_bytes_max: 0 };
+            (recipient, ConnectError::new(decode_error.reason, decode_error.text))
         }
         Ok(mut connect) => {
-            let entrance = connection.entrance;
-            let certified = connection.certified.take();
+            let connection_info = connection.connection_info;
+            let certificate_user = connection.certificate_user.take();
             let admitting = async {
-                let caller = log_in(&gateway, &connect, entrance, certified).await?;
-                drop(stranger);
-                if !place.assign(&caller) {
+                let caller =
+                    authenticate(&gateway, &connect, connection_info, certificate_user).await?;
+                drop(unauthenticated_permit);
+                if !permit.assign(&caller) {
                     let text = "The user has its share of mqtt.max.connections.";
-                    return Err(Refusal::new(Reason::SERVER_UNAVAILABLE, text));
+                    return Err(ConnectError::new(Reason::SERVER_UNAVAILABLE, text));
                 }
-                attach(&gateway, &mut connect, caller).await
+                attach_session(&gateway, &mut connect, caller).await
             };
 
             let admitted = tokio::select! {
                 admitted = timeout(ADMISSION_TIME, Box::pin(admitting)) => admitted?,
-                () = connection.abandoned() => return None,
+                () = connection.closed_by_client() => return None,
             };
             match admitted {
                 Ok((session, resumed)) => {
-                    return Some((accept(connection, &connect, session, resumed), place));
+                    return Some((accept(connection, &connect, session, resumed), permit));
                 }
-                Err(refusal) => {
+                Err(rejection) => {
                     let bytes_max = connect.packet_bytes_max as usize;
-                    (Recipient { version: connect.version, bytes_max }, refusal)
+                    (Recipient { version: connect.version, packet_bytes_max: bytes_max }, rejection)
                 }
             }
         }
@@ -111,40 +112,46 @@ pub(crate) async fn open(
 
     tracing::debug!(%peer, reason = text, "MQTT client refused");
     let reason = reason?;
-    note_limit(reason, &text);
+    record_limit_error(reason, &text);
     let mut output = Output::default();
-    encode::refusal(output.tail(), recipient, reason, &text);
+    encode::connack_error(output.tail(), recipient, reason, &text);
     linger(connection.stream, output).await;
     None
 }
 
-/// Sets the transport up, and reads the first packet.
-async fn greet(
+/// Sets up TLS and WebSocket, if the client uses them, and reads the first packet.
+async fn read_connect_frame(
     gateway: &Gateway,
     stream: Stream,
     peer: SocketAddr,
     tls: Tls,
 ) -> io::Result<(NewConnection, bytes::Bytes)> {
     let guard = gateway.guard();
-    let mut entrance = Entrance::new(FrontEnd::Mqtt, peer.ip());
-    let (stream, certified) =
-        listeners::secure_with_login(guard, stream, &mut entrance, tls, &[b"mqtt", b"http/1.1"])
-            .await?;
-    let mut connection = NewConnection { stream, input: Input::default(), entrance, certified };
+    let mut connection_info = Entrance::new(FrontEnd::Mqtt, peer.ip());
+    let (stream, certificate_user) = listeners::secure_with_login(
+        guard,
+        stream,
+        &mut connection_info,
+        tls,
+        &[b"mqtt", b"http/1.1"],
+    )
+    .await?;
+    let mut connection =
+        NewConnection { stream, input: Input::default(), connection_info, certificate_user };
     connection.fill().await?;
 
     // A WebSocket begins with an HTTP GET.
     if connection.input.bytes().starts_with(b"G") {
         let config = gateway.config();
         let origins = config.http().allowed_origins;
-        let terms = websocket::HandshakeOptions {
+        let options = websocket::HandshakeOptions {
             subprotocols: &["mqtt", "mqttv3.1"],
             origins: guard.is_open().then_some(&origins),
             message_bytes_max: config.mqtt.packet_bytes_max as usize + READ_BYTES,
             is_text: false,
         };
         connection.stream =
-            Box::pin(websocket::accept(connection.stream, connection.input.take_all(), terms))
+            Box::pin(websocket::accept(connection.stream, connection.input.take_all(), options))
                 .await?;
         connection.fill().await?;
     }
@@ -155,8 +162,8 @@ async fn greet(
 
     loop {
         match next_frame(&mut connection.input, CONNECT_BYTES_MAX, "a CONNECT has at most 128 KiB")
-            .inspect_err(|it| note_limit(it.reason, it.text))
-            .map_err(|fault| io::Error::other(fault.text))?
+            .inspect_err(|error| record_limit_error(error.reason, error.text))
+            .map_err(|frame_error| io::Error::other(frame_error.text))?
         {
             Some(frame) => return Ok((connection, frame)),
             None => connection.fill().await?,
@@ -169,9 +176,8 @@ impl NewConnection {
         poll_fn(|context| self.input.poll_fill(context, &mut self.stream)).await
     }
 
-    /// Completes only if the client closes its socket while it waits for its CONNACK. In a storm of reconnects, a client may have given
-    /// up before its turn comes.
-    async fn abandoned(&mut self) {
+    /// Completes only if the client closes its socket while it waits for its CONNACK. In a reconnect storm, a client may time out before the broker gets to it.
+    async fn closed_by_client(&mut self) {
         sleep(ABANDONED_AFTER).await;
         if !self.input.bytes().is_empty() || self.fill().await.is_ok() {
             pending::<()>().await;
@@ -180,18 +186,19 @@ impl NewConnection {
 }
 
 /// Authenticates a client by its certificate, or by the credentials in its CONNECT.
-async fn log_in(
+async fn authenticate(
     gateway: &Gateway,
     connect: &Connect,
-    entrance: Entrance,
-    certified: Option<Caller>,
-) -> Result<Caller, Refusal> {
+    connection_info: Entrance,
+    certificate_user: Option<Caller>,
+) -> Result<Caller, ConnectError> {
     let password = connect.password.as_deref().unwrap_or_default();
-    let proof = (entrance, certified);
+    let transport_identity = (connection_info, certificate_user);
     let outcome =
-        listeners::log_in(gateway.guard(), proof, connect.user.as_deref(), password).await;
+        listeners::log_in(gateway.guard(), transport_identity, connect.user.as_deref(), password)
+            .await;
     let Some(outcome) = outcome else {
-        return Err(Refusal::new(Reason::NOT_AUTHORIZED, "This broker needs authentication."));
+        return Err(ConnectError::new(Reason::NOT_AUTHORIZED, "This broker needs authentication."));
     };
 
     outcome.map_err(|error| {
@@ -199,36 +206,37 @@ async fn log_in(
             TurnedAway::TooWeak(_) => Reason::NOT_AUTHORIZED,
             TurnedAway::Failed(_) => Reason::BAD_USER_NAME_OR_PASSWORD,
         };
-        Refusal::new(reason, error.to_string())
+        ConnectError::new(reason, error.to_string())
     })
 }
 
 /// Checks or assigns the client id, and claims its session.
-async fn attach(
+async fn attach_session(
     gateway: &Arc<Gateway>,
     connect: &mut Connect,
     caller: Caller,
-) -> Result<(Session, Option<ResumedProgress>), Refusal> {
-    let may_be_empty =
-        connect.version == Version::V5 || (connect.version == Version::V311 && connect.is_clean);
-    let client = match connect.client.len() {
+) -> Result<(Session, Option<ResumedProgress>), ConnectError> {
+    let may_be_empty = connect.version == Version::V5
+        || (connect.version == Version::V311 && connect.is_clean_start);
+    let client_id = match connect.client_id.len() {
         0 if may_be_empty => format!("auto-{}", random_text(gateway.env())),
-        1..=CLIENT_ID_BYTES_MAX => connect.client.clone(),
+        1..=CLIENT_ID_BYTES_MAX => connect.client_id.clone(),
         _ => {
             let text = "A client id has 1 to 1,024 bytes.";
-            return Err(Refusal::new(Reason::CLIENT_IDENTIFIER_NOT_VALID, text));
+            return Err(ConnectError::new(Reason::CLIENT_IDENTIFIER_NOT_VALID, text));
         }
     };
 
     let config = gateway.config();
     let request = AttachRequest {
+        // The versions are declared in the order of their protocol levels: 3, 4 and 5.
         level: 3 + connect.version as u8,
-        is_clean: connect.is_clean,
+        is_clean: connect.is_clean_start,
         expiry_seconds: connect.expiry_seconds.min(config.mqtt.expiry_seconds_max),
         will: connect.will.take(),
         window: connect.receive_max.min(config.mqtt.in_flight_max),
     };
-    let agent = MqttAgent::new(Agent::new(gateway.clone(), caller, client.into()));
+    let agent = MqttAgent::new(Agent::new(gateway.clone(), caller, client_id.into()));
     Ok(agent.attach(request).await?)
 }
 
@@ -238,7 +246,7 @@ fn accept(
     connect: &Connect,
     session: Session,
     resumed: Option<ResumedProgress>,
-) -> Box<Client> {
+) -> Box<Connection> {
     let config = session.agent().gateway().config();
     let mut output = Output::default();
     let expiry_seconds = connect.expiry_seconds.min(config.mqtt.expiry_seconds_max);
@@ -246,9 +254,10 @@ fn accept(
         output.tail(),
         connect.version,
         &Connack {
-            has_session: resumed.is_some(),
-            assigned_id: connect.client.is_empty().then(|| &**session.agent().client()),
-            expiry_seconds: Some(expiry_seconds).filter(|it| *it < connect.expiry_seconds),
+            is_session_present: resumed.is_some(),
+            assigned_id: connect.client_id.is_empty().then(|| &**session.agent().client()),
+            expiry_seconds: Some(expiry_seconds)
+                .filter(|seconds| *seconds < connect.expiry_seconds),
             packet_bytes_max: config.mqtt.packet_bytes_max,
         },
     );
@@ -257,12 +266,12 @@ fn accept(
         version: connect.version,
         is_bridge: connect.is_bridge,
         keep_alive_seconds: connect.keep_alive_seconds,
-        window: session.window(),
+        in_flight_max: session.window(),
         expiry_seconds,
         sent_bytes_max: connect.packet_bytes_max,
         received_bytes_max: config.mqtt.packet_bytes_max,
     };
     let agent = session.agent();
     connection.input.charge_to(agent.gateway().budget().payer(agent.caller(), "mqtt"));
-    Client::new(connection.stream, connection.input, output, negotiated, session, resumed)
+    Connection::new(connection.stream, connection.input, output, negotiated, session, resumed)
 }

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 pub(super) struct Deadlines {
     pub(super) timer: Option<Timer>,
     /// The client has to send something.
-    pub(super) silence: Option<Deadline>,
+    pub(super) keep_alive: Option<Deadline>,
     /// A large packet has to be complete.
     pub packet: Option<Deadline>,
     /// The session is saved.
@@ -19,12 +19,12 @@ pub(super) struct Deadlines {
     pub stall: Option<Deadline>,
     /// Whether the session has freed its messages, because the client takes none.
     pub is_stalled: bool,
-    /// A client whose pings wait behind its held messages gets an answer anyway.
-    pub(super) pong: Option<Deadline>,
+    /// A client whose PINGREQ is not read, because its messages wait for disk space, gets a PINGRESP anyway.
+    pub(super) pingresp: Option<Deadline>,
     /// An evicted connection reads no further. No timer is needed, because it stops once its socket is empty.
-    pub reading: Option<Deadline>,
+    pub takeover_read: Option<Deadline>,
     /// An evicted connection ends.
-    pub end: Option<Deadline>,
+    pub forced_close: Option<Deadline>,
 }
 
 impl Deadlines {
@@ -37,30 +37,30 @@ impl Deadlines {
     /// Gives the client another 1.5 keep-alive periods to send something.
     pub(super) fn restart_keep_alive(&mut self, keep_alive_seconds: u16) {
         let timeout = Duration::from_millis(1_500 * u64::from(keep_alive_seconds));
-        self.silence = (keep_alive_seconds > 0).then(|| Deadline::after(timeout));
+        self.keep_alive = (keep_alive_seconds > 0).then(|| Deadline::after(timeout));
     }
 }
 
 /// The saves of a session. They are numbered from 1.
-pub(super) struct Saving {
+pub(super) struct SessionSaves {
     /// Whether the session can outlive the connection.
     pub is_persistent: bool,
     /// The number of the last save that has finished.
-    pub done: u64,
+    pub last_completed: u64,
     /// The number of the last save that was requested.
-    pub(super) wanted: u64,
+    pub(super) last_requested: u64,
     /// Save number `done + 1`.
     pub(super) running: Option<BoxFuture<'static, gateway::Result<()>>>,
 }
 
-impl Saving {
-    pub(super) fn new(is_persistent: bool) -> Saving {
-        Saving { is_persistent, done: 0, wanted: 0, running: None }
+impl SessionSaves {
+    pub(super) fn new(is_persistent: bool) -> SessionSaves {
+        SessionSaves { is_persistent, last_completed: 0, last_requested: 0, running: None }
     }
 
-    /// Asks for a save that has all changes so far. Returns its number.
+    /// Requests a save that includes all changes so far. Returns its number.
     pub(super) fn request(&mut self) -> u64 {
-        self.wanted = self.done + 1 + u64::from(self.running.is_some());
-        self.wanted
+        self.last_requested = self.last_completed + 1 + u64::from(self.running.is_some());
+        self.last_requested
     }
 }

@@ -7,55 +7,59 @@ use std::task::{Context, Poll};
 use env::clock::Deadline;
 use futures_util::FutureExt;
 
-use super::{Client, End};
+use super::{CloseReason, Connection};
 use crate::limits::SAVE_PERIOD;
 use crate::machine::Progress;
 
-impl Client {
+impl Connection {
     /// Holds the next packets back until all changes so far are stored.
-    pub(super) fn hold_output(&mut self) {
-        self.output.hold(self.saving.request());
+    pub(super) fn hold_output_until_saved(&mut self) {
+        self.output.hold(self.saves.request());
     }
 
     /// Schedules a save for a change whose loss would only repeat messages.
     pub(super) fn save_soon(&mut self) {
-        if self.saving.is_persistent {
+        if self.saves.is_persistent {
             self.deadlines.save.get_or_insert_with(|| Deadline::after(SAVE_PERIOD));
         }
     }
 
     /// Returns once all changes so far are stored.
-    pub(super) async fn save_now(&mut self) -> Result<(), End> {
-        let number = self.saving.request();
+    pub(super) async fn save_now(&mut self) -> Result<(), CloseReason> {
+        let save_number = self.saves.request();
         std::future::poll_fn(|context| {
             self.poll_save(context)?;
             self.begin_save(context)?;
-            if self.saving.done >= number { Poll::Ready(Ok(())) } else { Poll::Pending }
+            if self.saves.last_completed >= save_number {
+                Poll::Ready(Ok(()))
+            } else {
+                Poll::Pending
+            }
         })
         .await
     }
 
     /// Starts a save if one is requested and none is running.
-    pub(super) fn begin_save(&mut self, context: &mut Context<'_>) -> Result<(), End> {
-        if self.saving.running.is_none() && self.saving.wanted > self.saving.done {
+    pub(super) fn begin_save(&mut self, context: &mut Context<'_>) -> Result<(), CloseReason> {
+        if self.saves.running.is_none() && self.saves.last_requested > self.saves.last_completed {
             let progress = self.progress();
-            self.saving.running = Some(self.session.save(progress).boxed());
+            self.saves.running = Some(self.session.save(progress).boxed());
             self.deadlines.save = None;
 
             self.poll_save(context)?;
-            self.needs_another_poll |= self.saving.running.is_none();
+            self.needs_another_poll |= self.saves.running.is_none();
         }
         Ok(())
     }
 
     /// Drives the running save, if there is one.
-    pub(super) fn poll_save(&mut self, context: &mut Context<'_>) -> Result<(), End> {
-        if let Some(save) = &mut self.saving.running
+    pub(super) fn poll_save(&mut self, context: &mut Context<'_>) -> Result<(), CloseReason> {
+        if let Some(save) = &mut self.saves.running
             && let Poll::Ready(outcome) = save.poll_unpin(context)
         {
-            self.saving.running = None;
+            self.saves.running = None;
             outcome?;
-            self.saving.done += 1;
+            self.saves.last_completed += 1;
         }
         Ok(())
     }
@@ -63,9 +67,9 @@ impl Client {
     /// The connection's part of a save: the unacknowledged messages in both directions.
     pub(super) fn progress(&self) -> Progress {
         let mut progress = Progress::default();
-        if self.saving.is_persistent {
-            self.window.save_to(&mut progress);
-            self.intake.save_to(&mut progress);
+        if self.saves.is_persistent {
+            self.send_window.save_to(&mut progress);
+            self.request_queue.save_to(&mut progress);
         }
         progress
     }

@@ -11,8 +11,8 @@ use gateway::Gateway;
 use listeners::{ConnectionPermit, Counts, Limits, Tasks, Tls};
 
 use super::handshake;
-use crate::driver::leaving::{drop_sessions, store_sessions};
-use crate::limits::{OBSTACLE_SECONDS_MAX, STOP_TIME};
+use crate::driver::leaving::{disconnect_all, disconnect_all_gracefully};
+use crate::limits::{STOP_TIME, UNAVAILABLE_SECONDS_MAX};
 
 /// The MQTT front end of a node.
 pub struct Server {
@@ -27,16 +27,16 @@ impl Server {
     #[must_use]
     pub fn new(gateway: Arc<Gateway>, open_files_max: usize) -> Server {
         let tasks = Tasks::default();
-        let of_limits = gateway.clone();
+        let limits_gateway = gateway.clone();
         let limits = move |_| {
-            let config = of_limits.config();
+            let config = limits_gateway.config();
             Limits::of_many(
                 &config,
                 (config.mqtt.connections_max, "mqtt.max.connections"),
                 open_files_max,
             )
         };
-        tasks.spawn_supervised(&gateway.env().supervisor, evict_when_cut_off(gateway.clone()));
+        tasks.spawn_supervised(&gateway.env().supervisor, evict_when_unavailable(gateway.clone()));
         let counts = Counts::new("mqtt", limits, Some(&crate::metrics::CONNECTIONS));
         Server { gateway, tasks, counts, is_stopping: Arc::default() }
     }
@@ -46,46 +46,48 @@ impl Server {
         let gateway = self.gateway.clone();
         let counts = self.counts.clone();
         let is_stopping = self.is_stopping.clone();
-        let serve = move |stream, peer: SocketAddr, place: ConnectionPermit| {
+        let serve = move |stream, peer: SocketAddr, permit: ConnectionPermit| {
             let is_open = !is_stopping.load(Ordering::Acquire);
             // Boxed, so that a connection does not keep the memory of its handshake.
-            let opening = is_open
-                .then(|| Box::pin(handshake::open(gateway.clone(), stream, peer, place, tls)));
+            let handshaking = is_open
+                .then(|| Box::pin(handshake::open(gateway.clone(), stream, peer, permit, tls)));
             async move {
-                let Some(opening) = opening else { return };
-                let Some((connection, place)) = opening.await else { return };
+                let Some(handshaking) = handshaking else { return };
+                let Some((connection, permit)) = handshaking.await else { return };
                 connection.run().await;
-                drop(place);
+                drop(permit);
             }
         };
 
         listeners::Backlog::prepare(&listener);
-        let table = self.gateway.connections().clone();
+        let connection_table = self.gateway.connections().clone();
         self.tasks.spawn_supervised(&self.gateway.env().supervisor, async move {
-            listeners::accept(&mut listener, &counts, Some(&table), serve).await
+            listeners::accept(&mut listener, &counts, Some(&connection_table), serve).await
         });
     }
 
     /// Stores all sessions, and ends all connections. The node still has to lead its partitions.
     pub async fn stop(self) {
         self.is_stopping.store(true, Ordering::Release);
-        let storing = store_sessions(&self.gateway);
+        let storing = disconnect_all_gracefully(&self.gateway);
         // Without its cluster, the node can only send DISCONNECT.
-        let wait = if self.gateway.obstacle().is_some() { STOP_TIME / 20 } else { STOP_TIME };
+        let is_unavailable = self.gateway.obstacle().is_some();
+        let wait = if is_unavailable { STOP_TIME / 20 } else { STOP_TIME };
         timeout(wait, storing).await;
         self.tasks.stop().await;
     }
 }
 
-/// Ends all sessions of a node that stays cut off. Its subscribers would wait for ever, because it still answers their pings.
-async fn evict_when_cut_off(gateway: Arc<Gateway>) {
+/// Disconnects all clients once the node has been unable to serve for too long, as in a network partition. Its subscribers would otherwise wait for ever, because it still answers their pings.
+async fn evict_when_unavailable(gateway: Arc<Gateway>) {
     const PERIOD: Duration = Duration::from_secs(1);
-    let mut seconds = 0;
+    let mut unavailable_seconds = 0;
     loop {
         sleep(PERIOD).await;
-        seconds = if gateway.obstacle().is_some() { seconds + 1 } else { 0 };
-        if seconds == OBSTACLE_SECONDS_MAX {
-            timeout(PERIOD, drop_sessions(&gateway)).await;
+        unavailable_seconds =
+            if gateway.obstacle().is_some() { unavailable_seconds + 1 } else { 0 };
+        if unavailable_seconds == UNAVAILABLE_SECONDS_MAX {
+            timeout(PERIOD, disconnect_all(&gateway)).await;
         }
     }
 }

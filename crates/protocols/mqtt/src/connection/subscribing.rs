@@ -1,14 +1,14 @@
-//! SUBSCRIBE and UNSUBSCRIBE. Each is answered once the session is stored.
+//! SUBSCRIBE and UNSUBSCRIBE. Each is acknowledged once the session is stored.
 
 use std::sync::Arc;
 
 use env::clock::Deadline;
 use gateway::Kind;
 
-use super::{Client, End};
+use super::{CloseReason, Connection};
 use crate::codec::encode;
 use crate::codec::packets::{Reason, split_filter};
-use crate::limits::{SAVE_PERIOD, SUBSCRIPTIONS_FREE};
+use crate::limits::{SAVE_PERIOD, SMALL_SESSION_SUBSCRIPTIONS_MAX};
 use crate::session::subscribing::SubscriptionRequest;
 
 /// What the SUBACK needs to know of one requested subscription.
@@ -25,30 +25,34 @@ impl RequestedSubscription {
         RequestedSubscription { qos: subscription.qos, share }
     }
 
-    /// The reason code in the SUBACK. A refusal because of a limit is logged and counted.
+    /// The reason code in the SUBACK: the granted QoS, or an error. An exceeded limit is logged and counted.
+    ///
+    /// `full_shares` names the shared subscriptions that took no further member.
     fn reason(self, outcome: &gateway::Result<()>, full_shares: &[Arc<str>]) -> Reason {
         let is_share_full =
             self.share.is_some_and(|share| full_shares.iter().any(|full| **full == *share));
-        let limit = match outcome {
+        let limit_text = match outcome {
             Ok(()) if !is_share_full => return Reason(self.qos),
             Ok(()) => "There are too many shared subscriptions, or members of one.",
             Err(error) if error.is(Kind::Denied) => return Reason::NOT_AUTHORIZED,
             Err(error) => &error.message,
         };
-        broker::refusals::note("mqtt", &limit);
+        broker::refusals::note("mqtt", &limit_text);
         Reason::QUOTA_EXCEEDED
     }
 }
 
-impl Client {
+impl Connection {
     /// Carries out a SUBSCRIBE, and queues its SUBACK. `None` stands for a filter that is not valid.
     pub(super) async fn subscribe(
         &mut self,
-        id: u16,
+        packet_id: u16,
         requests: Vec<Option<SubscriptionRequest>>,
-    ) -> Result<(), End> {
-        let asked: Vec<_> =
-            requests.iter().map(|it| it.as_ref().map(RequestedSubscription::of)).collect();
+    ) -> Result<(), CloseReason> {
+        let requested: Vec<_> = requests
+            .iter()
+            .map(|request| request.as_ref().map(RequestedSubscription::of))
+            .collect();
         let mut requests: Vec<_> = requests.into_iter().flatten().collect();
         if self.negotiated.is_bridge {
             for SubscriptionRequest { subscription, group, .. } in &mut requests {
@@ -60,50 +64,53 @@ impl Client {
         let mut outcomes = self.session.subscribe(requests).await?.into_iter();
 
         let mut full_shares = Vec::new();
-        let has_shared = asked.iter().flatten().any(|it| it.share.is_some());
+        let has_shared =
+            requested.iter().flatten().any(|subscription| subscription.share.is_some());
         if has_shared && self.session.has_unsaved_subscriptions() {
             self.save_now().await?;
             full_shares = self.session.join_shares().await?;
         }
 
         // Only the valid filters have outcomes.
-        let reason_for = |asked: Option<RequestedSubscription>| {
-            if let Some(asked) = asked
+        let reason_for = |requested: Option<RequestedSubscription>| {
+            if let Some(requested) = requested
                 && let Some(outcome) = outcomes.next()
             {
-                asked.reason(&outcome, &full_shares)
+                requested.reason(&outcome, &full_shares)
             } else {
                 Reason::TOPIC_FILTER_INVALID
             }
         };
-        let reasons: Vec<_> = asked.into_iter().map(reason_for).collect();
-        self.hold_for_subscriptions();
-        encode::suback(self.output.tail(), self.negotiated.version, id, &reasons);
+        let reasons: Vec<_> = requested.into_iter().map(reason_for).collect();
+        self.hold_ack_until_saved();
+        encode::suback(self.output.tail(), self.negotiated.version, packet_id, &reasons);
         Ok(())
     }
 
-    /// Holds the next answer back until changed subscriptions are stored, unless the session is large and not persistent.
-    fn hold_for_subscriptions(&mut self) {
+    /// Delays the next SUBACK or UNSUBACK until changed subscriptions are stored, unless the session is large and not persistent.
+    fn hold_ack_until_saved(&mut self) {
         if !self.session.has_unsaved_subscriptions() {
             return;
         }
         // Each save writes all subscriptions. Those of a session that ends with its connection are saved only for operators.
-        if !self.saving.is_persistent && self.session.subscriptions.len() > SUBSCRIPTIONS_FREE {
+        if !self.saves.is_persistent
+            && self.session.subscriptions.len() > SMALL_SESSION_SUBSCRIPTIONS_MAX
+        {
             self.deadlines.save.get_or_insert_with(|| Deadline::after(SAVE_PERIOD));
         } else {
-            self.hold_output();
+            self.hold_output_until_saved();
         }
     }
 
     /// Carries out an UNSUBSCRIBE, and queues its UNSUBACK.
-    pub(super) fn unsubscribe(&mut self, id: u16, filters: &[String]) {
+    pub(super) fn unsubscribe(&mut self, packet_id: u16, filters: &[String]) {
         let reason = |text: &String| match split_filter(text) {
             None => Reason::TOPIC_FILTER_INVALID,
             Some((group, filter)) if self.session.unsubscribe(group, filter) => Reason::SUCCESS,
             Some(_) => Reason::NO_SUBSCRIPTION_EXISTED,
         };
         let reasons: Vec<_> = filters.iter().map(reason).collect();
-        self.hold_for_subscriptions();
-        encode::unsuback(self.output.tail(), self.negotiated.version, id, &reasons);
+        self.hold_ack_until_saved();
+        encode::unsuback(self.output.tail(), self.negotiated.version, packet_id, &reasons);
     }
 }

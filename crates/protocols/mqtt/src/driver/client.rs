@@ -1,4 +1,4 @@
-//! The client of the session shards, and this node's own shards and inboxes. It acts with a node's rights.
+//! The client of the session shards, and this node's own shards and inboxes. It acts with a node's permissions.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -16,62 +16,62 @@ use tokio::sync::watch;
 
 use super::inbox::Inboxes;
 use super::mapping::MappedPartition;
-use super::rpc::{AskShard, Evict};
+use super::rpc::{Evict, ShardRequest};
 use super::shards::Sessions;
 use crate::machine::{Holder, Marks, Page, Reply, Request};
 
 /// How long a connection has to hand its session over. After that, the session goes on from its last save.
-const EVICTION_WAIT: Duration = Duration::from_secs(3);
+const EVICTION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The most attempts to tell an unresponsive node that it has lost sessions.
 const EVICTIONS_MAX: usize = 200;
 
 /// A [`Remote`] that reaches the shards too.
 pub(crate) struct ShardClient {
-    remote: Arc<Remote>,
+    internal_client: Arc<Remote>,
     /// The shards that this node leads.
-    pub sessions: Sessions,
-    /// The bytes that this node may still retain in each shard without asking, and until when. The lock is held for a look-up.
+    pub local_shards: Sessions,
+    /// For each shard, the bytes of retained messages that this node may still store without a reservation, and until when. The lock is held for a look-up.
     pub(super) allowances:
         parking_lot::Mutex<std::collections::BTreeMap<i32, (usize, env::clock::Deadline)>>,
     /// The connections that hold sessions.
     pub inboxes: Inboxes,
     /// Signalled when a request waits for the scan of a partition.
-    pub scan_wanted: watch::Sender<()>,
+    pub scan_requested: watch::Sender<()>,
     /// Signalled when a scan has advanced.
-    pub scan_moved: watch::Sender<()>,
+    pub scan_advanced: watch::Sender<()>,
 }
 
 impl Deref for ShardClient {
     type Target = Remote;
 
     fn deref(&self) -> &Remote {
-        &self.remote
+        &self.internal_client
     }
 }
 
 impl ShardClient {
-    pub(crate) fn new(remote: Arc<Remote>) -> ShardClient {
-        let sessions = Sessions::new(remote.replicas.node.clone());
+    pub(crate) fn new(internal_client: Arc<Remote>) -> ShardClient {
+        let sessions = Sessions::new(internal_client.replicas.node.clone());
         ShardClient {
-            remote,
-            sessions,
+            internal_client,
+            local_shards: sessions,
             allowances: Default::default(),
             inboxes: Default::default(),
-            scan_wanted: Default::default(),
-            scan_moved: Default::default(),
+            scan_requested: Default::default(),
+            scan_advanced: Default::default(),
         }
     }
 
     /// Tells all connections with a session to end. Returns once they have released their sessions.
-    pub(crate) async fn evict_all(&self, why: Eviction) {
-        self.inboxes.evict(&self.inboxes.tokens(), why).await;
+    pub(crate) async fn evict_all(&self, reason: Eviction) {
+        self.inboxes.evict(&self.inboxes.tokens(), reason).await;
     }
 
     /// Waits until no shard of this node has a session task under way. A will whose task is interrupted would be published twice.
-    pub(crate) async fn finish_wills(&self) {
+    pub(crate) async fn wait_for_session_tasks(&self) {
         loop {
             let mut is_busy = false;
-            self.sessions.look(|it| is_busy |= it.is_busy());
+            self.local_shards.look(|shard| is_busy |= shard.is_busy());
             if !is_busy {
                 return;
             }
@@ -80,24 +80,25 @@ impl ShardClient {
     }
 
     /// The end offsets of partitions. Every record acknowledged before the call is below them, unless an open transaction holds it back.
-    pub(crate) async fn barrier(&self, partitions: &[MappedPartition]) -> Result<Marks> {
-        self.locate_all(partitions, Position::End).await
+    pub(crate) async fn end_offsets(&self, partitions: &[MappedPartition]) -> Result<Marks> {
+        self.list_offsets(partitions, Position::End).await
     }
 
     /// The offset of a position in each of the partitions.
-    pub(crate) async fn locate_all(
+    pub(crate) async fn list_offsets(
         &self,
         partitions: &[MappedPartition],
         position: Position,
     ) -> Result<Marks> {
-        let ends = Vec::from_iter(partitions.iter().map(|it| self.locate(it.id, position)));
-        let ends = try_join_all(ends).await?;
-        Ok(partitions.iter().map(|it| it.id).zip(ends).collect())
+        let offsets =
+            Vec::from_iter(partitions.iter().map(|partition| self.locate(partition.id, position)));
+        let offsets = try_join_all(offsets).await?;
+        Ok(partitions.iter().map(|partition| partition.id).zip(offsets).collect())
     }
 
     /// The topic that a mapping names. It is created if it is missing.
-    pub(crate) async fn topic_of(&self, rule: &Rule) -> Result<Arc<TopicImage>> {
-        self.ensure(&rule.topic, self.replicas.create_mqtt_topic(&rule.topic)).await
+    pub(crate) async fn ensure_mapped_topic(&self, mapping: &Rule) -> Result<Arc<TopicImage>> {
+        self.ensure(&mapping.topic, self.replicas.create_mqtt_topic(&mapping.topic)).await
     }
 
     /// Creates the topic of the session shards if it is missing.
@@ -111,63 +112,91 @@ impl ShardClient {
     }
 
     /// Sends a request to the shard that owns `key`: a client id, a shared subscription or an MQTT topic name.
-    pub(crate) async fn ask(&self, key: &str, request: Request) -> Result<Reply> {
-        self.ask_shard(self.shard_of(key)?, request).await
+    pub(crate) async fn call(&self, key: &str, request: Request) -> Result<Reply> {
+        self.call_shard(self.shard_of(key)?, request).await
     }
 
-    /// Asks the shard of a key on behalf of a connection, and waits while the shard has no room.
-    pub(crate) async fn ask_for(&self, flow: &Flow, key: &str, request: Request) -> Result<Reply> {
-        let number = self.shard_of(key)?;
-        flow.write((SESSIONS_TOPIC, number), |it| self.at_shard(number, request, it)).await
-    }
-
-    async fn ask_shard(&self, number: i32, request: Request) -> Result<Reply> {
-        self.at_shard(number, request, self.router.within(CALL_TIME_MAX)).await
-    }
-
-    /// Sends a request to the leader of shard `number`, with leader epochs if all nodes can read them, and unwraps the reply.
-    async fn at_shard(
+    /// Sends a request to the shard that owns `key` on behalf of a connection, and waits while the shard's disk is full.
+    pub(crate) async fn call_with_backpressure(
         &self,
-        number: i32,
+        flow: &Flow,
+        key: &str,
         request: Request,
-        patience: RequestDeadlines,
+    ) -> Result<Reply> {
+        let shard_index = self.shard_of(key)?;
+        flow.write((SESSIONS_TOPIC, shard_index), |deadlines| {
+            self.call_shard_until(shard_index, request, deadlines)
+        })
+        .await
+    }
+
+    async fn call_shard(&self, shard_index: i32, request: Request) -> Result<Reply> {
+        self.call_shard_until(shard_index, request, self.router.within(CALL_TIME_MAX)).await
+    }
+
+    /// Sends a request to the leader of shard `shard_index`, with leader epochs if all nodes can read them, and unwraps the reply.
+    async fn call_shard_until(
+        &self,
+        shard_index: i32,
+        request: Request,
+        deadlines: RequestDeadlines,
     ) -> Result<Reply> {
         let request = request.dated();
-        let place = (SESSIONS_TOPIC.into(), number);
-        Ok(self.router.at_leader(&place, &AskShard(number, request), patience).await?.plain())
+        let topic_partition = (SESSIONS_TOPIC.into(), shard_index);
+        Ok(self
+            .router
+            .at_leader(&topic_partition, &ShardRequest(shard_index, request), deadlines)
+            .await?
+            .plain())
     }
 
-    /// Asks all shards. There are none before MQTT is first used.
-    pub(crate) async fn ask_all(&self, request: Request) -> Result<Vec<Reply>> {
-        let count = self.node().image().topic(SESSIONS_TOPIC).map_or(0, |it| it.partitions.len());
-        try_join_all((0..).take(count).map(|number| self.ask_shard(number, request.clone()))).await
+    /// Sends a request to all shards. There are none before MQTT is first used.
+    pub(crate) async fn call_all_shards(&self, request: Request) -> Result<Vec<Reply>> {
+        let count =
+            self.node().image().topic(SESSIONS_TOPIC).map_or(0, |topic| topic.partitions.len());
+        try_join_all(
+            (0..).take(count).map(|shard_index| self.call_shard(shard_index, request.clone())),
+        )
+        .await
     }
 
-    /// The next retained messages of a filter, from all shards that can have some.
-    pub(crate) async fn retained(&self, filter: &str, after: &str, barrier: Marks) -> Result<Page> {
+    /// Fetches the next page of retained messages that match `filter`, from all shards that can have some, and merges them by MQTT topic.
+    ///
+    /// The page reflects all records below the offsets in `barrier`.
+    pub(crate) async fn fetch_retained(
+        &self,
+        filter: &str,
+        after: &str,
+        barrier: Marks,
+    ) -> Result<Page> {
         let request = Request::Retained { filter: filter.into(), after: after.to_owned(), barrier };
         let replies = match self.shard_of(filter) {
-            Ok(number) if names::is_name(filter) => vec![self.ask_shard(number, request).await?],
-            _ => self.ask_all(request).await?,
+            Ok(shard_index) if names::is_name(filter) => {
+                vec![self.call_shard(shard_index, request).await?]
+            }
+            _ => self.call_all_shards(request).await?,
         };
 
-        let mut all = Page::default();
+        let mut merged = Page::default();
         for reply in replies {
             let Reply::Page(page) = reply else { return Err(incomplete()) };
-            all.found.extend(page.found);
-            all.resume = all.resume.into_iter().chain(page.resume).min();
+            merged.found.extend(page.found);
+            merged.resume = merged.resume.into_iter().chain(page.resume).min();
         }
 
-        all.found.retain(|it| all.resume.as_ref().is_none_or(|last| it.message.name <= *last));
-        all.found.sort_unstable_by(|one, other| one.message.name.cmp(&other.message.name));
-        Ok(all)
+        // Beyond the earliest resume point, some shard's messages are still missing.
+        merged.found.retain(|retained| {
+            merged.resume.as_ref().is_none_or(|last| retained.message.name <= *last)
+        });
+        merged.found.sort_unstable_by(|one, other| one.message.name.cmp(&other.message.name));
+        Ok(merged)
     }
 
-    /// Tells a connection to release its session. The driver repeats that later if the connection's node does not confirm it soon.
-    pub(crate) async fn evict(self: &Arc<ShardClient>, holder: Holder, why: Eviction) {
+    /// Tells a connection to release its session. This is retried in the background if the connection's node does not confirm it soon.
+    pub(crate) async fn evict(self: &Arc<ShardClient>, holder: Holder, reason: Eviction) {
         let node = NodeId(holder.node);
-        if !self.try_evict(node, vec![holder.token], why).await {
-            self.evict_later(node, vec![holder.token], why);
+        if !self.try_evict(node, vec![holder.token], reason).await {
+            self.evict_later(node, vec![holder.token], reason);
         }
     }
 
@@ -178,23 +207,23 @@ impl ShardClient {
         self: &Arc<ShardClient>,
         node: NodeId,
         tokens: Vec<u64>,
-        why: Eviction,
+        reason: Eviction,
     ) {
-        let remote = self.clone();
+        let shard_client = self.clone();
         self.spawn(async move {
             for _ in 0..EVICTIONS_MAX {
-                if remote.try_evict(node, tokens.clone(), why).await {
+                if shard_client.try_evict(node, tokens.clone(), reason).await {
                     return;
                 }
-                sleep(EVICTION_WAIT).await;
+                sleep(EVICTION_TIMEOUT).await;
             }
         });
     }
 
     /// Tells `node` once to end the connections with these tokens. Returns whether it has confirmed that in time.
-    async fn try_evict(&self, node: NodeId, tokens: Vec<u64>, why: Eviction) -> bool {
-        let request = Evict(tokens, why);
+    async fn try_evict(&self, node: NodeId, tokens: Vec<u64>, reason: Eviction) -> bool {
+        let request = Evict(tokens, reason);
         self.node().image().is_alive(node)
-            && self.router.at_node(node, &request, EVICTION_WAIT).await.is_ok()
+            && self.router.at_node(node, &request, EVICTION_TIMEOUT).await.is_ok()
     }
 }

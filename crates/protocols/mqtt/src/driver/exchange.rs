@@ -9,50 +9,52 @@ use broker::topology::naming::exchange_resource;
 use broker::topology::{Binding, DEFAULT_HOST, Hop, Name, Queue, Route, SHARED_EXCHANGE, Topology};
 
 /// An MQTT name that `mqtt.amq.topic.filters` shares with the exchange.
-pub(crate) struct SharedName<'a> {
+pub(crate) struct ExchangeTopic<'a> {
     pub guard: &'a Guard,
     pub name: &'a str,
     /// The topic that stores its messages.
     pub topic: &'a str,
 }
 
-impl SharedName<'_> {
-    /// The queues that get a publisher's message under this routing key.
+impl ExchangeTopic<'_> {
+    /// The AMQP queues that get a copy of a publisher's message under this routing key. It omits those that an ACL or a topic permission denies.
     pub(crate) fn queues<'a>(
         &self,
         topology: &'a Topology,
-        key: &str,
+        routing_key: &str,
         publisher: (&str, IpAddr),
     ) -> Vec<&'a Arc<Queue>> {
         if self.guard.is_open() {
-            return topology.route_shared(key, &|_| true);
+            return topology.route_shared(routing_key, &|_| true);
         }
         let exchange = exchange_resource(DEFAULT_HOST, SHARED_EXCHANGE);
         if self.guard.denial(publisher, Action::Write, &exchange).is_some() {
             return Vec::new();
         }
-        let user = publisher.0.strip_prefix("User:").unwrap_or(publisher.0);
+        let (principal, _) = publisher;
+        let user = principal.strip_prefix("User:").unwrap_or(principal);
         let permission =
             topology.parameters().topic_permission(user, &Name::new(DEFAULT_HOST, SHARED_EXCHANGE));
-        if permission.is_some_and(|it| !it.may_write(key)) {
+        if permission.is_some_and(|permission| !permission.may_write(routing_key)) {
             return Vec::new();
         }
 
-        topology.route_shared(key, &|hop| {
+        topology.route_shared(routing_key, &|hop| {
             let is_hidden =
-                matches!(hop, Hop::Binding(binding) if self.is_hidden_from(topology, binding));
+                matches!(hop, Hop::Binding(binding) if self.is_denied_to_binding(topology, binding));
             !is_hidden && self.guard.denial_of_hop(topology, publisher, DEFAULT_HOST, hop).is_none()
         })
     }
 
-    /// Whether an ACL denies the author of a binding to read this MQTT topic.
+    /// Whether an ACL denies the user who created an AMQP binding to read this MQTT topic.
     ///
-    /// A binding is its author's subscription, so a denial applies to it as to an MQTT subscriber.
-    fn is_hidden_from(&self, topology: &Topology, binding: &Binding) -> bool {
+    /// A binding is that user's subscription, so a denial applies to it as to an MQTT subscriber.
+    fn is_denied_to_binding(&self, topology: &Topology, binding: &Binding) -> bool {
         topology.author(&Route::Binding(binding.clone())).is_some_and(|author| {
-            let who = (&*author.principal, author.address, "");
-            let decision = self.guard.explain_names(who, Action::Read, (self.name, self.topic));
-            matches!(decision, Decision::Rule(rule) if !rule.allows)
+            let identity = (&*author.principal, author.address, "");
+            let decision =
+                self.guard.explain_names(identity, Action::Read, (self.name, self.topic));
+            matches!(decision, Decision::Rule(acl) if !acl.allows)
         })
     }
 }

@@ -3,9 +3,9 @@
 //! Such a message has one of three outcomes:
 //! - a member at another node takes messages and may read it: it goes back to the queue;
 //! - no member may read it: it is dropped and counted;
-//! - otherwise it is kept for a member that is away or hangs.
+//! - otherwise it is kept for a member that is offline or hangs.
 //!
-//! For a member that is away, the denials count that would apply to its last connection.
+//! For a member that is offline, the denials count that would apply to its last connection.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -18,17 +18,17 @@ use gateway::limits::{NODE_WAIT, RETRY_PAUSE};
 use gateway::{Disposition, Result};
 
 use super::client::ShardClient;
-use super::lease::{LeaseKey, OpenLeases, RETURN};
-use super::rpc::AskReadiness;
-use crate::limits::{SHARED_KEPT_TIME, SHARED_WAIT};
+use super::lease::{LeaseKey, OpenLeases, REQUEUE};
+use super::rpc::ReadinessRequest;
+use crate::limits::{SHARED_SUSPEND_TIME, SHARED_WAIT};
 use crate::machine::{LastConnection, MemberLogin, Reply, Request};
 use crate::metrics::Dropped;
 
-/// If a node does not answer which messages its members take, each message is suspended this long per hidden message of its lease. That
+/// If a node does not respond which messages its members take, each message is suspended this long per hidden message of its lease. That
 /// avoids a busy loop.
-const PAUSE_EACH: Duration = Duration::from_millis(40);
+const PAUSE_PER_MESSAGE: Duration = Duration::from_millis(40);
 /// This node pauses its leasing this long per message that it returns for another node. Otherwise it would lease them again itself.
-const YIELD_EACH: Duration = Duration::from_millis(1);
+const YIELD_PER_MESSAGE: Duration = Duration::from_millis(1);
 /// How often a node with suspended messages asks whether an offline member has left for good.
 const MEMBERS_PERIOD: Duration = Duration::from_secs(3);
 
@@ -36,24 +36,24 @@ const MEMBERS_PERIOD: Duration = Duration::from_secs(3);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum ReaderState {
     Nobody,
-    Away,
-    Taking,
+    Offline,
+    Ready,
 }
 
 /// The messages of one queue that this node holds back for offline members. They are suspended at the queue's leader, so they cause no
 /// work until the suspension ends.
 pub(crate) struct SuspendedMessages {
-    /// The name of the share.
+    /// The name of the shared subscription.
     share: Arc<str>,
     generation: u64,
     leases: Arc<OpenLeases>,
     /// The end of each suspension, with the message's lease. The oldest comes first.
     messages: VecDeque<(Deadline, LeaseKey)>,
-    /// The value of the shared subscription's `news` counter at the last release.
-    news: u64,
+    /// The shared subscription's `change_count` at the last release.
+    change_count: u64,
     next_release: Deadline,
     /// The members that were offline when messages were suspended.
-    away: BTreeSet<u64>,
+    offline_members: BTreeSet<u64>,
     /// When the shard is next asked whether those members still exist.
     next_members_check: Deadline,
 }
@@ -70,35 +70,36 @@ impl SuspendedMessages {
             generation,
             leases,
             messages: VecDeque::new(),
-            news: 0,
+            change_count: 0,
             next_release: now,
-            away: BTreeSet::new(),
+            offline_members: BTreeSet::new(),
             next_members_check: now,
         }
     }
 
-    /// Releases the suspended messages if `news` has changed, which means a new member or ACL. It does so at most once per
-    /// `SHARED_WAIT`, so that a stream of new members causes no busy loop.
-    pub(crate) fn follow(&mut self, news: u64) {
-        if news != self.news && self.next_release.has_passed() {
-            self.news = news;
+    /// Releases the suspended messages if `change_count` has changed, which means a new member or ACL. It does so at most once per `SHARED_WAIT`, so that a stream of new members causes no busy loop.
+    pub(crate) fn release_if_changed(&mut self, change_count: u64) {
+        if change_count != self.change_count && self.next_release.has_passed() {
+            self.change_count = change_count;
             self.next_release = Deadline::after(SHARED_WAIT);
             self.release();
         }
     }
 
-    /// Offers the messages again if the session of a member that was away has ended.
-    pub(crate) async fn follow_members(&mut self, remote: &ShardClient) {
-        if self.messages.is_empty() || self.away.is_empty() || !self.next_members_check.has_passed()
+    /// Returns the suspended messages to the queue if an offline member has left the shared subscription. It checks that once per `MEMBERS_PERIOD`.
+    pub(crate) async fn release_if_member_left(&mut self, shard_client: &ShardClient) {
+        if self.messages.is_empty()
+            || self.offline_members.is_empty()
+            || !self.next_members_check.has_passed()
         {
             return;
         }
 
         self.next_members_check = Deadline::after(MEMBERS_PERIOD);
         let share = &self.share;
-        if let Ok(Reply::Members(all)) =
-            Box::pin(remote.ask(share, Request::Members(share.clone()))).await
-            && !self.away.is_subset(&all.iter().map(|(member, _)| *member).collect())
+        if let Ok(Reply::Members(members)) =
+            Box::pin(shard_client.call(share, Request::Members(share.clone()))).await
+            && !self.offline_members.is_subset(&members.iter().map(|(member, _)| *member).collect())
         {
             self.release();
         }
@@ -106,47 +107,48 @@ impl SuspendedMessages {
 
     /// Returns all suspended messages to the queue, which offers them again.
     pub(crate) fn release(&mut self) {
-        self.away.clear();
+        self.offline_members.clear();
         for (_, key) in std::mem::take(&mut self.messages) {
-            self.leases.close(key, RETURN);
+            self.leases.close(key, REQUEUE);
         }
     }
 
-    /// Returns, suspends or drops each message of one lease that no local member takes. `hidden` has their offsets and topic names.
+    /// Settles the leased messages of a shared subscription that no member on this node can receive. `undeliverable` has their offsets and MQTT topics.
     ///
-    /// Returns how many of them no member on any node takes now.
+    /// A message is suspended briefly if a member on another node can receive it, suspended for longer if only an offline member may read it, and dropped if no member may. Returns how many of them no member on any node can receive now.
     pub(crate) async fn settle(
         &mut self,
-        remote: &ShardClient,
+        shard_client: &ShardClient,
         topic: &Arc<str>,
-        token: i64,
-        hidden: Vec<(i64, String)>,
+        lease_token: i64,
+        undeliverable: Vec<(i64, String)>,
     ) -> usize {
-        let pause = PAUSE_EACH * u32::try_from(hidden.len().min(256)).unwrap_or(1);
-        let names = BTreeSet::from_iter(hidden.iter().map(|(_, name)| &**name));
-        let readers = self.readers(remote, topic, names).await;
+        let pause = PAUSE_PER_MESSAGE * u32::try_from(undeliverable.len().min(256)).unwrap_or(1);
+        let names = BTreeSet::from_iter(undeliverable.iter().map(|(_, name)| &**name));
+        let readers = self.reader_states(shard_client, topic, names).await;
+        // Forget the messages whose suspension has ended.
         while self.messages.pop_front_if(|(end, _)| end.has_passed()).is_some() {}
 
-        let mut untaken = 0;
+        let mut undelivered_count = 0;
         let mut for_other_nodes = 0;
-        for (offset, name) in &hidden {
-            let key = LeaseKey { offset: *offset, token };
-            let disposition = match readers.as_ref().and_then(|it| it.get(&**name)) {
+        for (offset, name) in &undeliverable {
+            let key = LeaseKey { offset: *offset, token: lease_token };
+            let disposition = match readers.as_ref().and_then(|readers| readers.get(&**name)) {
                 None => Disposition::Suspend(pause.max(RETRY_PAUSE)),
-                Some(ReaderState::Taking) => {
+                Some(ReaderState::Ready) => {
                     for_other_nodes += 1;
                     Disposition::Suspend(RETRY_PAUSE)
                 }
-                Some(ReaderState::Away) => {
+                Some(ReaderState::Offline) => {
                     // A suspension gives the lease the next token.
-                    let suspended = LeaseKey { token: token.saturating_add(1), ..key };
-                    self.messages.push_back((Deadline::after(SHARED_KEPT_TIME), suspended));
-                    untaken += 1;
-                    Disposition::Suspend(SHARED_KEPT_TIME)
+                    let suspended = LeaseKey { token: lease_token.saturating_add(1), ..key };
+                    self.messages.push_back((Deadline::after(SHARED_SUSPEND_TIME), suspended));
+                    undelivered_count += 1;
+                    Disposition::Suspend(SHARED_SUSPEND_TIME)
                 }
                 Some(ReaderState::Nobody) => {
                     Dropped::Hidden.count();
-                    untaken += 1;
+                    undelivered_count += 1;
                     Disposition::Accept
                 }
             };
@@ -154,66 +156,73 @@ impl SuspendedMessages {
         }
 
         if for_other_nodes > 0 {
-            sleep(RETRY_PAUSE.min(YIELD_EACH * for_other_nodes)).await;
+            sleep(RETRY_PAUSE.min(YIELD_PER_MESSAGE * for_other_nodes)).await;
         }
-        untaken
+        undelivered_count
     }
 
-    /// Finds for each MQTT topic name the best state among the members that may read it. Returns `None` if a node does not answer.
-    async fn readers<'a>(
+    /// Finds for each MQTT topic whether a member of the shared subscription that may read it is ready, is offline, or does not exist. Returns `None` if a node does not respond.
+    async fn reader_states<'a>(
         &mut self,
-        remote: &ShardClient,
+        shard_client: &ShardClient,
         topic: &Arc<str>,
         names: BTreeSet<&'a str>,
     ) -> Option<BTreeMap<&'a str, ReaderState>> {
         let share = &self.share;
-        let question = AskReadiness {
+        let readiness_request = ReadinessRequest {
             generation: self.generation,
             topic: topic.clone(),
-            names: names.iter().map(|it| (*it).into()).collect(),
+            names: names.iter().map(|name| (*name).into()).collect(),
         };
 
         let mut readers: BTreeMap<_, _> =
-            names.iter().map(|it| (*it, ReaderState::Nobody)).collect();
+            names.iter().map(|name| (*name, ReaderState::Nobody)).collect();
         let mut connected = BTreeSet::new();
-        for answer in ask_nodes(remote, question).await {
-            let Reply::Takers(members, flags) = answer.ok()? else { return None };
+        for response in call_live_nodes(shard_client, readiness_request).await {
+            let Reply::Takers(members, readiness) = response.ok()? else { return None };
             connected.extend(members);
-            for (reader, flag) in readers.values_mut().zip(flags) {
-                let here =
-                    flag.map(|takes| if takes { ReaderState::Taking } else { ReaderState::Away });
-                *reader = here.map_or(*reader, |it| it.max(*reader));
+            for (reader_state, is_ready_on_node) in readers.values_mut().zip(readiness) {
+                let state_on_node = is_ready_on_node.map(|is_ready| {
+                    if is_ready { ReaderState::Ready } else { ReaderState::Offline }
+                });
+                *reader_state =
+                    state_on_node.map_or(*reader_state, |state| state.max(*reader_state));
             }
         }
 
-        // The shard comes last, so a member that joins meanwhile counts as away.
+        // The shard comes last, so a member that joins meanwhile counts as offline.
         let request = Request::Members(share.clone());
-        let Reply::Members(all) = remote.ask(share, request).await.ok()? else { return None };
-        let (away, users): (Vec<_>, Vec<_>) =
-            all.into_iter().filter(|(member, _)| !connected.contains(member)).unzip();
-        self.away.extend(away);
+        let Reply::Members(all_members) = shard_client.call(share, request).await.ok()? else {
+            return None;
+        };
+        let (offline_members, offline_logins): (Vec<_>, Vec<_>) =
+            all_members.into_iter().filter(|(member, _)| !connected.contains(member)).unzip();
+        self.offline_members.extend(offline_members);
 
-        for (name, reader) in
-            readers.iter_mut().filter(|(_, reader)| **reader == ReaderState::Nobody)
+        for (name, reader_state) in
+            readers.iter_mut().filter(|(_, reader_state)| **reader_state == ReaderState::Nobody)
         {
-            let hides = |MemberLogin { principal, connection }: &MemberLogin| match connection {
+            let is_denied = |MemberLogin { principal, connection }: &MemberLogin| match connection {
                 Some(LastConnection { address, client }) => {
-                    remote.guard.denies_name((principal, *address, client), name)
+                    shard_client.guard.denies_name((principal, *address, client), name)
                 }
-                None => remote.guard.hides_name(principal, name),
+                None => shard_client.guard.hides_name(principal, name),
             };
-            if !users.iter().all(|login| login.as_ref().is_some_and(hides)) {
-                *reader = ReaderState::Away;
+            if !offline_logins.iter().all(|login| login.as_ref().is_some_and(is_denied)) {
+                *reader_state = ReaderState::Offline;
             }
         }
         Some(readers)
     }
 }
 
-/// Sends `task` to all live nodes.
-pub(crate) async fn ask_nodes<R: Rpc>(remote: &ShardClient, task: R) -> Vec<Result<R::Reply>> {
-    let image = remote.node().image();
-    let ask = |node| remote.router.at_node(node, &task, NODE_WAIT);
-    let live = image.brokers().filter(|it| !it.fenced);
-    join_all(Vec::from_iter(live.map(|it| ask(it.id)))).await
+/// Sends `request` to all live nodes.
+pub(crate) async fn call_live_nodes<R: Rpc>(
+    shard_client: &ShardClient,
+    request: R,
+) -> Vec<Result<R::Reply>> {
+    let image = shard_client.node().image();
+    let call = |node| shard_client.router.at_node(node, &request, NODE_WAIT);
+    let live = image.brokers().filter(|broker| !broker.fenced);
+    join_all(Vec::from_iter(live.map(|broker| call(broker.id)))).await
 }

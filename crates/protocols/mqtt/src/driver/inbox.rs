@@ -1,6 +1,6 @@
 //! What waits in memory for one session, and where that session stands in each partition.
 //!
-//! A partition is *live* for a session while its feed fills the inbox, and *behind* while the session reads the log by
+//! A partition is *live* for a session while its fetcher fills the inbox, and *behind* while the session reads the log by
 //! itself. Invariant: the inbox has no chunk of a partition that is behind.
 //!
 //! Lock order: the fan-out, then an inbox.
@@ -28,32 +28,32 @@ use crate::record;
 #[derive(Debug)]
 pub(crate) struct Chunk {
     pub partition: PartitionId,
-    pub rule: Rule,
+    pub mapping: Rule,
     /// The messages, each after its offset.
     pub messages: Vec<(i64, Arc<Message>)>,
     /// The read covered everything below this offset.
-    pub end: i64,
+    pub end_offset: i64,
     /// About how much memory it keeps alive.
     bytes: usize,
     /// Keeps the read's last record alive, because the memory budget counts the read for as long as that record lives.
     _last: Option<Bytes>,
 }
 
-/// The slot of a subscription, and the indexes of its messages in [`Chunk::messages`].
+/// the key of a subscription, and the indexes of its messages in [`Chunk::messages`].
 pub(crate) type Hits = (u64, Arc<[u32]>);
 
 /// A session's part of a chunk.
 #[derive(Debug)]
-pub(crate) struct Portion {
+pub(crate) struct InboxEntry {
     pub chunk: Arc<Chunk>,
     /// The hits of the first matching subscription. They are apart from `others`, because most sessions have only one.
-    pub first: Hits,
-    pub others: Vec<Hits>,
+    pub first_hits: Hits,
+    pub other_hits: Vec<Hits>,
     /// The session has had the messages below this offset.
-    pub from: i64,
+    pub start_offset: i64,
 }
 
-/// A message of a shared subscription, with the slot of the member.
+/// A message of a shared subscription, with the subscription key of the member.
 pub(crate) type LeasedMessage = (u64, Arc<Message>, Lease);
 
 #[derive(Debug, Default)]
@@ -61,16 +61,16 @@ pub(crate) struct Inbox(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    portions: VecDeque<Portion>,
+    entries: VecDeque<InboxEntry>,
     bytes: usize,
     leased: VecDeque<LeasedMessage>,
     leased_bytes: usize,
-    /// The shared subscriptions to notify when this inbox has room for their messages again.
-    sharers: Vec<Arc<Notify>>,
+    /// The shared subscriptions to notify when this inbox has capacity for their messages again.
+    capacity_waiters: Vec<Arc<Notify>>,
     /// The session's cursors, sorted by partition. A partition without an entry is live.
-    lanes: Vec<PartitionCursor>,
-    /// The offsets at which logs were truncated. The session takes no portion before it has moved its cursors back.
-    cuts: Marks,
+    cursors: Vec<PartitionCursor>,
+    /// The offsets at which logs were truncated. The session takes no entry before it has moved its cursors back.
+    truncations: Marks,
     waker: Option<Waker>,
     /// Whether the session has found the inbox empty.
     is_waiting: bool,
@@ -78,14 +78,14 @@ struct State {
     is_stalled: bool,
     eviction: Option<Eviction>,
     /// One for each task that waits for the eviction. Dropping them tells those tasks that the session is released.
-    evictors: Vec<oneshot::Sender<()>>,
+    eviction_waiters: Vec<oneshot::Sender<()>>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct PartitionCursor {
     partition: PartitionId,
     /// The session has taken everything below this offset.
-    next: i64,
+    next_offset: i64,
     is_behind: bool,
 }
 
@@ -96,34 +96,40 @@ pub(crate) struct Inboxes(Mutex<HashMap<u64, Arc<Inbox>>>);
 impl Chunk {
     /// Matches the records of a read against `filters`. Returns the chunk and, for each filter with matches, its value in the trie and
     /// the indexes of its messages in the chunk.
-    pub(crate) fn select<'a, T>(
+    pub(crate) fn match_records<'a, T>(
         filters: &'a Trie<T>,
-        MappedPartition { id, rule }: &MappedPartition,
-        read: &Response,
+        MappedPartition { id, mapping }: &MappedPartition,
+        response: &Response,
     ) -> (Chunk, Vec<(&'a T, Vec<u32>)>) {
         let mut messages = Vec::new();
         let mut bytes = 0;
-        let mut found = Vec::<(&T, Vec<u32>)>::new();
-        let mut found_at = HashMap::new();
-        let mut last = 0;
-        for stored in &read.messages {
+        let mut matches = Vec::<(&T, Vec<u32>)>::new();
+        let mut match_index_by_filter = HashMap::new();
+        let mut last_match = 0;
+        for stored in &response.messages {
             let record = gateway::stored::parse(&stored.record);
-            let name = record::name_of(rule, &record);
+            let name = record::mqtt_topic_of(mapping, &record);
             let index = u32::try_from(messages.len()).unwrap_or(u32::MAX);
-            let mut is_wanted = false;
+            let mut is_matched = false;
             filters.select(&name, &mut |value| {
-                if found.get(last).is_none_or(|it| !std::ptr::eq(it.0, value)) {
-                    last = *found_at.entry(std::ptr::from_ref(value)).or_insert_with(|| {
-                        found.push((value, Vec::new()));
-                        found.len() - 1
-                    });
+                if matches
+                    .get(last_match)
+                    .is_none_or(|(last_value, _)| !std::ptr::eq(*last_value, value))
+                {
+                    last_match = *match_index_by_filter
+                        .entry(std::ptr::from_ref(value))
+                        .or_insert_with(|| {
+                            matches.push((value, Vec::new()));
+                            matches.len() - 1
+                        });
                 }
-                found[last].1.push(index);
-                is_wanted = true;
+                let (_, indexes) = &mut matches[last_match];
+                indexes.push(index);
+                is_matched = true;
             });
             bytes += stored.record.len();
 
-            if is_wanted {
+            if is_matched {
                 bytes += size_of::<Message>() + name.len();
                 messages.push((
                     stored.offset,
@@ -135,55 +141,67 @@ impl Chunk {
         (
             Chunk {
                 partition: *id,
-                rule: rule.clone(),
+                mapping: mapping.clone(),
                 messages,
-                end: read.offset,
+                end_offset: response.offset,
                 bytes,
-                _last: read.messages.last().map(|it| it.record.clone()),
+                _last: response.messages.last().map(|stored| stored.record.clone()),
             },
-            found,
+            matches,
         )
     }
 }
 
-impl Portion {
-    /// The offset at which the session has to go on if it does not get this portion.
-    fn start(&self) -> i64 {
-        let first = self.others.iter().chain([&self.first]).filter_map(|it| it.1.first()).min();
-        first.map_or(self.chunk.end, |it| self.chunk.messages[*it as usize].0).max(self.from)
+impl InboxEntry {
+    /// The offset from which the session has to read the log if this entry is discarded: that of its first matching message.
+    fn resume_offset(&self) -> i64 {
+        let first = self
+            .other_hits
+            .iter()
+            .chain([&self.first_hits])
+            .filter_map(|(_, indexes)| indexes.first())
+            .min();
+        let first_offset = first.map_or(self.chunk.end_offset, |index| {
+            let (offset, _) = self.chunk.messages[*index as usize];
+            offset
+        });
+        first_offset.max(self.start_offset)
     }
 }
 
 impl State {
     /// The cursor of a partition. A missing one is added as live, at offset 0.
-    fn lane(&mut self, partition: PartitionId) -> &mut PartitionCursor {
-        let at =
-            self.lanes.binary_search_by_key(&partition, |it| it.partition).unwrap_or_else(|at| {
-                self.lanes.reserve_exact(1);
-                self.lanes.insert(at, PartitionCursor { partition, next: 0, is_behind: false });
-                at
+    fn cursor_mut(&mut self, partition: PartitionId) -> &mut PartitionCursor {
+        let index = self
+            .cursors
+            .binary_search_by_key(&partition, |cursor| cursor.partition)
+            .unwrap_or_else(|index| {
+                self.cursors.reserve_exact(1);
+                self.cursors
+                    .insert(index, PartitionCursor { partition, next_offset: 0, is_behind: false });
+                index
             });
-        &mut self.lanes[at]
+        &mut self.cursors[index]
     }
 
-    /// Discards all portions, and marks their partitions as behind. The session will read their messages from the log.
-    fn shed(&mut self) {
-        for portion in std::mem::take(&mut self.portions) {
-            let lane = self.lane(portion.chunk.partition);
-            if !lane.is_behind {
-                lane.next = portion.start();
-                lane.is_behind = true;
+    /// Discards all buffered entries, and marks their partitions as behind. The session will read their messages from the log.
+    fn discard_entries(&mut self) {
+        for entry in std::mem::take(&mut self.entries) {
+            let cursor = self.cursor_mut(entry.chunk.partition);
+            if !cursor.is_behind {
+                cursor.next_offset = entry.resume_offset();
+                cursor.is_behind = true;
                 crate::metrics::FELL_BEHIND.fetch_add(1, Relaxed);
             }
         }
         self.bytes = 0;
     }
 
-    /// Notes that the session takes messages again, and wakes the shared subscriptions that wait for it, if it has room.
-    fn go_on(&mut self) {
+    /// Records that the session consumes messages again, and wakes the shared subscriptions that wait for it, if it has capacity.
+    fn resume(&mut self) {
         self.is_stalled = false;
         if self.leased_bytes < WAITING_DELIVERY_BYTES_MAX {
-            for sharer in &std::mem::take(&mut self.sharers) {
+            for sharer in &std::mem::take(&mut self.capacity_waiters) {
                 sharer.notify_waiters();
             }
         }
@@ -199,27 +217,24 @@ impl State {
 }
 
 impl Inbox {
-    /// Queues a portion and wakes the session, unless the partition is behind or the session is past the chunk.
+    /// Queues a session's part of a fetched chunk and wakes the session, unless the session reads that partition by itself or is past the chunk.
     ///
-    /// A full or stalled inbox discards all its portions. With `is_memory_short`, the inbox counts as full earlier.
-    pub(crate) fn push(&self, mut portion: Portion, is_memory_short: bool) {
+    /// A full or stalled inbox discards all its entries, and the session reads them from the log instead.
+    pub(crate) fn push(&self, mut entry: InboxEntry, is_memory_low: bool) {
         let mut state = self.0.lock();
-        let lane = *state.lane(portion.chunk.partition);
-        if lane.is_behind || lane.next >= portion.chunk.end {
+        let cursor = *state.cursor_mut(entry.chunk.partition);
+        if cursor.is_behind || cursor.next_offset >= entry.chunk.end_offset {
             return;
         }
 
-        portion.from = lane.next;
-        state.bytes += portion.chunk.bytes;
-        state.portions.push_back(portion);
-        let count = state.portions.len();
-        if state.is_stalled
-            || (count > 1
-                && state.bytes
-                    > if is_memory_short { WAITING_DELIVERY_BYTES_MAX } else { INBOX_BYTES_MAX })
-            || count > INBOX_CHUNKS_MAX
-        {
-            state.shed();
+        entry.start_offset = cursor.next_offset;
+        state.bytes += entry.chunk.bytes;
+        state.entries.push_back(entry);
+        let count = state.entries.len();
+        let bytes_max = if is_memory_low { WAITING_DELIVERY_BYTES_MAX } else { INBOX_BYTES_MAX };
+        let is_full = (count > 1 && state.bytes > bytes_max) || count > INBOX_CHUNKS_MAX;
+        if state.is_stalled || is_full {
+            state.discard_entries();
         }
         state.wake();
     }
@@ -229,21 +244,25 @@ impl Inbox {
         let mut state = self.0.lock();
         // A stalled inbox drops the lease, which returns the message to its queue.
         if !state.is_stalled {
-            state.leased_bytes += crate::record::size_of(&leased.1);
+            let (_, message, _) = &leased;
+            state.leased_bytes += crate::record::size_of(message);
             state.leased.push_back(leased);
             state.wake();
         }
     }
 
-    /// Whether the inbox has room for more messages of shared subscriptions. If not, `freed` is notified once it has.
-    pub(crate) fn takes_leases(&self, freed: &Arc<Notify>) -> bool {
+    /// Whether the inbox has capacity for more messages of shared subscriptions. If not, `capacity_freed` is notified once it has.
+    pub(crate) fn has_lease_capacity(&self, capacity_freed: &Arc<Notify>) -> bool {
         let mut state = self.0.lock();
-        let takes = !state.is_stalled && state.leased_bytes < WAITING_DELIVERY_BYTES_MAX;
-        if !takes && !state.sharers.iter().any(|it| Arc::ptr_eq(it, freed)) {
-            state.sharers.retain(|it| Arc::strong_count(it) > 1);
-            state.sharers.push(freed.clone());
+        let has_capacity = !state.is_stalled && state.leased_bytes < WAITING_DELIVERY_BYTES_MAX;
+        if !has_capacity
+            && !state.capacity_waiters.iter().any(|waiter| Arc::ptr_eq(waiter, capacity_freed))
+        {
+            // Drop the waiters that only this list still refers to.
+            state.capacity_waiters.retain(|waiter| Arc::strong_count(waiter) > 1);
+            state.capacity_waiters.push(capacity_freed.clone());
         }
-        takes
+        has_capacity
     }
 
     pub(crate) fn is_stalled(&self) -> bool {
@@ -251,123 +270,133 @@ impl Inbox {
     }
 
     /// Returns whether anything waits in the inbox. If not, the next push wakes the task that last called [`Inbox::poll_eviction`].
-    pub(crate) fn listen(&self) -> bool {
+    pub(crate) fn has_pending_or_park(&self) -> bool {
         let mut state = self.0.lock();
         let is_empty =
-            state.portions.is_empty() && state.leased.is_empty() && state.cuts.is_empty();
+            state.entries.is_empty() && state.leased.is_empty() && state.truncations.is_empty();
         if is_empty {
             // An idle session holds no memory for messages.
-            (state.portions, state.leased) = Default::default();
+            (state.entries, state.leased) = Default::default();
         }
         state.is_waiting = is_empty;
-        state.go_on();
+        state.resume();
         !is_empty
     }
 
-    /// Takes the next portion, and moves the cursor past it. Returns `None` also while a truncation waits for [`Inbox::take_cuts`].
-    pub(crate) fn take(&self) -> Option<Portion> {
+    /// Takes the next entry, and moves the cursor past it. Returns `None` also while a truncation waits for [`Inbox::take_truncations`].
+    pub(crate) fn take(&self) -> Option<InboxEntry> {
         let mut state = self.0.lock();
-        state.go_on();
-        let may_take = state.cuts.is_empty();
-        let portion = state.portions.pop_front_if(|_| may_take)?;
-        state.bytes -= portion.chunk.bytes;
-        state.lane(portion.chunk.partition).next = portion.chunk.end;
-        Some(portion)
+        state.resume();
+        let may_take = state.truncations.is_empty();
+        let entry = state.entries.pop_front_if(|_| may_take)?;
+        state.bytes -= entry.chunk.bytes;
+        state.cursor_mut(entry.chunk.partition).next_offset = entry.chunk.end_offset;
+        Some(entry)
     }
 
     pub(crate) fn take_leased(&self) -> Option<LeasedMessage> {
         let mut state = self.0.lock();
         let leased = state.leased.pop_front()?;
-        state.leased_bytes -= crate::record::size_of(&leased.1);
-        state.go_on();
+        let (_, message, _) = &leased;
+        state.leased_bytes -= crate::record::size_of(message);
+        state.resume();
         Some(leased)
     }
 
-    /// Discards all portions and leases, and keeps no new ones until the session takes messages again.
+    /// Discards all entries and leases, and keeps no new ones until the session takes messages again.
     ///
-    /// `unsent` is the partition and offset of the rest of a portion that the session has taken. It will read that from the log.
+    /// `unsent` is the partition and offset of the rest of an entry that the session has taken. It will read that from the log.
     pub(crate) fn stall(&self, unsent: Option<(PartitionId, i64)>) {
         let mut state = self.0.lock();
-        state.shed();
+        state.discard_entries();
         state.is_stalled = true;
         state.leased = VecDeque::new();
         state.leased_bytes = 0;
         if let Some((partition, next)) = unsent {
-            *state.lane(partition) = PartitionCursor { partition, next, is_behind: true };
+            *state.cursor_mut(partition) =
+                PartitionCursor { partition, next_offset: next, is_behind: true };
         }
     }
 
-    /// Sets the cursor of a partition that is behind to `next`, and notes whether it is still behind there.
-    pub(crate) fn move_to(&self, partition: PartitionId, next: i64, is_behind: bool) {
-        *self.0.lock().lane(partition) = PartitionCursor { partition, next, is_behind };
+    /// Sets the session's cursor in a partition to `next_offset`, from where it reads the log by itself.
+    pub(crate) fn set_behind_cursor(&self, partition: PartitionId, next_offset: i64) {
+        *self.0.lock().cursor_mut(partition) =
+            PartitionCursor { partition, next_offset, is_behind: true };
+    }
+
+    /// Sets the session's cursor in a partition to `next_offset`, from where the node's fetcher fills the inbox.
+    pub(crate) fn set_live_cursor(&self, partition: PartitionId, next_offset: i64) {
+        *self.0.lock().cursor_mut(partition) =
+            PartitionCursor { partition, next_offset, is_behind: false };
     }
 
     /// Drops the truncations of the partitions that `is_past` accepts.
-    pub(crate) fn forget_cuts(&self, is_past: impl Fn(PartitionId) -> bool) {
-        self.0.lock().cuts.retain(|(partition, _)| !is_past(*partition));
+    pub(crate) fn discard_truncations(&self, is_past: impl Fn(PartitionId) -> bool) {
+        self.0.lock().truncations.retain(|(partition, _)| !is_past(*partition));
     }
 
-    pub(crate) fn take_cuts(&self) -> Marks {
-        std::mem::take(&mut self.0.lock().cuts)
+    pub(crate) fn take_truncations(&self) -> Marks {
+        std::mem::take(&mut self.0.lock().truncations)
     }
 
     /// Moves the cursor of a truncated partition back to `end`. Returns whether the cursor was beyond `end`.
     ///
-    /// `unsent` is the first unsent offset of a portion that the session has taken, and counts as the cursor then.
+    /// `unsent` is the first unsent offset of the chunk that the session is delivering, and counts as the cursor then.
     pub(crate) fn rewind(&self, partition: PartitionId, end: i64, unsent: Option<i64>) -> bool {
         let mut state = self.0.lock();
-        if state.portions.iter().any(|it| it.chunk.partition == partition) {
-            state.shed();
+        if state.entries.iter().any(|entry| entry.chunk.partition == partition) {
+            state.discard_entries();
         }
 
-        let Some(lane) = state.lanes.iter_mut().find(|it| it.partition == partition) else {
+        let Some(cursor) = state.cursors.iter_mut().find(|cursor| cursor.partition == partition)
+        else {
             return false;
         };
 
-        let next = unsent.unwrap_or(lane.next);
-        if next > end || unsent.is_some() {
-            lane.next = next.min(end);
-            lane.is_behind = true;
+        let next_offset = unsent.unwrap_or(cursor.next_offset);
+        if next_offset > end || unsent.is_some() {
+            cursor.next_offset = next_offset.min(end);
+            cursor.is_behind = true;
         }
-        next > end
+        next_offset > end
     }
 
-    pub(crate) fn forget(&self, partition: PartitionId) {
-        self.0.lock().lanes.retain(|it| it.partition != partition);
+    pub(crate) fn remove_cursor(&self, partition: PartitionId) {
+        self.0.lock().cursors.retain(|cursor| cursor.partition != partition);
     }
 
-    /// Picks a partition that is behind and that `may_read` accepts, and returns it with its cursor. A rising `turn` picks them
-    /// round-robin.
-    pub(crate) fn behind(
+    /// Picks a partition in which the session lags behind the node's fetcher and that `may_read` accepts, and returns it with its next offset. A rising `rotation` picks them round-robin.
+    pub(crate) fn next_lagging_partition(
         &self,
-        turn: usize,
+        rotation: usize,
         may_read: impl Fn(PartitionId) -> bool,
     ) -> Option<(PartitionId, i64)> {
         let state = self.0.lock();
         let mut behind = state
-            .lanes
+            .cursors
             .iter()
-            .filter(|it| it.is_behind && may_read(it.partition))
-            .map(|it| (it.partition, it.next));
-        behind.nth(turn % behind.clone().count().max(1))
+            .filter(|cursor| cursor.is_behind && may_read(cursor.partition))
+            .map(|cursor| (cursor.partition, cursor.next_offset));
+        behind.nth(rotation % behind.clone().count().max(1))
     }
 
-    /// Turns `marks` from the positions of the feeds, which the caller has read before, into the first offsets that the session has not
-    /// taken.
-    pub(crate) fn cursors(&self, marks: &mut BTreeMap<PartitionId, i64>) {
+    /// Updates `offsets` to the first offset of each partition that the session has not consumed. The caller has filled it with the positions of the fetchers before.
+    pub(crate) fn apply_cursors(&self, offsets: &mut BTreeMap<PartitionId, i64>) {
         let state = self.0.lock();
-        for lane in &state.lanes {
-            match marks.get_mut(&lane.partition) {
-                Some(position) if !lane.is_behind => *position = lane.next.max(*position),
-                None if !lane.is_behind && lane.next == 0 => {}
-                _ => drop(marks.insert(lane.partition, lane.next)),
+        for cursor in &state.cursors {
+            match offsets.get_mut(&cursor.partition) {
+                Some(position) if !cursor.is_behind => {
+                    *position = cursor.next_offset.max(*position);
+                }
+                None if !cursor.is_behind && cursor.next_offset == 0 => {}
+                _ => drop(offsets.insert(cursor.partition, cursor.next_offset)),
             }
         }
-        for portion in &state.portions {
-            let start = portion.start();
-            marks
-                .entry(portion.chunk.partition)
-                .and_modify(|it| *it = start.min(*it))
+        for entry in &state.entries {
+            let start = entry.resume_offset();
+            offsets
+                .entry(entry.chunk.partition)
+                .and_modify(|offset| *offset = start.min(*offset))
                 .or_insert(start);
         }
     }
@@ -375,7 +404,7 @@ impl Inbox {
     /// Returns why the connection has to end, if it has to. It also registers the waker that new messages use.
     pub(crate) fn poll_eviction(&self, context: &Context<'_>) -> Poll<Eviction> {
         let mut state = self.0.lock();
-        if state.waker.as_ref().is_none_or(|it| !it.will_wake(context.waker())) {
+        if state.waker.as_ref().is_none_or(|waker| !waker.will_wake(context.waker())) {
             state.waker = Some(context.waker().clone());
         }
         state.eviction.map_or(Poll::Pending, Poll::Ready)
@@ -384,7 +413,7 @@ impl Inbox {
     /// Empties the inbox. Messages of shared subscriptions return to their queues.
     pub(crate) fn clear(&self) {
         let mut state = self.0.lock();
-        (state.portions, state.leased, state.bytes, state.leased_bytes) = Default::default();
+        (state.entries, state.leased, state.bytes, state.leased_bytes) = Default::default();
     }
 }
 
@@ -396,17 +425,17 @@ impl Inboxes {
     /// Removes the inbox of a released session, and so wakes those who wait for its eviction.
     pub(crate) fn remove(&self, token: u64) {
         if let Some(inbox) = self.0.lock().remove(&token) {
-            inbox.0.lock().evictors.clear();
+            inbox.0.lock().eviction_waiters.clear();
         }
     }
 
-    /// Tells all sessions that a log has lost its records from `end` on.
-    pub(crate) fn cut(&self, partition: PartitionId, end: i64) {
+    /// Tells all sessions that a partition's log was truncated at `end`.
+    pub(crate) fn notify_truncation(&self, partition: PartitionId, end: i64) {
         for inbox in self.0.lock().values() {
             let mut state = inbox.0.lock();
-            match state.cuts.iter_mut().find(|it| it.0 == partition) {
-                Some(known) => known.1 = known.1.min(end),
-                None => state.cuts.push((partition, end)),
+            match state.truncations.iter_mut().find(|(id, _)| *id == partition) {
+                Some((_, pending_end)) => *pending_end = end.min(*pending_end),
+                None => state.truncations.push((partition, end)),
             }
             if let Some(waker) = &state.waker {
                 waker.wake_by_ref();
@@ -419,20 +448,20 @@ impl Inboxes {
     }
 
     /// Tells connections to end, and waits until they have released their sessions.
-    pub(crate) async fn evict(&self, tokens: &[u64], why: Eviction) {
-        let tell = |token| {
-            let all = self.0.lock();
-            let (evictor, released) = oneshot::channel();
-            let mut state = all.get(token)?.0.lock();
-            state.eviction.get_or_insert(why);
-            state.evictors.retain(|it| !it.is_closed());
-            state.evictors.push(evictor);
+    pub(crate) async fn evict(&self, tokens: &[u64], reason: Eviction) {
+        let notify = |token| {
+            let inboxes = self.0.lock();
+            let (waiter, released) = oneshot::channel();
+            let mut state = inboxes.get(token)?.0.lock();
+            state.eviction.get_or_insert(reason);
+            state.eviction_waiters.retain(|waiter| !waiter.is_closed());
+            state.eviction_waiters.push(waiter);
             if let Some(waker) = &state.waker {
                 waker.wake_by_ref();
             }
             Some(released)
         };
-        for released in tokens.iter().filter_map(tell).collect::<Vec<_>>() {
+        for released in tokens.iter().filter_map(notify).collect::<Vec<_>>() {
             let _ = released.await;
         }
     }

@@ -21,55 +21,70 @@ use records::{Offset, Record};
 use crate::driver::client::ShardClient;
 use crate::driver::mapping;
 use crate::machine::{Generation, RecordDelivery, Request, SessionShard, SessionView, mark_of};
-use crate::record::{has_qos_0, key_of, name_of};
+use crate::record::{has_qos_0, key_of, mqtt_topic_of};
 use crate::special;
 use broker::topology::SHARED_EXCHANGE;
 
-/// How long a view waits for the scans, and again for the leaders of the shares.
-const WAIT: Duration = Duration::from_secs(2);
+/// How long a view waits for the scans, and again for the leaders of the shared subscriptions.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most backlogs of sessions that one shard reports.
 const BACKLOGS_MAX: usize = 10_000;
 /// The most sessions of one shard, and the most shared subscriptions, that are reported for one message.
-const STANDINGS_MAX: usize = 200;
+const STATUSES_MAX: usize = 200;
 /// The sessions of one shard that a route names because they nearly match.
-const MISSES_MAX: usize = 5;
-const COUNTS_AT_ONCE: usize = 8;
+const NEAR_MISSES_MAX: usize = 5;
+const CONCURRENT_COUNTS: usize = 8;
 
-pub(crate) struct Sessions(pub Arc<ShardClient>);
+pub(crate) struct SessionInspector(pub Arc<ShardClient>);
 
-impl Inspect for Sessions {
-    fn readers<'a>(&'a self, here: &'a Inspector, all: bool) -> BoxFuture<'a, Vec<Reader>> {
+impl Inspect for SessionInspector {
+    /// Reports the backlogs of the sessions and shared subscriptions in the shards that this node leads. It first waits briefly for the shards to scan up to the end offsets.
+    fn readers<'a>(
+        &'a self,
+        inspector: &'a Inspector,
+        includes_all: bool,
+    ) -> BoxFuture<'a, Vec<Reader>> {
         Box::pin(async move {
-            let client = &self.0;
+            let shard_client = &self.0;
             let mut readers = Vec::new();
             let mut shares = Vec::new();
             let mut has_sessions = false;
-            client.drivers.look(|it: &SessionShard| has_sessions |= it.census().sessions > 0);
+            shard_client
+                .drivers
+                .look(|shard: &SessionShard| has_sessions |= shard.census().sessions > 0);
 
             let scanning = async {
-                let barrier = client.barrier(&mapping::all(client.node(), |_| true)).await?;
-                client.ask_all(Request::after(barrier)).await
+                let barrier = shard_client
+                    .end_offsets(&mapping::mapped_partitions(shard_client.node(), |_| true))
+                    .await?;
+                shard_client.call_all_shards(Request::after(barrier)).await
             };
-            if all && has_sessions {
-                drop(timeout(WAIT, Box::pin(scanning)).await);
+            if includes_all && has_sessions {
+                drop(timeout(INSPECT_TIMEOUT, Box::pin(scanning)).await);
             }
 
-            let image = client.node().image();
-            let until = client.router.now() + WAIT;
-            client.drivers.look(|shard: &SessionShard| {
-                if all {
+            let image = shard_client.node().image();
+            let deadline = shard_client.router.now() + INSPECT_TIMEOUT;
+            shard_client.drivers.look(|shard: &SessionShard| {
+                if includes_all {
                     readers.extend(
-                        shard.sessions().flat_map(|it| backlogs(&image, it)).take(BACKLOGS_MAX),
+                        shard.sessions().flat_map(|view| backlogs(&image, view)).take(BACKLOGS_MAX),
                     );
-                    shares.extend(shard.shares().map(|(name, it)| (name.clone(), it.clone())));
+                    shares.extend(
+                        shard.shares().map(|(name, generation)| (name.clone(), generation.clone())),
+                    );
                 }
             });
 
-            let pending =
-                shares.iter().flat_map(|(name, generation)| self.of_share(name, generation));
-            let counting = Vec::from_iter(pending.map(|it| count_share(here, it, until)));
-            readers
-                .extend(stream::iter(counting).buffered(COUNTS_AT_ONCE).collect::<Vec<_>>().await);
+            let pending = shares
+                .iter()
+                .flat_map(|(name, generation)| self.pending_for_share(name, generation));
+            let counting = Vec::from_iter(
+                pending.map(|pending| count_share_backlog(inspector, pending, deadline)),
+            );
+            readers.extend(
+                stream::iter(counting).buffered(CONCURRENT_COUNTS).collect::<Vec<_>>().await,
+            );
             readers
         })
     }
@@ -78,7 +93,7 @@ impl Inspect for Sessions {
     /// also lists the sessions whose filters nearly match.
     fn standings<'a>(
         &'a self,
-        here: &'a Inspector,
+        inspector: &'a Inspector,
         location: &'a MessageLocation,
     ) -> BoxFuture<'a, Vec<DeliveryStatus>> {
         Box::pin(async move {
@@ -86,15 +101,15 @@ impl Inspect for Sessions {
                 return Vec::new();
             };
 
-            let name = name_of(
-                &mapped.rule,
+            let name = mqtt_topic_of(
+                &mapped.mapping,
                 &Record { key: location.key.as_deref(), ..Record::default() },
             );
-            let mut all = Vec::new();
+            let mut statuses = Vec::new();
             let mut shares = Vec::new();
             self.0.drivers.look(|shard: &SessionShard| {
-                let standings = shard.sessions().filter_map(|view| {
-                    let standing = standing(view, &name, location)?;
+                let matching_statuses = shard.sessions().filter_map(|view| {
+                    let standing = delivery_status(view, &name, location)?;
                     if self.0.guard.permits_names(
                         view.owner(),
                         Action::Read,
@@ -110,61 +125,86 @@ impl Inspect for Sessions {
                     ))
                 });
 
-                all.extend(standings.take(STANDINGS_MAX));
+                statuses.extend(matching_statuses.take(STATUSES_MAX));
                 if location.offset.is_none() {
-                    let misses = shard.sessions().filter_map(|it| near_miss(it, &name, location));
-                    all.extend(misses.take(MISSES_MAX));
+                    let near_misses =
+                        shard.sessions().filter_map(|view| near_miss(view, &name, location));
+                    statuses.extend(near_misses.take(NEAR_MISSES_MAX));
                 }
-                let matching = shard.shares().filter(|it| names::matches(filter_of(it.0), &name));
-                shares.extend(matching.map(|(name, it)| {
-                    (share(name, &location.topic), queue_of(it, location.partition))
+                let matching = shard
+                    .shares()
+                    .filter(|(share_name, _)| names::matches(filter_of(share_name), &name));
+                shares.extend(matching.map(|(name, generation)| {
+                    (
+                        share_reader(name, &location.topic),
+                        share_queue_name(generation, location.partition),
+                    )
                 }));
             });
 
-            let asking = shares.into_iter().take(STANDINGS_MAX).map(|(reader, queue)| async move {
-                if location.offset.is_some_and(|it| Some(Offset(it)) < anchored::start_of(&queue)) {
-                    DeliveryStatus::new(
-                        reader,
-                        State::Skipped,
-                        "the share began after this message",
-                    )
-                } else {
-                    DeliveryStatus { holder: None, ..here.in_queue(reader, &queue, location).await }
-                }
-            });
-            let shared: Vec<_> =
-                stream::iter(Vec::from_iter(asking)).buffered(COUNTS_AT_ONCE).collect().await;
-            shared.into_iter().chain(all).collect()
+            let share_queries =
+                shares.into_iter().take(STATUSES_MAX).map(|(reader, queue)| async move {
+                    if location
+                        .offset
+                        .is_some_and(|offset| Some(Offset(offset)) < anchored::start_of(&queue))
+                    {
+                        DeliveryStatus::new(
+                            reader,
+                            State::Skipped,
+                            "the share began after this message",
+                        )
+                    } else {
+                        DeliveryStatus {
+                            holder: None,
+                            ..inspector.in_queue(reader, &queue, location).await
+                        }
+                    }
+                });
+            let shared: Vec<_> = stream::iter(Vec::from_iter(share_queries))
+                .buffered(CONCURRENT_COUNTS)
+                .collect()
+                .await;
+            shared.into_iter().chain(statuses).collect()
         })
     }
 
+    /// Describes the undelivered messages of the session or shared subscription called `name`, for each partition.
     fn pending<'a>(&'a self, _: &'a Inspector, name: &'a str) -> BoxFuture<'a, Vec<Pending>> {
         let image = self.0.node().image();
-        let mut all = Vec::new();
+        let mut pending = Vec::new();
         self.0.drivers.look(|shard: &SessionShard| {
-            all.extend(
+            pending.extend(
                 shard
                     .sessions()
-                    .filter(|it| it.client == name)
-                    .flat_map(|it| of_session(&image, it)),
+                    .filter(|view| view.client == name)
+                    .flat_map(|view| pending_for_session(&image, view)),
             );
-            let own = shard.shares().filter(|it| name.strip_prefix("$share/") == Some(it.0));
-            all.extend(own.flat_map(|(name, generation)| self.of_share(name, generation)));
+            let named_shares = shard
+                .shares()
+                .filter(|&(share_name, _)| name.strip_prefix("$share/") == Some(share_name));
+            pending.extend(
+                named_shares
+                    .flat_map(|(name, generation)| self.pending_for_share(name, generation)),
+            );
         });
-        Box::pin(async { all })
+        Box::pin(async { pending })
     }
 
+    /// Returns a predicate for the records that an MQTT session or shared subscription would receive. `None` for another protocol's consumer.
     fn selects<'a>(&self, pending: &'a Pending) -> Option<Selector<'a>> {
         let kind = pending.reader.backlog.kind.strip_prefix("mqtt-")?;
-        let rule = mapping::find(self.0.node(), pending.partition).map(|it| it.rule);
+        let mapping = mapping::find(self.0.node(), pending.partition).map(|mapped| mapped.mapping);
         Some(Box::new(move |record| {
-            let Some(name) = rule.as_ref().map(|it| name_of(it, record)) else { return false };
+            let Some(name) = mapping.as_ref().map(|mapping| mqtt_topic_of(mapping, record)) else {
+                return false;
+            };
             // Nothing with QoS 0 waits for a session.
-            pending.selector.iter().any(|it| names::matches(it, &name))
+            pending.selector.iter().any(|filter| names::matches(filter, &name))
                 && (kind == "share" || !has_qos_0(record))
         }))
     }
 
+    /// Explains whether the ACLs allow a query on an MQTT topic, without its `$delayed`, `$share` or `$queue` prefix. `None` for other resources.
     fn authorize(&self, gateway: &Gateway, query: &PermissionQuery) -> Option<Verdict> {
         let mut name = query.resource().names()?;
         if query.action == Action::Write {
@@ -179,45 +219,46 @@ impl Inspect for Sessions {
         }
 
         let config = gateway.config();
-        let who = (&*query.principal, query.address, &*query.client_id);
+        let identity = (&*query.principal, query.address, &*query.client_id);
         let topic = &config.mqtt.rule_for(name).topic;
-        Some(gateway.guard().explain_names(who, query.action, (name, topic)).into())
+        Some(gateway.guard().explain_names(identity, query.action, (name, topic)).into())
     }
 
-    fn route(&self, agent: &Agent, question: &Question) -> Option<Result<RoutePlan>> {
-        (question.protocol == "mqtt").then(|| {
+    /// Explains in which topics a message to an MQTT topic would be stored, without publishing it. `None` for other protocols.
+    fn route(&self, agent: &Agent, query: &Question) -> Option<Result<RoutePlan>> {
+        (query.protocol == "mqtt").then(|| {
             let name =
-                question.to.as_deref().or(question.key.as_deref()).filter(|it| names::is_name(it));
+                query.to.as_deref().or(query.key.as_deref()).filter(|name| names::is_name(name));
             let name = name.ok_or_else(|| Kind::Invalid.because("Give a name without + and #."))?;
             let (seconds, name) = special::split_delay(name)?;
             agent.require(Action::Describe, Resource::CLUSTER)?;
 
             let config = agent.gateway().config();
             Kind::Invalid.unless(
-                !special::is_system(name),
+                !special::is_system_topic(name),
                 "Only the broker publishes below $SYS/broker.",
             )?;
             if seconds > 0 {
                 self.0.check_delay(&config, name)?;
             }
 
-            let rule = config.mqtt.rule_for(name);
+            let mapping = config.mqtt.rule_for(name);
             let mut steps = vec![Step::new(
                 "rule",
-                &format!("{}#", rule.prefix),
+                &format!("{}#", mapping.prefix),
                 true,
                 "it has the longest prefix of the name",
             )];
 
-            let mut topics = vec![(rule.topic.clone(), Some(key_of(rule, name).to_vec()))];
+            let mut topics = vec![(mapping.topic.clone(), Some(key_of(mapping, name).to_vec()))];
             if let Some(key) = config.mqtt.routing_key_of(name) {
                 let image = agent.gateway().image();
                 let queues = image
                     .topology()
                     .route_shared(&key, &|_| true)
                     .into_iter()
-                    .filter_map(|it| image.topic_by_id(it.topic));
-                topics.extend(queues.map(|it| (it.name.clone(), Some(key.clone().into()))));
+                    .filter_map(|queue| image.topic_by_id(queue.topic));
+                topics.extend(queues.map(|topic| (topic.name.clone(), Some(key.clone().into()))));
                 steps.push(Step::new(
                     "exchange",
                     SHARED_EXCHANGE,
@@ -230,43 +271,55 @@ impl Inspect for Sessions {
     }
 }
 
-impl Sessions {
+impl SessionInspector {
     /// Describes the queue of a shared subscription in each partition that its filter can match.
-    fn of_share(&self, name: &str, generation: &Generation) -> Vec<Pending> {
-        let reached = mapping::all(self.0.node(), |prefix| names::reaches(filter_of(name), prefix));
-        let pending = |it: mapping::MappedPartition| Pending {
-            reader: share(name, &it.rule.topic),
-            partition: it.id,
-            progress: Progress::Queue(queue_of(generation, it.id).to_string()),
+    fn pending_for_share(&self, name: &str, generation: &Generation) -> Vec<Pending> {
+        let reached = mapping::mapped_partitions(self.0.node(), |prefix| {
+            names::reaches(filter_of(name), prefix)
+        });
+        let pending = |mapped: mapping::MappedPartition| Pending {
+            reader: share_reader(name, &mapped.mapping.topic),
+            partition: mapped.id,
+            progress: Progress::Queue(share_queue_name(generation, mapped.id).to_string()),
             selector: vec![filter_of(name).to_owned()],
         };
         reached.into_iter().map(pending).collect()
     }
 }
 
-/// Counts the backlog of a shared subscription, until `until` at the latest. It has no index, so this reads the log.
-async fn count_share(here: &Inspector, pending: Pending, until: Duration) -> Reader {
+/// Counts the backlog of a shared subscription, until `deadline` at the latest. It has no index, so this reads the log.
+async fn count_share_backlog(
+    inspector: &Inspector,
+    pending: Pending,
+    deadline: Duration,
+) -> Reader {
     let mut reader = pending.reader.clone();
-    let left = until.saturating_sub(here.remote.router.now());
-    let counted = here.scan(pending, 0, left).await;
+    let time_left = deadline.saturating_sub(inspector.remote.router.now());
+    let counted = inspector.scan(pending, 0, time_left).await;
     let backlog = &mut reader.backlog;
-    (backlog.waiting, backlog.in_flight) = counted.as_ref().map(|it| (it.waiting, it.held)).unzip();
+    (backlog.waiting, backlog.in_flight) =
+        counted.as_ref().map(|count| (count.waiting, count.held)).unzip();
     (backlog.oldest, backlog.estimated) =
-        counted.map_or((None, false), |it| (it.oldest, it.is_estimate));
+        counted.map_or((None, false), |count| (count.oldest, count.is_estimate));
     reader
 }
 
 /// Describes what waits for a session in each partition: its cursor, its unacknowledged offsets and its filters.
-fn of_session(image: &Image, view: SessionView<'_>) -> Vec<Pending> {
+fn pending_for_session(image: &Image, view: SessionView<'_>) -> Vec<Pending> {
     let pending = |reader: Reader| {
         let (partition, _) = *reader.heads.first()?;
-        let first = view.waiting().filter(|it| it.partition == partition).map(|it| it.first).min();
-        let held = view.sent().filter(|it| it.0 == partition).map(|it| it.1).collect();
+        let first_offset = view
+            .waiting()
+            .filter(|waiting| waiting.partition == partition)
+            .map(|waiting| waiting.first)
+            .min();
+        let unacked_offsets =
+            view.sent().filter(|(id, _)| *id == partition).map(|(_, offset)| offset).collect();
         let selector = view.filters().map(str::to_owned).collect();
         Some(Pending {
             reader,
             partition,
-            progress: Progress::Cursor(first.unwrap_or(i64::MAX), held),
+            progress: Progress::Cursor(first_offset.unwrap_or(i64::MAX), unacked_offsets),
             selector,
         })
     };
@@ -277,15 +330,15 @@ fn filter_of(share: &str) -> &str {
     share.split_once('/').unwrap_or_default().1
 }
 
-fn share(name: &str, topic: &str) -> Reader {
+fn share_reader(name: &str, topic: &str) -> Reader {
     Reader::new("mqtt-share", &format!("$share/{name}"), Some(topic), Need::Cluster)
 }
 
-fn queue_of(generation: &Generation, partition: PartitionId) -> Arc<str> {
+fn share_queue_name(generation: &Generation, partition: PartitionId) -> Arc<str> {
     anchored::name(generation.id, mark_of(&generation.starts, partition).unwrap_or(0))
 }
 
-fn session(view: SessionView<'_>, topic: &str) -> Reader {
+fn session_reader(view: SessionView<'_>, topic: &str) -> Reader {
     let mut reader = Reader::new("mqtt-session", view.client, Some(topic), Need::Cluster);
     reader.backlog.consumers = Some(view.is_connected().into());
     reader.backlog.in_flight = Some(0);
@@ -296,43 +349,55 @@ fn session(view: SessionView<'_>, topic: &str) -> Reader {
 
 /// The backlog of a session in each partition in which it has unsent or unacknowledged messages.
 fn backlogs(image: &Image, view: SessionView<'_>) -> impl Iterator<Item = Reader> + use<> {
-    let mut all = BTreeMap::<PartitionId, Reader>::new();
-    let unsent = view.waiting().map(|it| (it.partition, it.first, Some(it)));
-    for (partition, first, waiting) in unsent.chain(view.sent().map(|it| (it.0, it.1, None))) {
+    let mut readers = BTreeMap::<PartitionId, Reader>::new();
+    let unsent = view.waiting().map(|waiting| (waiting.partition, waiting.first, Some(waiting)));
+    for (partition, first_offset, waiting) in
+        unsent.chain(view.sent().map(|(partition, offset)| (partition, offset, None)))
+    {
         let Some(topic) = image.topic_by_id(partition.topic_id()) else { continue };
         let Reader { backlog, heads, .. } =
-            all.entry(partition).or_insert_with(|| session(view, &topic.name));
-        backlog.estimated |= waiting.is_some_and(|it| it.is_estimate || backlog.waiting > Some(0));
+            readers.entry(partition).or_insert_with(|| session_reader(view, &topic.name));
+        backlog.estimated |=
+            waiting.is_some_and(|waiting| waiting.is_estimate || backlog.waiting > Some(0));
         match waiting {
-            Some(it) => {
-                backlog.waiting = backlog.waiting.map(|sum| sum.saturating_add_unsigned(it.count));
+            Some(subscription_backlog) => {
+                backlog.waiting = backlog
+                    .waiting
+                    .map(|sum| sum.saturating_add_unsigned(subscription_backlog.count));
             }
             None => backlog.in_flight = backlog.in_flight.map(|sum| sum + 1),
         }
-        *heads = vec![(partition, heads.first().map_or(first, |it| it.1.min(first)))];
+        *heads = vec![(
+            partition,
+            heads.first().map_or(first_offset, |&(_, head)| head.min(first_offset)),
+        )];
     }
-    all.into_values()
+    readers.into_values()
 }
 
 /// The delivery state of one message for a session, with the reason. `None` if no unshared subscription matches `name`.
-fn standing(view: SessionView<'_>, name: &str, spot: &MessageLocation) -> Option<DeliveryStatus> {
-    let (subscription, reached) =
-        view.reached(name, spot.partition, spot.offset.unwrap_or(i64::MAX))?;
+fn delivery_status(
+    view: SessionView<'_>,
+    name: &str,
+    location: &MessageLocation,
+) -> Option<DeliveryStatus> {
+    let (subscription, delivery) =
+        view.reached(name, location.partition, location.offset.unwrap_or(i64::MAX))?;
     let filter = &subscription.filter;
     let is_connected = view.is_connected();
-    let (state, why) = match reached {
+    let (state, detail) = match delivery {
         RecordDelivery::TooOld => (State::Skipped, ", but began after this message"),
-        RecordDelivery::Untracked if !is_connected && spot.offset.is_none() => {
+        RecordDelivery::Untracked if !is_connected && location.offset.is_none() => {
             (State::Skipped, " with QoS 0, but the client is away")
         }
-        RecordDelivery::Untracked if spot.offset.is_none() => (State::Waiting, ""),
+        RecordDelivery::Untracked if location.offset.is_none() => (State::Waiting, ""),
         RecordDelivery::Untracked => {
             (State::Unknown, "; QoS 0 and clean sessions keep no progress")
         }
-        RecordDelivery::Unsent if spot.has_qos_0 && !is_connected => {
+        RecordDelivery::Unsent if location.has_qos_0 && !is_connected => {
             (State::Skipped, ", but a message with QoS 0 waits for nobody")
         }
-        RecordDelivery::Passed if spot.has_qos_0 => {
+        RecordDelivery::Passed if location.has_qos_0 => {
             (State::Unknown, "; with QoS 0, it got the message only if it was connected")
         }
         RecordDelivery::Unsent => (State::Waiting, ""),
@@ -341,22 +406,26 @@ fn standing(view: SessionView<'_>, name: &str, spot: &MessageLocation) -> Option
         RecordDelivery::Passed => (State::Done, "; it got the message, or subscribed after it"),
     };
 
-    let standing = DeliveryStatus::new(
-        session(view, &spot.topic),
+    let status = DeliveryStatus::new(
+        session_reader(view, &location.topic),
         state,
-        &format!("its filter '{filter}' matches{why}"),
+        &format!("its filter '{filter}' matches{detail}"),
     );
     Some(DeliveryStatus {
         holder: (state == State::Held).then(|| view.client.to_owned()),
-        ..standing
+        ..status
     })
 }
 
 /// Explains why a session does not get the MQTT topic `name`, if none of its filters matches but one nearly does.
-fn near_miss(view: SessionView<'_>, name: &str, spot: &MessageLocation) -> Option<DeliveryStatus> {
-    let filter = view.all_filters().find(|it| insight::route::is_near(it, name, '/'))?;
-    view.all_filters().all(|it| !names::matches(it, name)).then(|| {
-        let why = format!("its filter '{filter}' does not match the name '{name}'");
-        DeliveryStatus::new(session(view, &spot.topic), State::Skipped, &why)
+fn near_miss(
+    view: SessionView<'_>,
+    name: &str,
+    location: &MessageLocation,
+) -> Option<DeliveryStatus> {
+    let filter = view.all_filters().find(|filter| insight::route::is_near(filter, name, '/'))?;
+    view.all_filters().all(|filter| !names::matches(filter, name)).then(|| {
+        let reason = format!("its filter '{filter}' does not match the name '{name}'");
+        DeliveryStatus::new(session_reader(view, &location.topic), State::Skipped, &reason)
     })
 }

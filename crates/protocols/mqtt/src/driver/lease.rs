@@ -32,13 +32,13 @@ pub(crate) struct LeaseKey {
 #[derive(Debug)]
 pub(crate) struct Credit {
     pub window: usize,
-    pub held: AtomicUsize,
-    /// Notified when a member has room again. All members of the share on this node have the same one.
+    pub leased_count: AtomicUsize,
+    /// Notified when a member has capacity again. All members of the shared subscription on this node have the same one.
     pub freed: Arc<Notify>,
     /// Set when a member has joined, or takes messages again. All members of the shared subscription on this node share the flag.
-    has_return: Arc<AtomicBool>,
-    /// After this deadline, the member counts as away unless it has room.
-    away_after: Mutex<Deadline>,
+    has_returning_member: Arc<AtomicBool>,
+    /// After this deadline, the member counts as idle unless it has credit.
+    idle_deadline: Mutex<Deadline>,
 }
 
 /// The leases of this node in one queue, and what its leader has not been told yet.
@@ -55,35 +55,39 @@ struct State {
 }
 
 /// Gives a message back without counting its delivery.
-pub(crate) const RETURN: Disposition = Disposition::Suspend(Duration::ZERO);
+pub(crate) const REQUEUE: Disposition = Disposition::Suspend(Duration::ZERO);
 
 impl Credit {
-    pub(crate) fn new(window: usize, freed: Arc<Notify>, has_return: Arc<AtomicBool>) -> Credit {
-        let away_after = Deadline::after(SHARED_LEASE).into();
-        Credit { window, held: 0.into(), freed, has_return, away_after }
+    pub(crate) fn new(
+        window: usize,
+        freed: Arc<Notify>,
+        has_returning_member: Arc<AtomicBool>,
+    ) -> Credit {
+        let idle_deadline = Deadline::after(SHARED_LEASE).into();
+        Credit { window, leased_count: 0.into(), freed, has_returning_member, idle_deadline }
     }
 
     /// Whether the member has got or settled a message lately.
-    pub(crate) fn has_moved(&self) -> bool {
-        !self.away_after.lock().has_passed()
+    pub(crate) fn was_recently_active(&self) -> bool {
+        !self.idle_deadline.lock().has_passed()
     }
 
-    /// Notes that the member has got or settled a message, which postpones `away_after`. Returns the previous deadline.
-    fn note_move(&self) -> Deadline {
-        std::mem::replace(&mut self.away_after.lock(), Deadline::after(SHARED_LEASE))
+    /// Records that the member has received or settled a message, which postpones `idle_deadline`. Returns the previous deadline.
+    fn record_activity(&self) -> Deadline {
+        std::mem::replace(&mut self.idle_deadline.lock(), Deadline::after(SHARED_LEASE))
     }
 
-    pub(crate) fn left(&self) -> usize {
-        self.window.saturating_sub(self.held.load(Ordering::Acquire))
+    pub(crate) fn remaining(&self) -> usize {
+        self.window.saturating_sub(self.leased_count.load(Ordering::Acquire))
     }
 }
 
 impl OpenLeases {
     pub(crate) fn open(self: &Arc<OpenLeases>, key: LeaseKey, credit: &Arc<Credit>) -> Lease {
         self.state.lock().open.insert(key);
-        credit.held.fetch_add(1, Ordering::AcqRel);
-        credit.note_move();
-        Lease { leases: self.clone(), credit: credit.clone(), key, disposition: RETURN }
+        credit.leased_count.fetch_add(1, Ordering::AcqRel);
+        credit.record_activity();
+        Lease { leases: self.clone(), credit: credit.clone(), key, disposition: REQUEUE }
     }
 
     pub(crate) fn close(&self, key: LeaseKey, disposition: Disposition) {
@@ -93,16 +97,17 @@ impl OpenLeases {
         self.changed.notify_one();
     }
 
-    /// Takes the dispositions for the queue's leader, each after its offset and token. With `renews`, it adds a renewal of each open
-    /// lease.
-    pub(crate) fn take(&self, renews: bool) -> Vec<(i64, i64, Disposition)> {
+    /// Takes the pending dispositions for the queue's leader, each after its offset and token.
+    pub(crate) fn take_dispositions(&self) -> Vec<(i64, i64, Disposition)> {
+        std::mem::take(&mut self.state.lock().dispositions)
+    }
+
+    /// Takes the pending dispositions for the queue's leader, and adds a renewal of each open lease.
+    pub(crate) fn take_dispositions_and_renew(&self) -> Vec<(i64, i64, Disposition)> {
         let mut state = self.state.lock();
         let mut dispositions = std::mem::take(&mut state.dispositions);
-        if renews {
-            let renewal =
-                |key: &LeaseKey| (key.offset, key.token, Disposition::Renew(SHARED_LEASE));
-            dispositions.extend(state.open.iter().map(renewal));
-        }
+        let renewal = |key: &LeaseKey| (key.offset, key.token, Disposition::Renew(SHARED_LEASE));
+        dispositions.extend(state.open.iter().map(renewal));
         dispositions
     }
 
@@ -120,12 +125,15 @@ impl Lease {
 }
 
 impl Drop for Lease {
+    /// Settles the lease, and gives the member its credit back.
     fn drop(&mut self) {
         self.leases.close(self.key, self.disposition);
-        if self.credit.note_move().has_passed() {
-            self.credit.has_return.store(true, Ordering::Release);
+        let was_idle = self.credit.record_activity().has_passed();
+        if was_idle {
+            self.credit.has_returning_member.store(true, Ordering::Release);
         }
-        if self.credit.held.fetch_sub(1, Ordering::AcqRel) >= self.credit.window {
+        let previous_count = self.credit.leased_count.fetch_sub(1, Ordering::AcqRel);
+        if previous_count >= self.credit.window {
             self.credit.freed.notify_waiters();
         }
     }

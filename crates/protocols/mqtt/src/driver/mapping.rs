@@ -13,38 +13,40 @@ use crate::metrics::Dropped;
 #[derive(Clone, Debug)]
 pub(crate) struct MappedPartition {
     pub id: PartitionId,
-    pub rule: Rule,
+    pub mapping: Rule,
 }
 
-/// The partitions of all mappings whose prefix `is_wanted` accepts, sorted.
-pub(crate) fn all(node: &Node, is_wanted: impl Fn(&str) -> bool) -> Vec<MappedPartition> {
+/// The partitions of all mappings whose prefix `accepts_prefix` accepts, sorted.
+pub(crate) fn mapped_partitions(
+    node: &Node,
+    accepts_prefix: impl Fn(&str) -> bool,
+) -> Vec<MappedPartition> {
     let config = node.config();
     let image = node.image();
-    let mut found = Vec::new();
-    for rule in config.mqtt.rules().filter(|it| is_wanted(&it.prefix)) {
-        if let Some(topic) = image.topic(&rule.topic) {
-            let ids =
-                (0..).take(topic.partitions.len()).map(|number| PartitionId::of(topic, number));
-            found.extend(ids.map(|id| MappedPartition { id, rule: rule.clone() }));
+    let mut partitions = Vec::new();
+    for mapping in config.mqtt.rules().filter(|mapping| accepts_prefix(&mapping.prefix)) {
+        if let Some(topic) = image.topic(&mapping.topic) {
+            let ids = (0..).take(topic.partitions.len()).map(|index| PartitionId::of(topic, index));
+            partitions.extend(ids.map(|id| MappedPartition { id, mapping: mapping.clone() }));
         }
     }
 
-    found.sort_unstable_by_key(|it| it.id);
-    found
+    partitions.sort_unstable_by_key(|partition| partition.id);
+    partitions
 }
 
 /// The epoch for offsets that an earlier release has stored without one, if the log may have lost its end since.
-pub(crate) fn undated_epoch(node: &Node, id: PartitionId) -> Option<i32> {
+pub(crate) fn legacy_offset_epoch(node: &Node, id: PartitionId) -> Option<i32> {
     Some(id.in_image(&node.image())?.safety.undated_epoch()?.0)
 }
 
 /// Counts and logs the waiting messages that are dropped because a partition was deleted, unmapped or given another prefix.
-pub(crate) fn report_loss(node: &Node, id: PartitionId, messages: u64) {
+pub(crate) fn report_dropped(node: &Node, id: PartitionId, messages: u64) {
     if messages > 0 {
-        let reason = loss_of(node, id);
+        let reason = drop_reason(node, id);
         let image = node.image();
-        let topic = image.topic_by_id(id.topic_id()).map(|it| &*it.name);
-        reason.add_about(messages, DropDetails { topic, ..DropDetails::default() });
+        let topic = image.topic_by_id(id.topic_id()).map(|topic| &*topic.name);
+        reason.add_with_details(messages, DropDetails { topic, ..DropDetails::default() });
         tracing::warn!(
             topic,
             partition = id.number,
@@ -56,7 +58,7 @@ pub(crate) fn report_loss(node: &Node, id: PartitionId, messages: u64) {
 }
 
 /// The reason to report for dropped messages of a partition: its topic is deleted, or else its mapping has changed.
-pub(crate) fn loss_of(node: &Node, id: PartitionId) -> Dropped {
+pub(crate) fn drop_reason(node: &Node, id: PartitionId) -> Dropped {
     id.in_image(&node.image()).map_or(Dropped::TopicDeleted, |_| Dropped::Unmapped)
 }
 
@@ -65,6 +67,6 @@ pub(crate) fn find(node: &Node, id: PartitionId) -> Option<MappedPartition> {
     let topic: Arc<str> = node.image().topic_by_id(id.topic_id())?.name.clone();
     Some(MappedPartition {
         id,
-        rule: node.config().mqtt.rules().find(|it| it.topic == topic)?.clone(),
+        mapping: node.config().mqtt.rules().find(|mapping| mapping.topic == topic)?.clone(),
     })
 }

@@ -1,6 +1,6 @@
-//! Refuses a retained message that its shard has no room for, before the publish is stored or acknowledged.
+//! Rejects a retained message that its shard has no space for, before the publish is stored or acknowledged.
 //!
-//! A shard with plenty of room gives the asking node an allowance, so that few publishes have to ask.
+//! A shard with plenty of space grants the requesting node an allowance, so that few publishes need a reservation.
 
 use std::time::Duration;
 
@@ -11,27 +11,39 @@ use super::client::ShardClient;
 use crate::machine::{ALLOWANCE_MS, Reply, Request};
 
 impl ShardClient {
-    /// Takes `bytes` for a retained message from this node's allowance. Returns false if the shard has to be asked.
-    pub(crate) fn take_retained_room(&self, name: &str, bytes: usize) -> bool {
-        let Ok(shard) = self.shard_of(name) else { return false };
+    /// Deducts `bytes` for a retained message from the allowance that its shard has granted this node. Returns false if that does not cover it.
+    pub(crate) fn use_retained_allowance(&self, mqtt_topic: &str, bytes: usize) -> bool {
+        let Ok(shard) = self.shard_of(mqtt_topic) else { return false };
         let mut allowances = self.allowances.lock();
-        let left = allowances
-            .get_mut(&shard)
-            .filter(|(left, until)| *left >= bytes && !until.has_passed());
-        left.map(|(left, _)| *left -= bytes).is_some()
+        match allowances.get_mut(&shard) {
+            Some((free_bytes, expiry)) if *free_bytes >= bytes && !expiry.has_passed() => {
+                *free_bytes -= bytes;
+                true
+            }
+            _ => false,
+        }
     }
 
-    /// Asks whether the shard of `name` has room for a retained message of so many bytes.
-    pub(crate) async fn has_retained_room(&self, name: &str, bytes: usize) -> Result<bool> {
+    /// Asks the shard of `mqtt_topic` to reserve `bytes` for a retained message. Returns false if the shard is full.
+    ///
+    /// The reply also grants an allowance: bytes that this node may retain for a short time without asking again.
+    pub(crate) async fn reserve_retained_space(
+        &self,
+        mqtt_topic: &str,
+        bytes: usize,
+    ) -> Result<bool> {
         self.ensure_shards().await?;
-        let topic = self.topic_of(self.node().config().mqtt.rule_for(name)).await?;
+        let topic =
+            self.ensure_mapped_topic(self.node().config().mqtt.rule_for(mqtt_topic)).await?;
         let request =
-            Request::Room { name: name.into(), partition: PartitionId::of(&topic, 0), bytes };
+            Request::Room { name: mqtt_topic.into(), partition: PartitionId::of(&topic, 0), bytes };
 
-        let until = Deadline::after(Duration::from_millis(ALLOWANCE_MS.unsigned_abs()));
-        match self.ask(name, request).await? {
+        let allowance_expiry = Deadline::after(Duration::from_millis(ALLOWANCE_MS.unsigned_abs()));
+        match self.call(mqtt_topic, request).await? {
             Reply::Room { allowance } => {
-                self.allowances.lock().insert(self.shard_of(name)?, (allowance, until));
+                self.allowances
+                    .lock()
+                    .insert(self.shard_of(mqtt_topic)?, (allowance, allowance_expiry));
                 Ok(true)
             }
             Reply::Full => Ok(false),

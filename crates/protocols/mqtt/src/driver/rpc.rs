@@ -1,4 +1,4 @@
-//! What nodes ask of each other about sessions and shared subscriptions.
+//! The requests between nodes about sessions and shared subscriptions.
 
 use std::sync::Arc;
 
@@ -10,15 +10,16 @@ use crate::machine::{Reply, Request};
 
 /// A request to a shard of the sessions.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct AskShard(pub i32, pub Request);
+pub(crate) struct ShardRequest(pub i32, pub Request);
 
-impl link::Request for AskShard {
+impl link::Request for ShardRequest {
     const NAME: &'static str = "mqtt.shard";
     type Response = Result<Reply>;
 
     /// A late claim or deletion would end the session that the client has begun at another node. Other changes name their holder.
     fn effect(&self) -> Effect {
-        match self.1.plain() {
+        let ShardRequest(_, request) = self;
+        match request.plain() {
             Request::Claim(..) | Request::Delete(_) => Effect::IdempotentWrite,
             _ => Effect::Conditional,
         }
@@ -50,7 +51,7 @@ pub(crate) struct LeaseShared {
 
 link::request!(LeaseShared, "mqtt.lease", Conditional, Data => Result<Response>);
 
-/// Decides about leases, given their offsets and tokens.
+/// Settles leases, given their offsets and tokens.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Settle {
     pub queue: SharedQueue,
@@ -59,15 +60,15 @@ pub(crate) struct Settle {
 
 link::request!(Settle, "mqtt.settle", Conditional, Data => Result<Response>);
 
-/// Asks which names of a topic the node's members of a share take.
+/// Asks for which MQTT topics a node has members of a shared subscription that are ready to receive.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct AskReadiness {
+pub(crate) struct ReadinessRequest {
     pub generation: u64,
     pub topic: Arc<str>,
     pub names: Vec<Box<str>>,
 }
 
-link::request!(AskReadiness, "mqtt.readiness", Read, Data => Result<Reply>);
+link::request!(ReadinessRequest, "mqtt.readiness", Read, Data => Result<Reply>);
 
 /// Tells a node that the shared subscription with this generation has a new member, or one that takes messages again.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -1,4 +1,4 @@
-//! Answers the requests of other nodes, at the leader of a partition or of a shard of the sessions.
+//! Handles the requests of other nodes, at the leader of a partition or of a session shard.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,23 +15,25 @@ use records::Offset;
 
 use super::client::ShardClient;
 use super::mapping;
-use super::rpc::{AskReadiness, AskShard, Evict, LeaseShared, MemberReturned, Settle, SharedQueue};
-use super::sharing::Shares;
+use super::rpc::{
+    Evict, LeaseShared, MemberReturned, ReadinessRequest, Settle, ShardRequest, SharedQueue,
+};
+use super::sharing::SharedSubscriptions;
 use crate::limits::{SHARED_LEASE, SHARED_WAIT};
 use crate::machine::{Reply, Request};
-use crate::record::name_of;
+use crate::record::mqtt_topic_of;
 
 /// The pause while a queue is being opened.
-const OPENING: Duration = Duration::from_millis(2);
+const QUEUE_OPEN_PAUSE: Duration = Duration::from_millis(2);
 
-struct Selection {
-    rule: Rule,
+struct FilterSelector {
+    mapping: Rule,
     filter: Arc<str>,
 }
 
-impl Selector for Selection {
+impl Selector for FilterSelector {
     fn matches(&self, _: i32, entry: &Entry) -> bool {
-        names::matches(&self.filter, &name_of(&self.rule, &entry.record()))
+        names::matches(&self.filter, &mqtt_topic_of(&self.mapping, &entry.record()))
     }
 
     fn line(&self, _: &Entry) -> Option<Line> {
@@ -39,10 +41,10 @@ impl Selector for Selection {
     }
 }
 
-/// Serves the requests of `rpc` at this node.
-pub(crate) fn serve(client: &Arc<ShardClient>, shares: &Arc<Shares>) {
+/// Registers this node's handlers for the requests in `rpc`.
+pub(crate) fn serve(client: &Arc<ShardClient>, shares: &Arc<SharedSubscriptions>) {
     let router = &client.router;
-    router.serve(client, ShardClient::answer);
+    router.serve(client, ShardClient::handle_shard_request);
     router.link().serve(
         client,
         async |client: Arc<ShardClient>, request, validity: gateway::link::Validity| {
@@ -54,41 +56,45 @@ pub(crate) fn serve(client: &Arc<ShardClient>, shares: &Arc<Shares>) {
         },
     );
     router.serve(client, ShardClient::settle_all);
-    router.serve(client, |it, Evict(tokens, why)| async move {
-        it.inboxes.evict(&tokens, why).await;
+    router.serve(client, |client, Evict(tokens, reason)| async move {
+        client.inboxes.evict(&tokens, reason).await;
         Ok(Response::default())
     });
-    router.serve(shares, |it, AskReadiness { generation, topic, names }| async move {
-        Ok(it.takers(generation, &topic, &names))
+    router.serve(shares, |shares, ReadinessRequest { generation, topic, names }| async move {
+        Ok(shares.member_readiness(generation, &topic, &names))
     });
-    router.serve(shares, |it, MemberReturned(generation)| async move {
-        it.note_return(generation);
+    router.serve(shares, |shares, MemberReturned(generation)| async move {
+        shares.record_member_return(generation);
         Ok(Response::default())
     });
 }
 
 impl ShardClient {
-    /// Whether a shard has offsets that a log may have lost, and is about to move them back.
-    fn is_rewinding(&self, number: i32) -> bool {
+    /// Whether a shard has offsets of a leader epoch that a log truncation may have cut short, so that it is about to rewind them.
+    fn is_rewinding(&self, shard_index: i32) -> bool {
         let image = self.node().image();
         let mut is_rewinding = false;
-        self.sessions.look_at(number, |shard| {
-            is_rewinding = shard.epochs().any(|(id, known)| {
-                id.in_image(&image)
-                    .is_some_and(|it| it.leader.is_some() && it.leader_epoch.0 > known)
-                    && self.renew(id, known).is_none()
+        self.local_shards.look_at(shard_index, |shard| {
+            is_rewinding = shard.epochs().any(|(id, shard_epoch)| {
+                id.in_image(&image).is_some_and(|partition| {
+                    partition.leader.is_some() && partition.leader_epoch.0 > shard_epoch
+                }) && self.renew(id, shard_epoch).is_none()
             });
         });
         is_rewinding
     }
 
-    /// Answers a request to a shard that this node leads. Fails as unavailable while the shard is not ready, so that the caller retries.
-    async fn answer(self: Arc<Self>, AskShard(number, request): AskShard) -> Result<Reply> {
+    /// Handles a request to a shard that this node leads. Fails as unavailable while the shard is not ready, so that the caller retries.
+    async fn handle_shard_request(
+        self: Arc<Self>,
+        ShardRequest(shard_index, request): ShardRequest,
+    ) -> Result<Reply> {
         if let Request::Claim(_, claim) = request.plain() {
             // Refuse the claim of a node that is not alive, because the shard would take the session away again at once.
             let image = self.node().image();
             let node = image.broker(NodeId(claim.holder.node));
-            let is_alive = node.is_some_and(|it| it.epoch == claim.holder.epoch && !it.fenced);
+            let is_alive =
+                node.is_some_and(|broker| broker.epoch == claim.holder.epoch && !broker.fenced);
             Kind::Unavailable.unless(is_alive, "the cluster has not admitted the client's node")?;
         }
 
@@ -97,36 +103,36 @@ impl ShardClient {
             Request::Claim(..) | Request::Join(..) | Request::Starts(_) | Request::Retained { .. }
         );
         let reply = match request {
-            _ if needs_offsets && self.is_rewinding(number) => Reply::Later,
-            Request::Retained { .. } => self.after_barrier(number, request).await,
-            _ => self.sessions.ask(number, request).await,
+            _ if needs_offsets && self.is_rewinding(shard_index) => Reply::Later,
+            Request::Retained { .. } => self.call_after_barrier(shard_index, request).await,
+            _ => self.local_shards.ask(shard_index, request).await,
         };
 
         match reply {
             Reply::Later => {
                 // A new shard waits for its first look at the partitions.
-                self.scan_wanted.send_replace(());
+                self.scan_requested.send_replace(());
                 Err(unavailable("the coordinator of the session is not ready"))
             }
             reply => Ok(reply.sourced()),
         }
     }
 
-    /// Repeats a request for retained messages until the shard has scanned up to the request's barrier.
-    async fn after_barrier(&self, number: i32, mut request: Request) -> Reply {
-        let began = self.router.now();
-        let mut moved = self.scan_moved.subscribe();
+    /// Retries a request for retained messages until the shard has scanned up to the offsets in the request's `barrier`.
+    async fn call_after_barrier(&self, shard_index: i32, mut request: Request) -> Reply {
+        let started_at = self.router.now();
+        let mut scan_advanced = self.scan_advanced.subscribe();
         loop {
-            match self.sessions.ask(number, request.clone()).await {
-                Reply::Behind => self.scan_wanted.send_replace(()),
+            match self.local_shards.ask(shard_index, request.clone()).await {
+                Reply::Behind => self.scan_requested.send_replace(()),
                 reply => return reply,
             }
-            timeout(SETTLED_AFTER / 10, moved.changed()).await;
-            // This node will never scan a partition that its rules do not map.
+            timeout(SETTLED_AFTER / 10, scan_advanced.changed()).await;
+            // This node will never scan a partition that its topic mappings do not map.
             if let Request::Retained { barrier, .. } = &mut request
-                && self.router.now() > began + SETTLED_AFTER
+                && self.router.now() > started_at + SETTLED_AFTER
             {
-                barrier.retain(|it| mapping::find(self.node(), it.0).is_some());
+                barrier.retain(|(partition, _)| mapping::find(self.node(), *partition).is_some());
             }
         }
     }
@@ -141,10 +147,10 @@ impl ShardClient {
             filter,
         } = request;
         let partition = self.replicas.topic(TopicRef::Id(id.topic_id()))?.partition(id.number)?;
-        let rule = Rule { prefix, topic: partition.id().topic.clone() };
-        let selection = Selection { rule, filter };
+        let mapping = Rule { prefix, topic: partition.id().topic.clone() };
+        let selection = FilterSelector { mapping, filter };
         let partitions = [id.number];
-        let until = self.router.now() + SHARED_WAIT;
+        let deadline = self.router.now() + SHARED_WAIT;
         let subscription = self.drivers.leases.subscription(&queue, id.topic_id(), &partitions);
         let subscription = subscription.map_err(|error| Kind::Busy.because(error))?;
 
@@ -154,12 +160,12 @@ impl ShardClient {
             let is_strict = true;
             let leased =
                 subscription.lease(&partitions, is_strict, &lease, count, &selection).await?;
-            let left = until.saturating_sub(self.router.now());
+            let time_left = deadline.saturating_sub(self.router.now());
             match leased {
                 Some(leased) if !leased.is_empty() => return Ok(Response::from(leased)),
-                _ if left.is_zero() => return Ok(Response::default()),
-                Some(_) => drop(timeout(left, subscription.wait(&partitions)).await),
-                None => sleep(OPENING).await,
+                _ if time_left.is_zero() => return Ok(Response::default()),
+                Some(_) => drop(timeout(time_left, subscription.wait(&partitions)).await),
+                None => sleep(QUEUE_OPEN_PAUSE).await,
             }
             tokio::task::coop::consume_budget().await;
         }
@@ -174,7 +180,7 @@ impl ShardClient {
         };
         // A lease that has ended is no failure: its message is with another member.
         let outcomes = join_all(dispositions.into_iter().map(settle)).await.into_iter();
-        let mut errors = outcomes.filter_map(|it| it.err()).map(gateway::Error::from);
-        errors.find(|it| !it.is(Kind::NotHeld)).map_or_else(|| Ok(Response::default()), Err)
+        let mut errors = outcomes.filter_map(|result| result.err()).map(gateway::Error::from);
+        errors.find(|error| !error.is(Kind::NotHeld)).map_or_else(|| Ok(Response::default()), Err)
     }
 }

@@ -1,5 +1,5 @@
-//! Serves the shards of the sessions that this node leads: passes on the time, the loss of nodes and the records of the
-//! mapped partitions, and does their jobs. It sleeps on a node that leads none.
+//! Drives the session shards that this node leads: passes them the time, the loss of nodes and the records of the
+//! mapped partitions, and runs their jobs. It sleeps on a node that leads none.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -17,103 +17,109 @@ use super::client::ShardClient;
 use super::shards::Job;
 use super::wills::DueWill;
 use super::{mapping, scan};
-use crate::limits::{CHORES_MAX, PATROL_PERIOD};
+use crate::limits::{CONCURRENT_JOBS_MAX, MAINTENANCE_PERIOD};
 use crate::machine::{Request, SessionTask, Work};
 use crate::metrics::Dropped;
 
-/// Runs the periodic patrol and the jobs of this node's shards, until the broker stops.
-pub(crate) async fn run(remote: Arc<ShardClient>) {
-    let sessions = &remote.sessions;
-    let patrolling = async {
+/// Runs the periodic maintenance and the jobs of this node's shards, until the broker stops.
+pub(crate) async fn run(shard_client: Arc<ShardClient>) {
+    let sessions = &shard_client.local_shards;
+    let maintaining = async {
         loop {
             sessions.coordinator.until_leading().await;
-            patrol(&remote).await;
+            maintain_shards(&shard_client).await;
         }
     };
 
     let working = async {
-        let mut jobs = JoinSet::supervised(&remote.node().env.supervisor);
+        let mut jobs = JoinSet::supervised(&shard_client.node().env.supervisor);
         while let Some(job) = sessions.next_job().await {
             while jobs.try_join_next().is_some() {}
-            if jobs.len() >= CHORES_MAX {
+            if jobs.len() >= CONCURRENT_JOBS_MAX {
                 jobs.join_next().await;
             }
-            jobs.spawn(Box::pin(work(remote.clone(), job)));
+            jobs.spawn(Box::pin(run_job(shard_client.clone(), job)));
         }
     };
 
     tokio::select! {
-        () = patrolling => {}
+        () = maintaining => {}
         () = working => {}
     }
 }
 
 /// Periodically starts a scan for each mapped partition, and passes the mappings, the time and the lost nodes to the shards. Returns
 /// when the node leads no shard.
-async fn patrol(remote: &Arc<ShardClient>) {
-    let mut scans = JoinSet::supervised(&remote.node().env.supervisor);
-    let mut scanned = HashMap::<_, AbortHandle>::new();
-    let mut wanted = remote.scan_wanted.subscribe();
-    while remote.sessions.leads() {
+async fn maintain_shards(shard_client: &Arc<ShardClient>) {
+    let mut scans = JoinSet::supervised(&shard_client.node().env.supervisor);
+    let mut running_scans = HashMap::<_, AbortHandle>::new();
+    let mut scan_requests = shard_client.scan_requested.subscribe();
+    while shard_client.local_shards.leads() {
         // Read the mappings before their partitions, so that a mapping that arrives in between is still new in the next iteration.
-        let config = remote.node().config();
-        let rules = config.mqtt.rules().map(|it| (it.topic.clone(), it.prefix.clone())).collect();
-        let mapped =
-            mapping::all(remote.node(), |_| true).into_iter().map(|it| (it.id, it.rule.prefix));
+        let config = shard_client.node().config();
+        let prefixes = config
+            .mqtt
+            .rules()
+            .map(|mapping| (mapping.topic.clone(), mapping.prefix.clone()))
+            .collect();
+        let mapped = mapping::mapped_partitions(shard_client.node(), |_| true)
+            .into_iter()
+            .map(|partition| (partition.id, partition.mapping.prefix));
         let mapped: BTreeMap<_, _> = mapped.collect();
         while scans.try_join_next().is_some() {}
-        scanned.retain(|_, it| !it.is_finished());
+        running_scans.retain(|_, task| !task.is_finished());
 
         for &partition in mapped.keys() {
-            scanned
-                .entry(partition)
-                .or_insert_with(|| scans.spawn(Box::pin(scan::run(remote.clone(), partition))));
+            running_scans.entry(partition).or_insert_with(|| {
+                scans.spawn(Box::pin(scan::run(shard_client.clone(), partition)))
+            });
         }
 
-        let image = remote.node().image();
-        let mut lost = BTreeMap::<_, Vec<_>>::new();
+        let image = shard_client.node().image();
+        let mut lost_connections = BTreeMap::<_, Vec<_>>::new();
         let is_lost = |node, epoch| {
-            image
-                .broker(NodeId(node))
-                .is_none_or(|it| it.epoch > epoch || (it.epoch == epoch && it.fenced))
+            image.broker(NodeId(node)).is_none_or(|broker| {
+                broker.epoch > epoch || (broker.epoch == epoch && broker.fenced)
+            })
         };
-        remote.sessions.change(|shard, turn, changes| {
-            for (partition, waiting) in shard.map(&mapped, &rules, turn.now_ms, changes) {
-                mapping::report_loss(remote.node(), partition, waiting);
+        shard_client.local_shards.change(|shard, context, changes| {
+            for (partition, waiting) in shard.map(&mapped, &prefixes, context.now_ms, changes) {
+                mapping::report_dropped(shard_client.node(), partition, waiting);
             }
             let retained = shard.census().retained;
-            for holder in shard.tick(turn.now_ms, is_lost, changes) {
-                lost.entry(holder.node).or_default().push(holder.token);
+            for holder in shard.tick(context.now_ms, is_lost, changes) {
+                lost_connections.entry(holder.node).or_default().push(holder.token);
             }
             Dropped::Expired.add((retained - shard.census().retained) as u64);
         });
-        lost.into_iter()
-            .for_each(|(node, tokens)| remote.evict_later(NodeId(node), tokens, Eviction::Lost));
+        lost_connections.into_iter().for_each(|(node, tokens)| {
+            shard_client.evict_later(NodeId(node), tokens, Eviction::Lost);
+        });
 
         // A subscription may wait for the scan of a new partition.
-        if timeout(PATROL_PERIOD, wanted.changed()).await.is_some() {
-            sleep(PATROL_PERIOD / 25).await;
+        if timeout(MAINTENANCE_PERIOD, scan_requests.changed()).await.is_some() {
+            sleep(MAINTENANCE_PERIOD / 25).await;
         }
     }
 }
 
-/// Runs a job once its cause is committed, retries it after passing failures, and reports its end to the shard.
-async fn work(remote: Arc<ShardClient>, job: Job) {
-    let sessions = &remote.sessions;
-    let is_refused = loop {
+/// Runs a shard's job once the record that caused it is committed, retries it after transient errors, and reports its completion to the shard.
+async fn run_job(shard_client: Arc<ShardClient>, job: Job) {
+    let sessions = &shard_client.local_shards;
+    let has_failed = loop {
         if !sessions.is_due(&job).await {
             return;
         }
 
         // Stop when this node loses the shard, because the next leader repeats the job.
-        let deposed = async {
+        let leadership_lost = async {
             while sessions.has(&job) {
-                sleep(PATROL_PERIOD / 5).await;
+                sleep(MAINTENANCE_PERIOD / 5).await;
             }
         };
         let outcome = tokio::select! {
-        outcome = attempt(&remote, &job) => outcome,
-        () = deposed => return,
+        outcome = try_job(&shard_client, &job) => outcome,
+        () = leadership_lost => return,
         };
 
         match outcome {
@@ -131,51 +137,66 @@ async fn work(remote: Arc<ShardClient>, job: Job) {
             }
         }
     };
-    while !sessions.finish(&job, is_refused) {
+    while !sessions.finish(&job, has_failed) {
         sleep(RETRY_PAUSE).await;
     }
 }
 
-/// Tries once to do the work of a shard.
-async fn attempt(remote: &ShardClient, job: &Job) -> Result<()> {
+/// Makes one attempt at a shard's job: appends a session's QoS 2 batch, publishes a will, or cleans up after a shared subscription.
+async fn try_job(shard_client: &ShardClient, job: &Job) -> Result<()> {
     match job.work() {
-        Work::SessionTask(_, SessionTask::Append(parcel)) => {
-            let storing = remote.store(
-                parcel.partition,
-                parcel.batch.clone(),
-                remote.router.within(CALL_TIME_MAX),
+        Work::SessionTask(_, SessionTask::Append(packed)) => {
+            let storing = shard_client.store(
+                packed.partition,
+                packed.batch.clone(),
+                shard_client.router.within(CALL_TIME_MAX),
             );
-            remote.unless_deleted(parcel, storing.await.map(drop))
+            shard_client.ignore_if_queue_deleted(packed, storing.await.map(drop))
         }
         Work::SessionTask(client, SessionTask::Publish(will, peer)) => {
-            remote.publish_will(job, DueWill { client, will, peer, orphan_since_ms: None }).await
+            shard_client
+                .publish_will(
+                    job,
+                    DueWill { client_id: client, will, peer, orphaned_connection_start_ms: None },
+                )
+                .await
         }
         Work::SessionTask(client, SessionTask::PublishOrphaned(will, peer, since_ms)) => {
-            remote
-                .publish_will(job, DueWill { client, will, peer, orphan_since_ms: Some(*since_ms) })
+            shard_client
+                .publish_will(
+                    job,
+                    DueWill {
+                        client_id: client,
+                        will,
+                        peer,
+                        orphaned_connection_start_ms: Some(*since_ms),
+                    },
+                )
                 .await
         }
         Work::SessionTask(_, SessionTask::Leave(membership)) => {
-            remote.ask(&membership.share, Request::Leave(membership.clone())).await.map(drop)
+            shard_client.call(&membership.share, Request::Leave(membership.clone())).await.map(drop)
         }
         // The queues count for a deleted topic themselves.
-        Work::CountUnmapped(_, id, _) if id.in_image(&remote.node().image()).is_none() => Ok(()),
+        Work::CountUnmapped(_, id, _) if id.in_image(&shard_client.node().image()).is_none() => {
+            Ok(())
+        }
         Work::CountUnmapped(generation, id, offsets) => {
             let name = anchored::name(*generation, offsets.start);
-            let queues = &remote.drivers.queues;
+            let queues = &shard_client.drivers.queues;
             let queue = QueueId { topic: id.topic, partition: id.number };
-            let waiting = queues.unfinished(&name, queue, offsets.clone()).await;
-            mapping::report_loss(
-                remote.node(),
+            let unfinished_count = queues.unfinished(&name, queue, offsets.clone()).await;
+            mapping::report_dropped(
+                shard_client.node(),
                 *id,
-                waiting.ok_or_else(|| unavailable("the queue has no coordinator"))?,
+                unfinished_count.ok_or_else(|| unavailable("the queue has no coordinator"))?,
             );
             Ok(())
         }
         Work::Retire(generation, starts) => {
             for (id, start) in starts {
                 let queue = QueueId { topic: id.topic, partition: id.number };
-                remote
+                shard_client
                     .drivers
                     .queues
                     .delete_anchored(&anchored::name(*generation, *start), queue)

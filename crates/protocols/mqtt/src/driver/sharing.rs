@@ -1,6 +1,6 @@
-//! Shared subscriptions: leases messages from their queues, and deals them to this node's members in turn.
+//! Shared subscriptions: leases messages from their queues, and distributes them round-robin to this node's members.
 //!
-//! A node leases only as many as its members take. So the nodes compete, and a slow member gets less.
+//! A node leases only as many as its members have credit for. So the nodes compete, and a slow member gets less.
 
 use super::rpc::{LeaseShared, MemberReturned, Settle, SharedQueue};
 use std::collections::HashMap;
@@ -20,28 +20,28 @@ use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
 use super::client::ShardClient;
-use super::hidden::{SuspendedMessages, ask_nodes};
+use super::hidden::{SuspendedMessages, call_live_nodes};
 use super::inbox::Inbox;
-use super::lease::{Credit, LeaseKey, OpenLeases, RETURN};
+use super::lease::{Credit, LeaseKey, OpenLeases, REQUEUE};
 use super::mapping::{self, MappedPartition};
-use crate::limits::{PATROL_PERIOD, SHARED_LEASE, SHARED_WAIT};
+use crate::limits::{MAINTENANCE_PERIOD, SHARED_LEASE, SHARED_WAIT};
 use crate::machine::{Generation, Reply, Request, mark_of};
 use crate::record;
 
 /// The most messages in one lease.
 const LEASED_MAX: usize = 1_024;
-/// The largest lease while no member takes the leased messages. Leases then grow up to this size, however little room the members have.
-const PASSED_MAX: usize = 256;
+/// The largest lease while no member can receive the leased messages. Leases then grow up to this size, however little credit the members have.
+const UNDELIVERED_LEASE_MAX: usize = 256;
 /// How long messages wait for a member that has lost its permission, so that an operator can replace an ACL.
-const RULE_GRACE: std::time::Duration = std::time::Duration::from_secs(50);
+const ACL_GRACE: std::time::Duration = std::time::Duration::from_secs(50);
 
 /// The shared subscriptions that have members on this node, by their generation.
-pub(crate) struct Shares {
-    remote: Arc<ShardClient>,
-    all: Mutex<HashMap<u64, Arc<Share>>>,
+pub(crate) struct SharedSubscriptions {
+    shard_client: Arc<ShardClient>,
+    by_generation: Mutex<HashMap<u64, Arc<SharedSubscription>>>,
 }
 
-struct Share {
+struct SharedSubscription {
     /// The group, a slash and the filter.
     name: Arc<str>,
     filter: Arc<str>,
@@ -49,31 +49,31 @@ struct Share {
     members: Mutex<Members>,
     freed: Arc<Notify>,
     /// A member has joined or takes messages again, and the nodes do not know that yet.
-    has_return: Arc<AtomicBool>,
+    has_returning_member: Arc<AtomicBool>,
     /// Counts the changes after which a suspended message may have a reader: new or returning members, and new ACLs.
-    news: AtomicU64,
+    change_count: AtomicU64,
 }
 
-/// The members of a share on this node.
+/// The members of a shared subscription on this node.
 #[derive(Default)]
 struct Members {
-    all: Vec<Member>,
+    list: Vec<Member>,
     /// The index of the member whose turn is next.
-    turn: usize,
+    next_index: usize,
 }
 
 struct Member {
     subscriber: Subscriber,
     credit: Arc<Credit>,
     /// The topics in which no ACL allows the member's subscription, each with the end of its grace period.
-    graces: Mutex<HashMap<Box<str>, Deadline>>,
+    grace_periods: Mutex<HashMap<Box<str>, Deadline>>,
 }
 
-/// A subscription that joins a share.
+/// A subscription that joins a shared subscription.
 pub(crate) struct Subscriber {
     pub inbox: Arc<Inbox>,
-    pub slot: u64,
-    /// Its number in the share.
+    pub subscription_key: u64,
+    /// Its number in the shared subscription.
     pub member: u64,
     pub caller: Caller,
     pub client: Arc<str>,
@@ -87,13 +87,13 @@ struct LeaseTask {
     /// The leader epoch of `start`. `None` until the shard has confirmed it.
     epoch: Option<i32>,
     /// The last confirmed epoch. The task delivers nothing while the log may have been truncated since that epoch.
-    confirmed: Arc<AtomicI32>,
+    confirmed_epoch: Arc<AtomicI32>,
     task: Option<AbortHandle>,
 }
 
-impl Shares {
-    pub(crate) fn new(remote: Arc<ShardClient>) -> Shares {
-        Shares { remote, all: Mutex::default() }
+impl SharedSubscriptions {
+    pub(crate) fn new(shard_client: Arc<ShardClient>) -> SharedSubscriptions {
+        SharedSubscriptions { shard_client, by_generation: Mutex::default() }
     }
 
     /// Adds a member to the shared subscription `name`. The first member on this node starts the leasing.
@@ -104,39 +104,50 @@ impl Shares {
         generation: Generation,
         subscriber: Subscriber,
     ) {
-        let mut all = self.all.lock();
+        let mut by_generation = self.by_generation.lock();
         let mut is_new = false;
         let id = generation.id;
-        let share = all.entry(id).or_insert_with(|| {
+        let share = by_generation.entry(id).or_insert_with(|| {
             is_new = true;
             let name = name.clone();
             let filter = filter.into();
-            Arc::new(Share {
+            Arc::new(SharedSubscription {
                 name,
                 filter,
                 generation: id,
                 members: Default::default(),
                 freed: Default::default(),
-                has_return: Default::default(),
-                news: Default::default(),
+                has_returning_member: Default::default(),
+                change_count: Default::default(),
             })
         });
 
-        let credit =
-            Arc::new(Credit::new(subscriber.window, share.freed.clone(), share.has_return.clone()));
-        share.members.lock().all.push(Member { subscriber, credit, graces: Mutex::default() });
-        share.has_return.store(true, Ordering::Release);
+        let credit = Arc::new(Credit::new(
+            subscriber.window,
+            share.freed.clone(),
+            share.has_returning_member.clone(),
+        ));
+        share.members.lock().list.push(Member {
+            subscriber,
+            credit,
+            grace_periods: Mutex::default(),
+        });
+        share.has_returning_member.store(true, Ordering::Release);
         share.freed.notify_waiters();
         if is_new {
-            self.remote.spawn(share.clone().run(self.remote.clone(), generation));
+            self.shard_client.spawn(share.clone().run(self.shard_client.clone(), generation));
         }
     }
 
-    /// Removes the member with this slot, and forgets the shared subscription if it has no member left on this node.
-    pub(crate) fn leave(&self, name: &str, slot: u64) {
-        self.all.lock().retain(|_, share| {
+    /// Removes the member with this subscription key, and forgets the shared subscription if it has no member left on this node.
+    pub(crate) fn leave(&self, name: &str, subscription_key: u64) {
+        self.by_generation.lock().retain(|_, share| {
             if *share.name == *name {
-                share.members.lock().all.retain(|it| it.subscriber.slot != slot);
+                share
+                    .members
+                    .lock()
+                    .list
+                    .retain(|member| member.subscriber.subscription_key != subscription_key);
                 share.freed.notify_waiters();
             }
             share.has_members()
@@ -144,101 +155,118 @@ impl Shares {
     }
 }
 
-impl Shares {
-    /// Answers a [`super::rpc::AskReadiness`]: lists the members on this node, and says for each name whether one of them may read it
-    /// and takes messages.
-    pub(crate) fn takers(&self, generation: u64, topic: &str, names: &[Box<str>]) -> Reply {
-        let Some(share) = self.all.lock().get(&generation).cloned() else {
-            return Reply::Takers(Vec::new(), vec![None; names.len()]);
+impl SharedSubscriptions {
+    /// Lists a shared subscription's members on this node, and says for each MQTT topic whether a member that may read it is ready to receive. The entry is `None` if no member may read the topic.
+    pub(crate) fn member_readiness(
+        &self,
+        generation: u64,
+        topic: &str,
+        mqtt_topics: &[Box<str>],
+    ) -> Reply {
+        let Some(share) = self.by_generation.lock().get(&generation).cloned() else {
+            return Reply::Takers(Vec::new(), vec![None; mqtt_topics.len()]);
         };
 
-        let Members { all: members, .. } = &*share.members.lock();
-        // A member that has just lost its permission counts as away, because it may get the permission back.
-        let is_settled = |it: &&Member| {
-            it.has_right(&self.remote, &share.filter, topic)
-                || it.graces.lock().get(topic).is_some_and(|it| it.has_passed())
+        let Members { list: members, .. } = &*share.members.lock();
+        // A member that has just lost its permission counts as offline, because it may get the permission back.
+        let has_stable_permission = |member: &&Member| {
+            member.check_permission(&self.shard_client, &share.filter, topic)
+                || member
+                    .grace_periods
+                    .lock()
+                    .get(topic)
+                    .is_some_and(|grace_end| grace_end.has_passed())
         };
-        let members = Vec::from_iter(members.iter().filter(is_settled));
-        let is_taken = |name: &str| {
-            let may_read = |it: &Member| {
-                !it.graces.lock().contains_key(topic) && it.may_read(&self.remote, name, topic)
+        let members = Vec::from_iter(members.iter().filter(has_stable_permission));
+        let readiness_for = |name: &str| {
+            let may_read = |member: &Member| {
+                !member.grace_periods.lock().contains_key(topic)
+                    && member.may_read(&self.shard_client, name, topic)
             };
-            let mut readers = members.iter().filter(|it| may_read(it)).peekable();
-            readers.peek().is_some().then(|| readers.any(|it| share.is_taking(it)))
+            let mut readers = members.iter().filter(|member| may_read(member)).peekable();
+            readers.peek().is_some().then(|| readers.any(|member| share.is_active(member)))
         };
-        let numbers = members.iter().map(|it| it.subscriber.member).collect();
-        Reply::Takers(numbers, names.iter().map(|it| is_taken(it)).collect())
+        let member_ids = members.iter().map(|member| member.subscriber.member).collect();
+        Reply::Takers(member_ids, mqtt_topics.iter().map(|name| readiness_for(name)).collect())
     }
 
-    /// Notes that another node has a member that may want the messages that this node has suspended.
-    pub(crate) fn note_return(&self, generation: u64) {
-        if let Some(share) = self.all.lock().get(&generation) {
-            share.news.fetch_add(1, Ordering::AcqRel);
+    /// Records that another node has a member that may want the messages that this node has suspended.
+    pub(crate) fn record_member_return(&self, generation: u64) {
+        if let Some(share) = self.by_generation.lock().get(&generation) {
+            share.change_count.fetch_add(1, Ordering::AcqRel);
         }
     }
 }
 
 impl Member {
     /// Whether an ACL allows the member's subscription in `topic`. It also starts or ends the grace period for that topic.
-    fn has_right(&self, remote: &ShardClient, filter: &str, topic: &str) -> bool {
-        let has_right = self.may_read(remote, filter, topic);
-        let mut graces = self.graces.lock();
-        if has_right {
+    fn check_permission(&self, shard_client: &ShardClient, filter: &str, topic: &str) -> bool {
+        let is_authorized = self.may_read(shard_client, filter, topic);
+        let mut graces = self.grace_periods.lock();
+        if is_authorized {
             graces.remove(topic);
         } else {
-            graces.entry(topic.into()).or_insert_with(|| Deadline::after(RULE_GRACE));
+            graces.entry(topic.into()).or_insert_with(|| Deadline::after(ACL_GRACE));
         }
-        has_right
+        is_authorized
     }
 
-    fn may_read(&self, remote: &ShardClient, names: &str, topic: &str) -> bool {
+    fn may_read(&self, shard_client: &ShardClient, name_or_filter: &str, topic: &str) -> bool {
         let Subscriber { caller, client, .. } = &self.subscriber;
-        remote.guard.permits_names(
+        shard_client.guard.permits_names(
             (caller.principal(), caller.address(), client),
             Action::Read,
-            (names, topic),
+            (name_or_filter, topic),
         )
     }
 }
 
-impl Share {
-    /// Whether any member is on this node. After the last has left, a new member gets a new `Share`.
+impl SharedSubscription {
+    /// Whether any member is on this node. After the last has left, a new member gets a new `SharedSubscription`.
     fn has_members(&self) -> bool {
-        !self.members.lock().all.is_empty()
+        !self.members.lock().list.is_empty()
     }
 
-    /// Starts a lease task for each partition that the filter reaches, and another one if the log loses its start.
-    async fn run(self: Arc<Share>, remote: Arc<ShardClient>, mut generation: Generation) {
+    /// Runs a lease task for each partition that the shared subscription's filter can match, while it has members on this node. It replaces a task whose start offset a log truncation has moved.
+    async fn run(
+        self: Arc<SharedSubscription>,
+        shard_client: Arc<ShardClient>,
+        mut generation: Generation,
+    ) {
         let mut lease_tasks = HashMap::<PartitionId, LeaseTask>::new();
-        let mut policy = remote.guard.policy();
+        let mut policy = shard_client.guard.policy();
         while self.has_members() {
-            let before = std::mem::replace(&mut policy, remote.guard.policy());
-            self.spread_news(&remote, !Arc::ptr_eq(&before, &policy));
-            let partitions =
-                mapping::all(remote.node(), |prefix| names::reaches(&self.filter, prefix));
+            let previous_policy = std::mem::replace(&mut policy, shard_client.guard.policy());
+            self.announce_changes(&shard_client, !Arc::ptr_eq(&previous_policy, &policy));
+            let partitions = mapping::mapped_partitions(shard_client.node(), |prefix| {
+                names::reaches(&self.filter, prefix)
+            });
             for (id, lease_task) in &mut lease_tasks {
-                lease_task.epoch = lease_task.epoch.and_then(|it| remote.renew(*id, it));
+                lease_task.epoch =
+                    lease_task.epoch.and_then(|epoch| shard_client.renew(*id, epoch));
             }
 
-            // Find the partitions whose start is in doubt. The shard answers only after it has rewound them, so its reply confirms their
+            // Find the partitions whose start may be truncated. The shard answers only after it has rewound them, so its reply confirms their
             // epochs.
-            let image = remote.node().image();
-            let led = partitions.iter().filter_map(|it| {
-                let partition = it.id.in_image(&image)?;
-                partition.leader.map(|_| (it.id, partition.leader_epoch.0))
+            let image = shard_client.node().image();
+            let leader_epochs = partitions.iter().filter_map(|mapped| {
+                let partition = mapped.id.in_image(&image)?;
+                partition.leader.map(|_| (mapped.id, partition.leader_epoch.0))
             });
-            let doubted = Vec::from_iter(
-                led.filter(|(id, _)| lease_tasks.get(id).is_some_and(|it| it.epoch.is_none())),
-            );
+            let unconfirmed =
+                Vec::from_iter(leader_epochs.filter(|(id, _)| {
+                    lease_tasks.get(id).is_some_and(|task| task.epoch.is_none())
+                }));
             drop(image);
 
             let lacks_start =
-                partitions.iter().any(|it| mark_of(&generation.starts, it.id).is_none());
-            if (lacks_start || !doubted.is_empty())
-                && let Ok(reply) = remote.ask(&self.name, Request::Starts(self.name.clone())).await
+                partitions.iter().any(|mapped| mark_of(&generation.starts, mapped.id).is_none());
+            if (lacks_start || !unconfirmed.is_empty())
+                && let Ok(reply) =
+                    shard_client.call(&self.name, Request::Starts(self.name.clone())).await
             {
-                for (id, epoch) in doubted {
-                    lease_tasks.entry(id).and_modify(|it| it.epoch = Some(epoch));
+                for (id, epoch) in unconfirmed {
+                    lease_tasks.entry(id).and_modify(|task| task.epoch = Some(epoch));
                 }
                 if let Reply::Joined(newer) = reply
                     && newer.id == generation.id
@@ -249,87 +277,100 @@ impl Share {
 
             for MappedPartition { id, .. } in partitions {
                 if let Some(start) = mark_of(&generation.starts, id)
-                    && lease_tasks.get(&id).is_none_or(|it| it.start != start)
+                    && lease_tasks.get(&id).is_none_or(|task| task.start != start)
                 {
                     let queue =
                         SharedQueue { name: anchored::name(generation.id, start), partition: id };
-                    let confirmed = Arc::new(AtomicI32::new(remote.epoch(id)));
-                    let task = remote.spawn(self.clone().serve_queue(
-                        remote.clone(),
+                    let confirmed_epoch = Arc::new(AtomicI32::new(shard_client.epoch(id)));
+                    let task = shard_client.spawn(self.clone().serve_queue(
+                        shard_client.clone(),
                         queue,
-                        confirmed.clone(),
+                        confirmed_epoch.clone(),
                     ));
-                    let old =
-                        lease_tasks.insert(id, LeaseTask { start, epoch: None, confirmed, task });
-                    if let Some(task) = old.and_then(|it| it.task) {
+                    let replaced = lease_tasks
+                        .insert(id, LeaseTask { start, epoch: None, confirmed_epoch, task });
+                    if let Some(task) = replaced.and_then(|lease_task| lease_task.task) {
                         task.abort();
                     }
                 }
             }
 
             for lease_task in lease_tasks.values() {
-                lease_task.confirmed.fetch_max(lease_task.epoch.unwrap_or(0), Ordering::Release);
+                lease_task
+                    .confirmed_epoch
+                    .fetch_max(lease_task.epoch.unwrap_or(0), Ordering::Release);
             }
-            sleep(PATROL_PERIOD).await;
+            sleep(MAINTENANCE_PERIOD).await;
         }
     }
 
     /// Makes all nodes release their suspended messages if a member has joined or returned. New ACLs count only here, because each node
     /// notices them itself.
-    fn spread_news(&self, remote: &Arc<ShardClient>, has_new_rules: bool) {
-        let has_return = self.has_return.swap(false, Ordering::AcqRel) && !remote.guard.is_open();
-        self.news.fetch_add((has_return || has_new_rules).into(), Ordering::AcqRel);
-        if has_return {
-            let asker = remote.clone();
-            let task = MemberReturned(self.generation);
-            remote.spawn(async move { drop(ask_nodes(&asker, task).await) });
+    fn announce_changes(&self, shard_client: &Arc<ShardClient>, has_new_acls: bool) {
+        let has_returning_member = self.has_returning_member.swap(false, Ordering::AcqRel)
+            && !shard_client.guard.is_open();
+        let has_changed = has_returning_member || has_new_acls;
+        self.change_count.fetch_add(u64::from(has_changed), Ordering::AcqRel);
+        if has_returning_member {
+            let task_client = shard_client.clone();
+            let request = MemberReturned(self.generation);
+            shard_client.spawn(async move { drop(call_live_nodes(&task_client, request).await) });
         }
     }
 
-    /// Leases the messages of one queue for the members, and tells its leader what has become of them.
+    /// Leases the messages of one queue for the members. Concurrently, it settles and renews the leases at the queue's leader.
     async fn serve_queue(
-        self: Arc<Share>,
-        remote: Arc<ShardClient>,
+        self: Arc<SharedSubscription>,
+        shard_client: Arc<ShardClient>,
         queue: SharedQueue,
-        confirmed: Arc<AtomicI32>,
+        confirmed_epoch: Arc<AtomicI32>,
     ) {
         let leases = Arc::new(OpenLeases::default());
-        let is_over = AtomicBool::new(false);
+        let is_leasing_done = AtomicBool::new(false);
         let leasing = async {
             let mut suspended =
                 SuspendedMessages::new(self.name.clone(), self.generation, leases.clone());
-            let mut untaken = 0;
-            while let Some(credit) = self.credit(&remote, queue.partition).await {
-                suspended.follow(self.news.load(Ordering::Acquire));
-                suspended.follow_members(&remote).await;
-                let count = credit.max(PASSED_MAX.min(2 * untaken));
-                match self.lease(&remote, &queue, &leases, count, &confirmed, &mut suspended).await
+            let mut undelivered_count = 0;
+            while let Some(credit) = self.wait_for_credit(&shard_client, queue.partition).await {
+                suspended.release_if_changed(self.change_count.load(Ordering::Acquire));
+                suspended.release_if_member_left(&shard_client).await;
+                let count = credit.max(UNDELIVERED_LEASE_MAX.min(2 * undelivered_count));
+                match self
+                    .lease_and_dispatch(
+                        &shard_client,
+                        &queue,
+                        &leases,
+                        count,
+                        &confirmed_epoch,
+                        &mut suspended,
+                    )
+                    .await
                 {
-                    Some(count) => untaken = count,
+                    Some(count) => undelivered_count = count,
                     None => sleep(RETRY_PAUSE).await,
                 }
             }
 
             suspended.release();
-            is_over.store(true, Ordering::Release);
+            is_leasing_done.store(true, Ordering::Release);
             leases.changed.notify_one();
         };
 
         let settling = async {
             let mut renewal = Deadline::after(SHARED_LEASE / 4);
-            while !is_over.load(Ordering::Acquire) || !leases.is_empty() {
+            while !is_leasing_done.load(Ordering::Acquire) || !leases.is_empty() {
                 timeout(SHARED_LEASE / 4, leases.changed.notified()).await;
-                let is_renewal_due = renewal.has_passed();
-                if is_renewal_due {
+                let dispositions = if renewal.has_passed() {
                     renewal = Deadline::after(SHARED_LEASE / 4);
-                }
-
-                let dispositions = leases.take(is_renewal_due);
-                if let Some(mapped) = mapping::find(remote.node(), queue.partition)
+                    leases.take_dispositions_and_renew()
+                } else {
+                    leases.take_dispositions()
+                };
+                if let Some(mapped) = mapping::find(shard_client.node(), queue.partition)
                     && !dispositions.is_empty()
                 {
                     // After a failure, the leases run out and their messages come again.
-                    let _ = remote
+                    let _ = shard_client
                         .at(mapped.id, &Settle { queue: queue.clone(), dispositions }, SHARED_LEASE)
                         .await;
                 }
@@ -338,143 +379,167 @@ impl Share {
         tokio::join!(leasing, settling);
     }
 
-    /// Waits until a member has room and permission. Returns how many messages all such members take, or `None` once there is no member.
-    async fn credit(&self, remote: &ShardClient, partition: PartitionId) -> Option<usize> {
+    /// Waits until a member of the shared subscription has credit and permission. Returns the total credit of all such members, or `None` once there is no member.
+    async fn wait_for_credit(
+        &self,
+        shard_client: &ShardClient,
+        partition: PartitionId,
+    ) -> Option<usize> {
         loop {
             let mut freed = pin!(self.freed.notified());
             freed.as_mut().enable();
-            let mapped = mapping::find(remote.node(), partition);
-            let has_right = |it: &Member| {
-                mapped
-                    .as_ref()
-                    .is_none_or(|mapped| it.has_right(remote, &self.filter, &mapped.rule.topic))
+            let mapped = mapping::find(shard_client.node(), partition);
+            let is_authorized = |member: &Member| {
+                mapped.as_ref().is_none_or(|mapped| {
+                    member.check_permission(shard_client, &self.filter, &mapped.mapping.topic)
+                })
             };
-            let left = {
-                let Members { all: members, .. } = &*self.members.lock();
-                members.first()?;
-                let takers = members.iter().filter(|it| self.has_room(it) && has_right(it));
-                takers.take(LEASED_MAX).map(|it| it.credit.left()).sum::<usize>()
+            let total_credit = {
+                let Members { list: members, .. } = &*self.members.lock();
+                if members.is_empty() {
+                    return None;
+                }
+                let ready_members = members
+                    .iter()
+                    .filter(|member| self.has_credit(member) && is_authorized(member));
+                ready_members
+                    .take(LEASED_MAX)
+                    .map(|member| member.credit.remaining())
+                    .sum::<usize>()
             };
-            if left > 0 {
-                return Some(left.min(LEASED_MAX));
+            if total_credit > 0 {
+                return Some(total_credit.min(LEASED_MAX));
             }
-            // Nothing tells when a member gets its right back.
+            // Nothing tells when a member gets its permission back, so check again after a timeout.
             timeout(SHARED_WAIT, freed).await;
         }
     }
 
-    fn has_room(&self, member: &Member) -> bool {
-        member.credit.left() > 0 && member.subscriber.inbox.takes_leases(&self.freed)
+    fn has_credit(&self, member: &Member) -> bool {
+        member.credit.remaining() > 0 && member.subscriber.inbox.has_lease_capacity(&self.freed)
     }
 
-    /// Whether a member has room, or has got or settled a message lately. One that stays connected and settles nothing must not stop the
-    /// others.
-    fn is_taking(&self, member: &Member) -> bool {
-        self.has_room(member) || member.credit.has_moved()
+    /// Whether a member has credit, or has received or settled a message lately. One that stays connected and settles nothing must not stop the others.
+    fn is_active(&self, member: &Member) -> bool {
+        self.has_credit(member) || member.credit.was_recently_active()
     }
 
     /// Leases up to `count` messages from a queue, and distributes them to the members.
     ///
-    /// Returns how many of them no member takes, or `None` if the lease has failed.
-    async fn lease(
+    /// Returns how many of them no member can receive, or `None` if the lease has failed.
+    async fn lease_and_dispatch(
         &self,
-        remote: &ShardClient,
+        shard_client: &ShardClient,
         queue: &SharedQueue,
         leases: &Arc<OpenLeases>,
         count: usize,
-        confirmed: &AtomicI32,
+        confirmed_epoch: &AtomicI32,
         suspended: &mut SuspendedMessages,
     ) -> Option<usize> {
-        let mapped = mapping::find(remote.node(), queue.partition)?;
+        let mapped = mapping::find(shard_client.node(), queue.partition)?;
         // The memory counts for the first member's user. Clients choose the names of shared subscriptions, so a name cannot tell users
         // apart.
-        let mut room = (self.members.lock().all.first()).map(|it| {
-            remote.deliveries().room_for(it.subscriber.caller.principal(), &mapped.rule.topic)
+        let mut memory_reservation = (self.members.lock().list.first()).map(|member| {
+            shard_client
+                .deliveries()
+                .room_for(member.subscriber.caller.principal(), &mapped.mapping.topic)
         })?;
         let (messages, token) = loop {
-            let token = (remote.node().env.random.next_u64() >> 1).cast_signed();
-            let prefix = mapped.rule.prefix.clone();
+            let token = (shard_client.node().env.random.next_u64() >> 1).cast_signed();
+            let prefix = mapped.mapping.prefix.clone();
             let filter = self.filter.clone();
-            let task = LeaseShared { queue: queue.clone(), token, count, prefix, filter };
+            let request = LeaseShared { queue: queue.clone(), token, count, prefix, filter };
             let mut messages =
-                remote.at(mapped.id, &task, SHARED_WAIT + NODE_WAIT).await.ok()?.messages;
-            if keep(&mut room, &mut messages) {
+                shard_client.at(mapped.id, &request, SHARED_WAIT + NODE_WAIT).await.ok()?.messages;
+            if keep(&mut memory_reservation, &mut messages) {
                 break (messages, token);
             }
 
-            let dispositions = messages.into_iter().map(|it| (it.offset, token, RETURN)).collect();
-            remote
+            let dispositions =
+                messages.into_iter().map(|stored| (stored.offset, token, REQUEUE)).collect();
+            shard_client
                 .at(mapped.id, &Settle { queue: queue.clone(), dispositions }, SHARED_LEASE)
                 .await
                 .ok()?;
-            room.turn().await;
+            memory_reservation.turn().await;
         };
 
-        while remote.renew(queue.partition, confirmed.load(Ordering::Acquire)).is_none()
+        while shard_client.renew(queue.partition, confirmed_epoch.load(Ordering::Acquire)).is_none()
             && self.has_members()
         {
             sleep(RETRY_PAUSE).await;
         }
 
-        let dealt = messages
-            .into_iter()
-            .filter_map(|it| Some((it.offset, self.deal(remote, &mapped, leases, &it, token)?)));
-        let hidden = Vec::from_iter(dealt);
-        if hidden.is_empty() {
+        let mut undeliverable = Vec::new();
+        for stored in messages {
+            if let Some(mqtt_topic) = self.dispatch(shard_client, &mapped, leases, &stored, token) {
+                undeliverable.push((stored.offset, mqtt_topic));
+            }
+        }
+        if undeliverable.is_empty() {
             return Some(0);
         }
-        Some(Box::pin(suspended.settle(remote, &mapped.rule.topic, token, hidden)).await)
+        Some(
+            Box::pin(suspended.settle(shard_client, &mapped.mapping.topic, token, undeliverable))
+                .await,
+        )
     }
 
-    /// Gives a leased message to the next member, round-robin, that has room and may read it. If such members are only busy, the message
-    /// returns to the queue.
+    /// Gives a leased message to the next member, round-robin, that has credit and may read it. If such members are only busy, the message returns to the queue.
     ///
-    /// Returns the message's topic name if it is hidden from all members of this node that take messages. The caller settles it then.
-    fn deal(
+    /// Returns the message's MQTT topic if no active member on this node may read it. The caller settles it then.
+    fn dispatch(
         &self,
-        remote: &ShardClient,
+        shard_client: &ShardClient,
         mapped: &MappedPartition,
         leases: &Arc<OpenLeases>,
         stored: &Stored,
-        token: i64,
+        lease_token: i64,
     ) -> Option<String> {
-        let key = LeaseKey { offset: stored.offset, token };
+        let key = LeaseKey { offset: stored.offset, token: lease_token };
         let record = gateway::stored::parse(&stored.record);
-        let name = record::name_of(&mapped.rule, &record);
-        let may_read = |member: &Member| member.may_read(remote, &name, &mapped.rule.topic);
-        let Members { all: members, turn } = &mut *self.members.lock();
-        let in_turn = || (0..members.len()).map(|it| (*turn + it) % members.len());
+        let name = record::mqtt_topic_of(&mapped.mapping, &record);
+        let may_read =
+            |member: &Member| member.may_read(shard_client, &name, &mapped.mapping.topic);
+        let Members { list: members, next_index: next_member } = &mut *self.members.lock();
+        let round_robin = || (0..members.len()).map(|step| (*next_member + step) % members.len());
 
         // The lease tasks of several partitions count on the same credit, so a member may get more than its window.
-        let chosen = (in_turn().find(|it| self.has_room(&members[*it]) && may_read(&members[*it])))
-            .or_else(|| {
-                in_turn().find(|it| {
-                    members[*it].credit.held.load(Ordering::Acquire) < LEASED_MAX
-                        && !members[*it].subscriber.inbox.is_stalled()
-                        && may_read(&members[*it])
-                })
-            });
+        let chosen = (round_robin().find(|candidate| {
+            self.has_credit(&members[*candidate]) && may_read(&members[*candidate])
+        }))
+        .or_else(|| {
+            round_robin().find(|candidate| {
+                members[*candidate].credit.leased_count.load(Ordering::Acquire) < LEASED_MAX
+                    && !members[*candidate].subscriber.inbox.is_stalled()
+                    && may_read(&members[*candidate])
+            })
+        });
 
-        let Some(at) = chosen else {
-            let has_room = members.iter().any(|it| self.has_room(it));
-            let waits = |it: &Member| may_read(it) && (!has_room || self.is_taking(it));
-            let is_awaited = members.iter().any(waits);
+        let Some(index) = chosen else {
+            let any_has_credit = members.iter().any(|member| self.has_credit(member));
+            let will_receive =
+                |member: &Member| may_read(member) && (!any_has_credit || self.is_active(member));
+            let is_awaited = members.iter().any(will_receive);
             if !is_awaited && !members.is_empty() {
                 return Some(name.into_owned());
             }
 
-            // Other members that have room would lease the message again at once.
-            let disposition =
-                if is_awaited && has_room { Disposition::Suspend(RETRY_PAUSE) } else { RETURN };
+            // Other members that have capacity would lease the message again at once.
+            let disposition = if is_awaited && any_has_credit {
+                Disposition::Suspend(RETRY_PAUSE)
+            } else {
+                REQUEUE
+            };
             leases.close(key, disposition);
             return None;
         };
 
-        *turn = at + 1;
-        let Member { subscriber, credit, .. } = &members[at];
+        *next_member = index + 1;
+        let Member { subscriber, credit, .. } = &members[index];
         let message = record::message_of(&name, &record, &stored.record);
         subscriber.inbox.push_leased((
-            subscriber.slot,
+            subscriber.subscription_key,
             Arc::new(message),
             leases.open(key, credit),
         ));

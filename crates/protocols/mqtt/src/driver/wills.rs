@@ -19,100 +19,109 @@ use crate::machine::{Message, PackedBatch, Peer, Reply, Request, Will};
 use crate::metrics::Dropped;
 use crate::record;
 
-/// After so many conflicts with other clients, the name is no single device's status.
+/// After so many conflicts with other clients, the MQTT topic is not one device's status, so the will stops yielding to them.
 const CONFLICTS_MAX: usize = 3;
 
 /// A will that is due.
 pub(super) struct DueWill<'a> {
-    pub client: &'a str,
+    pub client_id: &'a str,
     pub will: &'a Will,
     pub peer: &'a Peer,
     /// When the connection began, if it has ended with its node.
-    pub orphan_since_ms: Option<i64>,
+    pub orphaned_connection_start_ms: Option<i64>,
 }
 
 impl ShardClient {
     /// Publishes a will, if its user may still write the will's MQTT topic.
-    pub(super) async fn publish_will(&self, job: &Job, due: DueWill<'_>) -> Result<()> {
-        let DueWill { client, will, peer, .. } = due;
+    pub(super) async fn publish_will(&self, job: &Job, due_will: DueWill<'_>) -> Result<()> {
+        let DueWill { client_id, will, peer, .. } = due_will;
         let config = self.node().config();
-        let (_, name) = crate::special::split_delay(&will.message.name)?;
-        let rule = config.mqtt.rule_for(name);
+        let (_, mqtt_topic) = crate::special::split_delay(&will.message.name)?;
+        let mapping = config.mqtt.rule_for(mqtt_topic);
         let may_write = self.guard.permits_names(
-            (&peer.principal, peer.address, client),
+            (&peer.principal, peer.address, client_id),
             Action::Write,
-            (name, &rule.topic),
+            (mqtt_topic, &mapping.topic),
         );
         Kind::Denied.unless(may_write, "its user has lost the permission")?;
 
-        let expires_ms = will.lifetime_seconds.map(|it| self.stamp_ms() + 1_000 * i64::from(it));
+        let expires_ms =
+            will.lifetime_seconds.map(|seconds| self.stamp_ms() + 1_000 * i64::from(seconds));
         let message = Message { expires_ms, ..will.message.clone() };
-        let parcels = self.pack(&message, client, (&peer.principal, peer.address)).await?;
+        let packed_batches =
+            self.pack(&message, client_id, (&peer.principal, peer.address)).await?;
 
         // The first batch is for MQTT's topic, and the others have copies for AMQP's queues.
-        for (index, parcel) in parcels.iter().enumerate() {
-            if index > 0 || record::begins_with(&parcel.batch, DELIVER_AT) {
-                self.unless_deleted(parcel, self.append_parcel(parcel).await)?;
-            } else if !self.append_will(job, &due, parcel, record::key_of(rule, name)).await? {
+        for (index, packed) in packed_batches.iter().enumerate() {
+            if index > 0 || record::has_first_header(&packed.batch, DELIVER_AT) {
+                self.ignore_if_queue_deleted(packed, self.append_packed(packed).await)?;
+            } else if !self
+                .append_will(job, &due_will, packed, record::key_of(mapping, mqtt_topic))
+                .await?
+            {
                 break;
             }
         }
         Ok(())
     }
 
-    /// Returns false if the will has yielded to a later connection.
+    /// Appends a will on the condition that no conflicting record with its key has been appended meanwhile.
+    ///
+    /// Returns false if the will is superseded: it is retained, its node was lost, and a later connection with a will on the same MQTT topic has published there.
     async fn append_will(
         &self,
         job: &Job,
         due: &DueWill<'_>,
-        parcel: &PackedBatch,
+        packed: &PackedBatch,
         key: &[u8],
     ) -> Result<bool> {
-        let Message { name, is_retained, .. } = &due.will.message;
-        let yields_after_ms = due.orphan_since_ms.filter(|_| *is_retained);
-        let may_yield = yields_after_ms.is_some();
-        let mut from = self.locate(parcel.partition, Position::End).await?;
+        let Message { name: mqtt_topic, is_retained, .. } = &due.will.message;
+        let superseded_after_ms = due.orphaned_connection_start_ms.filter(|_| *is_retained);
+        let can_be_superseded = superseded_after_ms.is_some();
+        let mut start_offset = self.locate(packed.partition, Position::End).await?;
         let mut last_publisher = None;
-        if may_yield {
-            let page = self.retained(name, "", vec![(parcel.partition, from)]).await?;
+        if can_be_superseded {
+            let page =
+                self.fetch_retained(mqtt_topic, "", vec![(packed.partition, start_offset)]).await?;
             let publisher = page.found.first().map(|retained| &retained.message.publisher);
             last_publisher = publisher.map(|id| String::from_utf8_lossy(id).into_owned());
         }
 
         for conflicts in 0.. {
-            if let Some(publisher) = last_publisher.filter(|id| id != due.client)
-                && let Some(since_ms) = yields_after_ms
-                && self.connected_with_will(&publisher, name).await? >= Some(since_ms)
+            if let Some(publisher) = last_publisher.filter(|id| id != due.client_id)
+                && let Some(since_ms) = superseded_after_ms
+                && self.connected_with_will(&publisher, mqtt_topic).await? >= Some(since_ms)
             {
                 Dropped::Superseded.count();
                 return Ok(false);
             }
-            // Checked after `from` is known, so that the will of any later coordinator lies behind it.
-            let is_coordinator = self.sessions.confirm(job).await;
+            // Checked after `start_offset` is known, so that the will of any later coordinator is at or after it.
+            let is_coordinator = self.local_shards.confirm(job).await;
             Kind::Unavailable.unless(is_coordinator, "the session has another coordinator")?;
 
-            let watches_all = may_yield && conflicts < CONFLICTS_MAX;
+            let any_publisher_conflicts = can_be_superseded && conflicts < CONFLICTS_MAX;
             let request = AppendUnless {
-                partition: parcel.partition,
-                batch: parcel.batch.clone(),
-                from,
+                partition: packed.partition,
+                batch: packed.batch.clone(),
+                from: start_offset,
                 key: key.to_vec(),
-                header: (!watches_all).then(|| (record::CLIENT.into(), due.client.into())),
+                header: (!any_publisher_conflicts)
+                    .then(|| (record::CLIENT.into(), due.client_id.into())),
             };
-            let Some(conflict) = self.at(parcel.partition, &request, CALL_TIME_MAX).await? else {
+            let Some(conflict) = self.at(packed.partition, &request, CALL_TIME_MAX).await? else {
                 break;
             };
-            from = conflict.offset + 1;
+            start_offset = conflict.offset + 1;
             last_publisher =
                 text(&gateway::stored::parse(&conflict.record), record::CLIENT).map(str::to_owned);
         }
         Ok(true)
     }
 
-    /// Since when a client is connected, if it is, and has a will for `name`.
-    async fn connected_with_will(&self, client: &str, name: &str) -> Result<Option<i64>> {
-        Ok(match self.ask(client, Request::Describe(client.into())).await? {
-            Reply::Described(session, _) if session.will.as_deref() == Some(name) => {
+    /// When a client connected, if it is connected now and has a will for `mqtt_topic`.
+    async fn connected_with_will(&self, client_id: &str, mqtt_topic: &str) -> Result<Option<i64>> {
+        Ok(match self.call(client_id, Request::Describe(client_id.into())).await? {
+            Reply::Described(session, _) if session.will.as_deref() == Some(mqtt_topic) => {
                 session.holder.map(|_| session.since_ms)
             }
             _ => None,

@@ -39,6 +39,7 @@ pub enum Work {
     /// The first task of this client's session.
     SessionTask(Arc<str>, SessionTask),
     /// Delete the queues of a shared subscription that has ended, given its generation and their starts.
+    #[deprecated = "RN:pub:4312650:Retire:DeleteShareQueues"]
     Retire(u64, Marks),
     /// Count the messages that waited for a shared subscription in a partition whose mapping was removed or changed. It has the
     /// generation, the partition, and the offsets from the subscription's start to the end of the scan.
@@ -69,7 +70,7 @@ pub(super) fn decode<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
     postcard::from_bytes(value.strip_prefix(&[VERSION])?).ok()
 }
 
-/// A value and its trailer. Release 4a70d7a writes no trailer, and ignores one.
+/// Decodes a value and its trailer, which holds the fields that later releases have added. Release 4a70d7a writes no trailer, and ignores one.
 pub(super) fn decode_with_trailer<T: DeserializeOwned, U: DeserializeOwned + Default>(
     value: &[u8],
 ) -> Option<(T, U)> {

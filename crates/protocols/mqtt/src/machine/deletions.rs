@@ -13,9 +13,9 @@ use super::kept::RetainedMessage;
 const DELETIONS_MAX: usize = 4_096;
 
 #[derive(Debug, Default)]
-pub(super) struct Deletions {
+pub(super) struct RetainedDeletions {
     /// The last deletion of each name, by a digest of the name.
-    known: BTreeMap<u64, Deletion>,
+    by_digest: BTreeMap<u64, Deletion>,
     /// The digests, the oldest first.
     order: VecDeque<u64>,
 }
@@ -32,53 +32,57 @@ fn digest(name: &str) -> u64 {
     signed.expose().first_chunk().copied().map_or(0, u64::from_be_bytes)
 }
 
-impl Deletions {
+impl RetainedDeletions {
+    /// Applies a record of the state log, whose key `name` is the digest of an MQTT topic. A tombstone forgets that deletion.
     pub(super) fn replay(&mut self, name: &str, value: Option<&[u8]>) {
         let Ok(digest) = name.parse() else { return };
         match value.and_then(decode) {
             Some(deletion) => self.insert(digest, deletion),
             None => {
-                self.known.remove(&digest);
-                if let Some(place) = self.order.iter().position(|it| *it == digest) {
-                    self.order.remove(place);
+                self.by_digest.remove(&digest);
+                if let Some(position) = self.order.iter().position(|entry| *entry == digest) {
+                    self.order.remove(position);
                 }
             }
         }
     }
 
     fn insert(&mut self, digest: u64, deletion: Deletion) {
-        if self.known.insert(digest, deletion).is_none() {
+        if self.by_digest.insert(digest, deletion).is_none() {
             self.order.push_back(digest);
         }
     }
 
-    /// Whether a later deletion in another partition supersedes `new`. If not, and `new` is a deletion itself, it is recorded.
-    pub(super) fn outrank(
+    /// Whether a later deletion in another partition supersedes the retained message `incoming`. If not, and `incoming` is a deletion itself, it is recorded.
+    pub(super) fn supersedes_or_record(
         &mut self,
-        new: &RetainedMessage,
+        incoming: &RetainedMessage,
         now_ms: i64,
         changes: &mut Changes,
     ) -> bool {
-        let is_deletion = new.message.payload.is_empty();
-        if self.known.is_empty() && !is_deletion {
+        let is_deletion = incoming.message.payload.is_empty();
+        if self.by_digest.is_empty() && !is_deletion {
             return false;
         }
 
-        let digest = digest(&new.message.name);
-        let deletion = Deletion { timestamp: new.timestamp, partition: new.partition };
-        let known = self.known.get(&digest).copied();
-        if known.is_some_and(|known| {
-            (new.timestamp..=now_ms).contains(&known.timestamp) && known.partition != new.partition
-        }) {
+        let digest = digest(&incoming.message.name);
+        let deletion = Deletion { timestamp: incoming.timestamp, partition: incoming.partition };
+        let last_deletion = self.by_digest.get(&digest).copied();
+        // A timestamp in the future comes from a wrong clock, and gives no order.
+        let is_superseded = last_deletion.is_some_and(|last_deletion| {
+            (incoming.timestamp..=now_ms).contains(&last_deletion.timestamp)
+                && last_deletion.partition != incoming.partition
+        });
+        if is_superseded {
             return true;
         }
 
-        if is_deletion && known != Some(deletion) {
+        if is_deletion && last_deletion != Some(deletion) {
             self.insert(digest, deletion);
             changes.put(DELETED, &digest.to_string(), &deletion);
             let is_full = self.order.len() > DELETIONS_MAX;
             if let Some(oldest) = self.order.pop_front_if(|_| is_full) {
-                self.known.remove(&oldest);
+                self.by_digest.remove(&oldest);
                 changes.delete(DELETED, &oldest.to_string());
             }
         }

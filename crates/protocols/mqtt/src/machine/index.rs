@@ -1,4 +1,4 @@
-//! Where the filters of lasting sessions have matched, so that a client that was away for a day reads little.
+//! Indexes where the topic filters of persistent sessions have matched, so that a client that was offline for a day reads little.
 //!
 //! Invariant: a filter's spans may cover too much, but they leave out no match in `from..scanned`. A checkpoint stores
 //! all changed filters before the scanned offsets, and a new leader scans again from those.
@@ -30,6 +30,7 @@ pub struct ScannedRecord<'a> {
     /// Its name.
     pub name: std::borrow::Cow<'a, str>,
     /// Its message, if that is to be retained.
+    #[deprecated = "RN:pub:7557606:kept:retainable"]
     pub kept: Option<Box<Retainable>>,
 }
 
@@ -39,6 +40,7 @@ pub struct Retainable {
     /// The shard of its name.
     pub shard: i32,
     /// The message.
+    #[deprecated = "RN:pub:4726796:kept:retained"]
     pub kept: RetainedMessage,
     /// The time of this scan.
     pub now_ms: i64,
@@ -59,6 +61,7 @@ pub struct Backlog {
 
 /// What waits for one subscription in one partition.
 #[derive(Clone, Copy, Debug)]
+#[deprecated = "RN:pub:2912181:Waiting:PendingMessages"]
 pub struct Waiting {
     /// The partition.
     pub partition: PartitionId,
@@ -71,12 +74,12 @@ pub struct Waiting {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Index {
+pub(super) struct FilterIndex {
     scanned: ScanState,
     /// Matching changes a filter's spans, and never the shape of the trie.
     filters: Trie<RefCell<IndexedFilter>>,
     changed: BTreeSet<Arc<str>>,
-    has_moved: bool,
+    is_scan_dirty: bool,
     /// Where the scan of each partition ended at the last checkpoint.
     stored_ends: BTreeMap<PartitionId, i64>,
 }
@@ -91,7 +94,7 @@ struct ScanState {
     offsets: BTreeMap<PartitionId, Range<i64>>,
     /// The present prefix of each partition.
     prefixes: BTreeMap<PartitionId, Arc<str>>,
-    /// For each partition, the first leader epoch that the shard has noted, and the epoch of its offsets. They are stored in the
+    /// For each partition, the first leader epoch that the shard has recorded, and the epoch of its offsets. They are stored in the
     /// trailer.
     #[serde(skip)]
     epochs: BTreeMap<PartitionId, (i32, i32)>,
@@ -111,11 +114,11 @@ pub enum ScanStart {
     Start,
 }
 
-/// A filter in the index, with the offsets at which it has matched. `users` counts its subscriptions.
+/// A filter in the index, with the offsets at which it has matched.
 #[derive(Debug)]
 struct IndexedFilter {
     filter: Arc<str>,
-    users: usize,
+    subscription_count: usize,
     is_changed: bool,
     /// Sorted by partition. A missing partition was mapped later, and has had no match.
     matches: Vec<(PartitionId, Matches)>,
@@ -133,18 +136,20 @@ struct Matches {
 
 impl IndexedFilter {
     fn matches_in(&mut self, partition: PartitionId) -> &mut Matches {
-        let at = self.matches.binary_search_by_key(&partition, |it| it.0).unwrap_or_else(|at| {
-            self.matches.insert(at, (partition, Matches::default()));
-            at
-        });
-        &mut self.matches[at].1
+        let index =
+            self.matches.binary_search_by_key(&partition, |(id, _)| *id).unwrap_or_else(|index| {
+                self.matches.insert(index, (partition, Matches::default()));
+                index
+            });
+        let (_, matches) = &mut self.matches[index];
+        matches
     }
 }
 
 impl Matches {
-    /// Records a match, in the last span or in a new one. Beyond `SPANS_MAX`, it merges the oldest two spans.
+    /// Records that a filter has matched at `offset`, by extending the last offset range (span) or starting a new one. Beyond `SPANS_MAX`, it merges the oldest two spans.
     fn add(&mut self, offset: i64) {
-        let is_new = self.spans.last().is_none_or(|it| offset >= it.end);
+        let is_new = self.spans.last().is_none_or(|span| offset >= span.end);
         match self.spans.last_mut() {
             Some(last) if offset >= last.end + GAP_MIN => self.spans.push(offset..offset + 1),
             // After a replay, the spans can be ahead of the scan.
@@ -163,11 +168,11 @@ impl Matches {
     }
 }
 
-impl Index {
+impl FilterIndex {
     pub(super) fn replay_scanned(&mut self, value: Option<&[u8]>) {
         let (scanned, epochs) = value.and_then(decode_with_trailer).unwrap_or_default();
         self.scanned = ScanState { epochs, ..scanned };
-        self.note_stored();
+        self.record_checkpointed_ends();
     }
 
     /// Replaces the index entry of a filter by its record in the log, or removes it for a tombstone. A span without a stored count gets
@@ -176,31 +181,31 @@ impl Index {
         type Stored = (Vec<(PartitionId, Matches)>, Vec<Vec<u64>>);
         let tracked = value.and_then(decode_with_trailer).map(|(mut matches, counts): Stored| {
             let mut counts = counts.into_iter();
-            for (_, it) in &mut matches {
-                it.counts = counts.next().unwrap_or_default();
-                it.counts.resize(it.spans.len(), 1);
+            for (_, in_partition) in &mut matches {
+                in_partition.counts = counts.next().unwrap_or_default();
+                in_partition.counts.resize(in_partition.spans.len(), 1);
             }
             RefCell::new(IndexedFilter {
                 filter: filter.into(),
-                users: 0,
+                subscription_count: 0,
                 is_changed: false,
                 matches,
             })
         });
 
         match &tracked {
-            Some(it) => self.changed.insert(it.borrow().filter.clone()),
+            Some(indexed) => self.changed.insert(indexed.borrow().filter.clone()),
             None => self.changed.remove(filter),
         };
         self.filters.update(filter, |value| *value = tracked);
     }
 
     /// Ends the replay, once all sessions are tracked. Filters without a session remain to be deleted.
-    pub(super) fn begin(&mut self) {
+    pub(super) fn finish_replay(&mut self) {
         self.changed.retain(|filter| {
             self.filters.update(filter, |value| {
-                value.take_if(|it| it.get_mut().users == 0);
-                value.as_mut().is_none_or(|it| it.get_mut().is_changed)
+                value.take_if(|indexed| indexed.get_mut().subscription_count == 0);
+                value.as_mut().is_none_or(|indexed| indexed.get_mut().is_changed)
             })
         });
     }
@@ -211,39 +216,56 @@ impl Index {
             let tracked = value.get_or_insert_with(|| {
                 let filter: Arc<str> = filter.into();
                 self.changed.insert(filter.clone());
-                let unknown =
+                let unscanned_matches =
                     |scanned: &Range<i64>| Matches { from: scanned.end, ..Matches::default() };
-                let matches =
-                    self.scanned.offsets.iter().map(|(id, it)| (*id, unknown(it))).collect();
-                RefCell::new(IndexedFilter { filter, users: 0, is_changed: true, matches })
+                let matches = self
+                    .scanned
+                    .offsets
+                    .iter()
+                    .map(|(id, scanned)| (*id, unscanned_matches(scanned)))
+                    .collect();
+                RefCell::new(IndexedFilter {
+                    filter,
+                    subscription_count: 0,
+                    is_changed: true,
+                    matches,
+                })
             });
-            tracked.get_mut().users += 1;
+            tracked.get_mut().subscription_count += 1;
         });
     }
 
     /// Counts one subscription fewer with this filter, and removes the filter with its last one.
     pub(super) fn untrack(&mut self, filter: &str) {
         self.filters.update(filter, |value| {
-            let unused = value.take_if(|it| {
-                it.get_mut().users -= 1;
-                it.get_mut().users == 0
-            });
-            self.changed.extend(unused.map(|it| it.into_inner().filter));
+            let Some(tracked) = value.as_mut().map(RefCell::get_mut) else { return };
+            tracked.subscription_count -= 1;
+            let is_unused = tracked.subscription_count == 0;
+            let unused = value.take_if(|_| is_unused);
+            self.changed.extend(unused.map(|indexed| indexed.into_inner().filter));
         });
     }
 
-    /// Forgets the matches that a filter's only session has passed.
+    /// Removes the offset ranges of a filter that lie before `cursors`, if only one subscription uses the filter.
     pub(super) fn prune(&mut self, filter: &str, cursors: &Marks) {
         self.filters.update(filter, |value| {
-            let Some(only) = value.as_mut().map(RefCell::get_mut).filter(|it| it.users == 1) else {
+            let Some(indexed) = value
+                .as_mut()
+                .map(RefCell::get_mut)
+                .filter(|indexed| indexed.subscription_count == 1)
+            else {
                 return;
             };
-            for (partition, matches) in &mut only.matches {
+            for (partition, matches) in &mut indexed.matches {
                 let cursor = mark_of(cursors, *partition).unwrap_or(0);
-                let passed = matches.spans.iter().take_while(|it| it.end <= cursor).count();
-                matches.counts.drain(..passed);
-                matches.from =
-                    matches.spans.drain(..passed).map(|it| it.end).fold(matches.from, i64::max);
+                let consumed_spans =
+                    matches.spans.iter().take_while(|span| span.end <= cursor).count();
+                matches.counts.drain(..consumed_spans);
+                matches.from = matches
+                    .spans
+                    .drain(..consumed_spans)
+                    .map(|span| span.end)
+                    .fold(matches.from, i64::max);
             }
         });
     }
@@ -256,7 +278,9 @@ impl Index {
     ) -> Vec<Backlog> {
         let subscriptions = Vec::from_iter(subscriptions);
         let of_partition = |(&partition, scanned): (&PartitionId, &Range<i64>)| {
-            let spans = subscriptions.iter().flat_map(|it| self.spans(it, cursors, partition));
+            let spans = subscriptions
+                .iter()
+                .flat_map(|subscription| self.spans(subscription, cursors, partition));
             let mut spans = Vec::from_iter(spans);
             spans.sort_unstable_by_key(|span| span.start);
             Backlog { partition, first: scanned.start, spans, scanned: scanned.end }
@@ -271,28 +295,39 @@ impl Index {
         cursors: &Marks,
         partition: PartitionId,
     ) -> Vec<Range<i64>> {
-        let known =
+        let entry =
             self.filters.get(&subscription.filter).zip(self.scanned.offsets.get(&partition));
-        let Some((tracked, scanned)) = known else { return Vec::new() };
-        let marks = [cursors, &subscription.since].map(|it| mark_of(it, partition));
-        let start = marks.into_iter().flatten().fold(scanned.start, i64::max);
+        let Some((tracked, scanned)) = entry else { return Vec::new() };
+        let lower_bounds =
+            [cursors, &subscription.since].map(|offsets| mark_of(offsets, partition));
+        let start = lower_bounds.into_iter().flatten().fold(scanned.start, i64::max);
 
         let tracked = tracked.borrow();
-        let matches = tracked.matches.iter().filter(|(of, _)| *of == partition);
-        let spans =
-            matches.flat_map(|(_, it)| std::iter::once(0..it.from).chain(it.spans.iter().cloned()));
+        let matches = tracked.matches.iter().filter(|(id, _)| *id == partition);
+        let spans = matches.flat_map(|(_, matches)| {
+            std::iter::once(0..matches.from).chain(matches.spans.iter().cloned())
+        });
         spans.map(|span| span.start.max(start)..span.end).filter(|span| !span.is_empty()).collect()
     }
 
-    /// The matches of a subscription that follow its cursors, for each partition that has some.
-    pub(super) fn waiting(&self, subscription: &Subscription, cursors: &Marks) -> Vec<Waiting> {
+    /// Counts the messages that match a subscription at or after its cursors, for each partition that has some.
+    pub(super) fn pending_messages(
+        &self,
+        subscription: &Subscription,
+        cursors: &Marks,
+    ) -> Vec<Waiting> {
         let Some(tracked) = self.filters.get(&subscription.filter) else { return Vec::new() };
         let in_partition = |(partition, matches): &(PartitionId, Matches)| {
-            let first = self.scanned.offsets.get(partition).map_or(0, |it| it.start);
-            let marks = [cursors, &subscription.since].map(|it| mark_of(it, *partition));
-            let start = marks.into_iter().flatten().fold(first, i64::max);
-            let mut spans =
-                matches.spans.iter().zip(&matches.counts).filter(|it| it.0.end > start).peekable();
+            let scan_start = self.scanned.offsets.get(partition).map_or(0, |scanned| scanned.start);
+            let lower_bounds =
+                [cursors, &subscription.since].map(|offsets| mark_of(offsets, *partition));
+            let start = lower_bounds.into_iter().flatten().fold(scan_start, i64::max);
+            let mut spans = matches
+                .spans
+                .iter()
+                .zip(&matches.counts)
+                .filter(|(span, _)| span.end > start)
+                .peekable();
             let (span, count) = *spans.peek()?;
             Some(Waiting {
                 partition: *partition,
@@ -308,36 +343,45 @@ impl Index {
 
     /// The prefix under which the records of a partition were scanned.
     pub(super) fn prefix(&self, partition: PartitionId) -> Option<&str> {
-        self.scanned.prefixes.get(&partition).map(|it| &**it)
+        self.scanned.prefixes.get(&partition).map(|prefix| &**prefix)
     }
 
     /// Whether a partition was scanned under another prefix than `prefix`. `None` means that it is no longer mapped.
-    pub(super) fn is_renamed(&self, partition: PartitionId, prefix: Option<&Arc<str>>) -> bool {
-        self.scanned.prefixes.get(&partition).is_some_and(|it| Some(it) != prefix)
+    pub(super) fn has_prefix_changed(
+        &self,
+        partition: PartitionId,
+        prefix: Option<&Arc<str>>,
+    ) -> bool {
+        self.scanned
+            .prefixes
+            .get(&partition)
+            .is_some_and(|scanned_prefix| Some(scanned_prefix) != prefix)
     }
 
     /// The leader epoch of the scanned offsets in each partition that has one.
     pub(super) fn epochs(&self) -> impl Iterator<Item = (PartitionId, i32)> {
-        self.scanned.epochs.iter().map(|(partition, it)| (*partition, it.1))
+        self.scanned.epochs.iter().map(|(partition, (_, newest))| (*partition, *newest))
     }
 
     pub(super) fn epoch(&self, partition: PartitionId) -> Option<i32> {
-        self.scanned.epochs.get(&partition).map(|it| it.1)
+        self.scanned.epochs.get(&partition).map(|(_, newest)| *newest)
     }
 
-    /// The leader epochs of a session's offsets. A cursor that was stored without an epoch gets the first one that the shard has noted.
+    /// The leader epochs of a session's offsets. A cursor that was stored without an epoch gets the first one that the shard has recorded.
     /// A partition without a cursor gets the shard's present epoch.
     pub(super) fn epochs_of(&self, progress: &Progress) -> Epochs {
-        let of = |(&partition, &(first, newest)): (&PartitionId, &(i32, i32))| {
+        let default_epoch = |(&partition, &(first, newest)): (&PartitionId, &(i32, i32))| {
             (partition, mark_of(&progress.cursors, partition).map_or(newest, |_| first))
         };
-        let all = self.scanned.epochs.iter().map(of).chain(progress.epochs.iter().copied());
-        all.collect::<BTreeMap<_, _>>().into_iter().collect()
+        let epochs =
+            self.scanned.epochs.iter().map(default_epoch).chain(progress.epochs.iter().copied());
+        epochs.collect::<BTreeMap<_, _>>().into_iter().collect()
     }
 
-    pub(super) fn date(&mut self, partition: PartitionId, epoch: i32) {
-        self.scanned.epochs.entry(partition).or_insert((epoch, epoch)).1 = epoch;
-        self.has_moved = true;
+    pub(super) fn set_epoch(&mut self, partition: PartitionId, epoch: i32) {
+        let (_, newest) = self.scanned.epochs.entry(partition).or_insert((epoch, epoch));
+        *newest = epoch;
+        self.is_scan_dirty = true;
     }
 
     /// For each partition, where its scan began and where it goes on.
@@ -349,7 +393,7 @@ impl Index {
         self.scanned.checked_ms.is_some()
     }
 
-    pub(super) fn beginning(&self, topic: &str) -> ScanStart {
+    pub(super) fn scan_start(&self, topic: &str) -> ScanStart {
         match self.scanned.checked_ms {
             _ if self.scanned.rules.contains_key(topic) => ScanStart::Start,
             Some(checked_ms) => ScanStart::Since(checked_ms),
@@ -359,53 +403,53 @@ impl Index {
 
     /// Sets the prefix of a partition. A new prefix changes the MQTT topics of its records, so nothing that was scanned before is
     /// delivered.
-    pub(super) fn rename(&mut self, partition: PartitionId, prefix: &Arc<str>) {
+    pub(super) fn set_prefix(&mut self, partition: PartitionId, prefix: &Arc<str>) {
         let ScanState { offsets, prefixes, .. } = &mut self.scanned;
-        if let Some(offsets) = offsets.get_mut(&partition)
-            && prefixes.insert(partition, prefix.clone()).is_some_and(|old| old != *prefix)
-        {
+        let Some(offsets) = offsets.get_mut(&partition) else { return };
+        let old_prefix = prefixes.insert(partition, prefix.clone());
+        if old_prefix.is_some_and(|old_prefix| old_prefix != *prefix) {
             offsets.start = offsets.end;
-            self.has_moved = true;
+            self.is_scan_dirty = true;
         }
     }
 
     /// Forgets the partitions that are not in `mapped`, and updates the prefixes of the others. Once all of those are being scanned, it
-    /// notes the mappings and the time.
-    pub(super) fn map(
+    /// records the mappings and the time.
+    pub(super) fn update_mappings(
         &mut self,
         mapped: &BTreeMap<PartitionId, Arc<str>>,
-        rules: &Prefixes,
+        prefixes: &Prefixes,
         now_ms: i64,
         changes: &mut Changes,
     ) {
-        let before = self.scanned.offsets.len();
-        self.scanned.offsets.retain(|it, _| mapped.contains_key(it));
-        self.scanned.prefixes.retain(|it, _| mapped.contains_key(it));
-        self.scanned.epochs.retain(|it, _| mapped.contains_key(it));
-        self.has_moved |= self.scanned.offsets.len() < before;
+        let previous_count = self.scanned.offsets.len();
+        self.scanned.offsets.retain(|partition, _| mapped.contains_key(partition));
+        self.scanned.prefixes.retain(|partition, _| mapped.contains_key(partition));
+        self.scanned.epochs.retain(|partition, _| mapped.contains_key(partition));
+        self.is_scan_dirty |= self.scanned.offsets.len() < previous_count;
         for (partition, prefix) in mapped {
-            self.rename(*partition, prefix);
+            self.set_prefix(*partition, prefix);
         }
 
         if self.scanned.offsets.len() == mapped.len() {
             let is_first = self.scanned.checked_ms.replace(now_ms).is_none();
-            if is_first || self.scanned.rules != *rules {
-                self.scanned.rules = rules.clone();
-                self.has_moved = true;
+            if is_first || self.scanned.rules != *prefixes {
+                self.scanned.rules = prefixes.clone();
+                self.is_scan_dirty = true;
                 self.checkpoint(changes);
             }
         }
     }
 
     /// Starts the scan of a partition at `offset`, or moves it back there after a truncation.
-    pub(super) fn start(&mut self, partition: PartitionId, offset: i64) {
+    pub(super) fn start_scan(&mut self, partition: PartitionId, offset: i64) {
         let scanned = self.scanned.offsets.entry(partition).or_insert(offset..offset);
         *scanned = scanned.start.min(offset)..scanned.end.min(offset);
-        self.has_moved = true;
+        self.is_scan_dirty = true;
     }
 
     /// Adds the matches of `records` to the filters' spans, and advances the scan of the partition to `end`.
-    pub(super) fn absorb(
+    pub(super) fn index_records(
         &mut self,
         partition: PartitionId,
         records: &[ScannedRecord<'_>],
@@ -415,13 +459,14 @@ impl Index {
             self.filters.select(&record.name, &mut |tracked| {
                 let mut tracked = tracked.borrow_mut();
                 tracked.matches_in(partition).add(record.offset);
-                if !std::mem::replace(&mut tracked.is_changed, true) {
+                if !tracked.is_changed {
+                    tracked.is_changed = true;
                     self.changed.insert(tracked.filter.clone());
                 }
             });
         }
-        self.scanned.offsets.entry(partition).and_modify(|it| it.end = end);
-        self.has_moved = true;
+        self.scanned.offsets.entry(partition).and_modify(|scanned| scanned.end = end);
+        self.is_scan_dirty = true;
     }
 
     /// Stores the filters that have changed, and then the scanned offsets.
@@ -430,21 +475,25 @@ impl Index {
             self.filters.update(&filter, |value| match value.as_mut().map(RefCell::get_mut) {
                 Some(tracked) => {
                     tracked.is_changed = false;
-                    tracked.matches.retain(|it| self.scanned.offsets.contains_key(&it.0));
-                    let counts = Vec::from_iter(tracked.matches.iter().map(|it| &it.1.counts));
+                    tracked
+                        .matches
+                        .retain(|(partition, _)| self.scanned.offsets.contains_key(partition));
+                    let counts =
+                        Vec::from_iter(tracked.matches.iter().map(|(_, matches)| &matches.counts));
                     changes.put(FILTER, &filter, &(&tracked.matches, counts));
                 }
                 None => changes.delete(FILTER, &filter),
             });
         }
-        if std::mem::take(&mut self.has_moved) {
+        if std::mem::take(&mut self.is_scan_dirty) {
             changes.put(SCANNED, "", &(&self.scanned, &self.scanned.epochs));
-            self.note_stored();
+            self.record_checkpointed_ends();
         }
     }
 
-    fn note_stored(&mut self) {
-        self.stored_ends = self.scanned.offsets.iter().map(|(id, it)| (*id, it.end)).collect();
+    fn record_checkpointed_ends(&mut self) {
+        self.stored_ends =
+            self.scanned.offsets.iter().map(|(id, scanned)| (*id, scanned.end)).collect();
     }
 
     /// The offset from which a new leader would scan a partition.

@@ -1,4 +1,4 @@
-//! The life of sessions: claimed, saved, released or lost, and ended.
+//! The lifecycle of sessions: claimed, saved, released or lost, and ended.
 //!
 //! A change takes a session out of the tables and puts it back, so that timers and counts follow it in one place.
 
@@ -11,38 +11,48 @@ use broker::access::share::Holdings;
 use gateway::PartitionId;
 
 use super::changes::{Changes, PROGRESS, SESSION, Work, decode_with_trailer};
-use super::index::Index;
-use super::owners::Owners;
+use super::index::FilterIndex;
+use super::owners::SessionOwners;
 use super::request::{Claim, Release, Reply, Resumed, Save, Summary};
 use super::session::{Holder, Progress, Session, SessionTask, Source, Subscription};
 use super::view::SessionView;
-use crate::limits::{LARGE_SESSIONS_BYTES_MAX, SUBSCRIPTIONS_FREE};
+use crate::limits::{LARGE_SESSIONS_BYTES_MAX, SMALL_SESSION_SUBSCRIPTIONS_MAX};
 
-/// The principal of all clients while a broker has no login.
-const NOBODY: &str = "User:ANONYMOUS";
+/// The principal of all clients on a broker without authentication.
+const ANONYMOUS: &str = "User:ANONYMOUS";
 /// The most sessions that one tick changes. The shard is locked meanwhile.
-const CHANGED_AT_ONCE: usize = 4_096;
+const CHANGES_PER_TICK_MAX: usize = 4_096;
+
+/// How a connection has left its session.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Detach {
+    /// The connection has saved its last progress.
+    Graceful,
+    /// The connection has not saved its last progress.
+    Abrupt,
+}
 
 /// The sessions of one shard, with their timers and counts.
 #[derive(Debug, Default)]
 pub(super) struct SessionTable {
-    pub index: Index,
-    pub owners: Owners,
-    /// What [`weight_of`] counts, by user.
-    weights: Holdings,
+    pub index: FilterIndex,
+    pub owners: SessionOwners,
+    /// What [`excess_subscription_bytes`] counts, by user.
+    subscription_bytes: Holdings,
     /// Connections whose sessions have ended with their user, until the next tick.
     orphans: Vec<Holder>,
-    pub doubt_seconds: u32,
+    /// How far the clock may be behind the true time. It extends the expiry of sessions that disconnect meanwhile.
+    pub clock_uncertainty_seconds: u32,
     /// After a restore from a backup, replayed sessions expire as if their clients had disconnected at this time.
     pub restored_ms: Option<i64>,
     /// The sessions whose `since_ms` the restore has moved, and which are not stored again yet.
-    renewed: BTreeSet<Arc<str>>,
+    restored_unsaved: BTreeSet<Arc<str>>,
     sessions: BTreeMap<Arc<str>, Box<Session>>,
     timers: Deadlines<i64, Arc<str>>,
     /// How many sessions each node holds, by its id and epoch.
-    pub held: BTreeMap<(i32, i64), usize>,
+    pub connections_by_node: BTreeMap<(i32, i64), usize>,
     /// The sessions whose first task is under way.
-    busy: BTreeSet<Arc<str>>,
+    with_running_task: BTreeSet<Arc<str>>,
 }
 
 impl SessionTable {
@@ -51,29 +61,29 @@ impl SessionTable {
     }
 
     pub(super) fn is_busy(&self) -> bool {
-        !self.busy.is_empty()
+        !self.with_running_task.is_empty()
     }
 
     /// Replaces a session by its record in the log, or removes it for a tombstone.
-    pub(super) fn replay(&mut self, client: &str, value: Option<&[u8]>) {
-        self.take(client);
+    pub(super) fn replay(&mut self, client_id: &str, value: Option<&[u8]>) {
+        self.take(client_id);
         if let Some((mut session, epochs)) = value.and_then(decode_with_trailer::<Box<Session>, _>)
         {
             session.progress.epochs = epochs;
-            let client = Arc::<str>::from(client);
+            let client_id = Arc::<str>::from(client_id);
             if let Some(now_ms) = self.restored_ms
-                && session.ends_ms().is_some()
+                && session.expires_at_ms().is_some()
             {
                 session.since_ms = session.since_ms.max(now_ms);
-                self.renewed.insert(client.clone());
+                self.restored_unsaved.insert(client_id.clone());
             }
-            self.insert(client, session);
+            self.insert(client_id, session);
         }
     }
 
     /// Applies a record that has only the progress of a session.
-    pub(super) fn replay_progress(&mut self, client: &str, value: Option<&[u8]>) {
-        if let Some(session) = self.sessions.get_mut(client) {
+    pub(super) fn replay_progress(&mut self, client_id: &str, value: Option<&[u8]>) {
+        if let Some(session) = self.sessions.get_mut(client_id) {
             session.has_progress_record = value.is_some();
             if let Some(((saves, progress), epochs)) = value.and_then(decode_with_trailer) {
                 let progress = Progress { epochs, ..progress };
@@ -84,20 +94,22 @@ impl SessionTable {
         }
     }
 
-    /// Ends the replay. Returns the tasks that an earlier leader has left.
-    pub(super) fn begin(&mut self) -> Vec<Work> {
+    /// Ends the replay of the state log: adds the sessions' filters to the index. Returns the tasks that an earlier leader has left unfinished.
+    pub(super) fn finish_replay(&mut self) -> Vec<Work> {
         self.sessions
             .values()
-            .flat_map(|it| it.indexed())
-            .for_each(|it| self.index.track(&it.filter));
-        self.index.begin();
+            .flat_map(|session| session.indexed_subscriptions())
+            .for_each(|subscription| self.index.track(&subscription.filter));
+        self.index.finish_replay();
 
-        let first =
-            self.sessions.iter().filter_map(|(client, it)| Some((client, it.tasks.first()?)));
-        first
-            .map(|(client, task)| {
-                self.busy.insert(client.clone());
-                Work::SessionTask(client.clone(), task.clone())
+        let first_tasks = self
+            .sessions
+            .iter()
+            .filter_map(|(client_id, session)| Some((client_id, session.tasks.first()?)));
+        first_tasks
+            .map(|(client_id, task)| {
+                self.with_running_task.insert(client_id.clone());
+                Work::SessionTask(client_id.clone(), task.clone())
             })
             .collect()
     }
@@ -107,33 +119,34 @@ impl SessionTable {
     /// It refuses if another connection or user has the session, if its tasks are not finished, or if the shard is full.
     pub(super) fn claim(
         &mut self,
-        client: &Arc<str>,
+        client_id: &Arc<str>,
         claim: Claim,
         now_ms: i64,
         sessions_max: usize,
         changes: &mut Changes,
     ) -> Reply {
-        self.end_deleted(now_ms, changes);
+        self.end_sessions_of_deleted_users(now_ms, changes);
         if self.owners.deleted.contains(&claim.peer.principal) {
             return Reply::Later;
         }
 
-        if let Some(existing) = self.sessions.get(client) {
+        if let Some(existing) = self.sessions.get(client_id) {
             // A user without any permission must not block a client id for a user with permissions.
-            let yields = || {
+            let may_take_over = || {
                 existing.subscriptions.is_empty()
-                    && !self.owners.has_rights(&existing.peer.principal)
-                    && self.owners.has_rights(&claim.peer.principal)
+                    && !self.owners.has_permissions(&existing.peer.principal)
+                    && self.owners.has_permissions(&claim.peer.principal)
             };
             let is_other_user = claim.is_guarded && existing.peer.principal != claim.peer.principal;
-            let has_ended = existing.is_over || existing.ends_ms().is_some_and(|it| it <= now_ms);
+            let has_ended = existing.is_over
+                || existing.expires_at_ms().is_some_and(|expiry_ms| expiry_ms <= now_ms);
 
             match existing.holder {
-                Some(holder) if holder == claim.holder => return self.claimed(client),
+                Some(holder) if holder == claim.holder => return self.claim_reply(client_id),
                 _ if is_other_user
                     && !has_ended
-                    && *existing.peer.principal != *NOBODY
-                    && !yields() =>
+                    && *existing.peer.principal != *ANONYMOUS
+                    && !may_take_over() =>
                 {
                     return Reply::Foreign;
                 }
@@ -142,13 +155,12 @@ impl SessionTable {
                 _ => {}
             }
 
-            let is_due = existing.next_timer_ms().is_some_and(|it| it <= now_ms);
+            let is_due = existing.next_timer_ms().is_some_and(|due_ms| due_ms <= now_ms);
             if existing.holder.is_some() || is_due || claim.is_clean || is_other_user {
-                self.change(client, changes, |table, session| {
-                    let is_sudden = true;
-                    table.detach(session, now_ms, is_sudden);
+                self.update_session(client_id, changes, |table, session| {
+                    table.detach(session, now_ms, Detach::Abrupt);
                     if claim.is_clean || is_other_user {
-                        table.end(session);
+                        table.end_session(session);
                     }
                 });
             }
@@ -156,7 +168,7 @@ impl SessionTable {
 
         let Claim { holder, peer, expiry_seconds, will, is_guarded, .. } = claim;
         let sessions_of_user = || if is_guarded { self.owners.count(&peer.principal) } else { 0 };
-        let session = match self.sessions.get(client) {
+        let session = match self.sessions.get(client_id) {
             Some(existing) if !existing.tasks.is_empty() => return Reply::Later,
             None if !broker::access::share::admits(
                 (self.sessions.len(), sessions_max),
@@ -166,9 +178,9 @@ impl SessionTable {
             {
                 return Reply::Full;
             }
-            _ => self.take(client),
+            _ => self.take(client_id),
         };
-        self.owners.admit(&peer.principal, expiry_seconds, changes);
+        self.owners.register(&peer.principal, expiry_seconds, changes);
 
         let birth = holder.token;
         let holder = Some(holder);
@@ -195,14 +207,16 @@ impl SessionTable {
                 connected_ms: None,
             },
         };
-        self.put(client.clone(), Box::new(session), changes);
-        self.claimed(client)
+        self.store(client_id.clone(), Box::new(session), changes);
+        self.claim_reply(client_id)
     }
 
-    /// The reply to a successful claim. It has the session's state, unless this connection has created the session.
-    fn claimed(&mut self, client: &str) -> Reply {
-        let resumed =
-            self.sessions.get(client).filter(|it| it.holder.is_some_and(|by| by.token != it.birth));
+    /// The reply to a successful claim. It has the session's state, unless this connection has created the session (`birth` is the token of the creating connection).
+    fn claim_reply(&mut self, client_id: &str) -> Reply {
+        let resumed = self
+            .sessions
+            .get(client_id)
+            .filter(|session| session.holder.is_some_and(|holder| holder.token != session.birth));
         Reply::Claimed(resumed.map(|session| {
             Box::new(Resumed {
                 birth: session.birth,
@@ -212,7 +226,9 @@ impl SessionTable {
                     epochs: self.index.epochs_of(&session.progress),
                     ..session.progress.clone()
                 },
-                backlog: self.index.backlog(session.indexed(), &session.progress.cursors),
+                backlog: self
+                    .index
+                    .backlog(session.indexed_subscriptions(), &session.progress.cursors),
             })
         }))
     }
@@ -222,7 +238,7 @@ impl SessionTable {
     /// Replies `Gone` if the connection no longer holds the session. A save that is late or repeated changes nothing.
     pub(super) fn save(
         &mut self,
-        client: &str,
+        client_id: &str,
         mut save: Save,
         now_ms: i64,
         release: Option<Release>,
@@ -230,22 +246,24 @@ impl SessionTable {
     ) -> Reply {
         match self
             .sessions
-            .get(client)
-            .filter(|it| it.holder.is_some_and(|by| by.token == save.token))
+            .get(client_id)
+            .filter(|session| session.holder.is_some_and(|holder| holder.token == save.token))
         {
             None => return Reply::Gone,
             Some(session) if save.number <= session.saves => return Reply::Done,
-            Some(session) if self.has_room(session, save.subscriptions.as_deref()) => {}
+            Some(session) if self.fits_memory_limit(session, save.subscriptions.as_deref()) => {}
             Some(_) if release.is_none() => return Reply::Full,
             Some(_) => save.subscriptions = None,
         }
 
         // Most saves change only the progress, and must not write the will and all subscriptions again.
         if let (None, None, Some(progress)) = (&save.subscriptions, release, &save.progress)
-            && let Some(session) = self.sessions.get_mut(client)
+            && let Some(session) = self.sessions.get_mut(client_id)
         {
-            session.indexed().for_each(|it| self.index.prune(&it.filter, &progress.cursors));
-            changes.put(PROGRESS, client, &(save.number, progress, &progress.epochs));
+            session
+                .indexed_subscriptions()
+                .for_each(|subscription| self.index.prune(&subscription.filter, &progress.cursors));
+            changes.put(PROGRESS, client_id, &(save.number, progress, &progress.epochs));
             session.saves = save.number;
             session.is_stale = false;
             session.has_progress_record = true;
@@ -253,14 +271,16 @@ impl SessionTable {
             return Reply::Done;
         }
 
-        self.change(client, changes, |table, session| {
+        self.update_session(client_id, changes, |table, session| {
             session.saves = save.number;
             if let Some(subscriptions) = save.subscriptions {
-                table.subscribe(session, subscriptions);
+                table.replace_subscriptions(session, subscriptions);
             }
 
             if let Some(progress) = save.progress {
-                session.indexed().for_each(|it| table.index.prune(&it.filter, &progress.cursors));
+                session.indexed_subscriptions().for_each(|subscription| {
+                    table.index.prune(&subscription.filter, &progress.cursors);
+                });
                 session.progress = progress;
                 session.is_stale = false;
             }
@@ -268,91 +288,113 @@ impl SessionTable {
             if let Some(Release { keeps_will, expiry_seconds }) = release {
                 session.will.take_if(|_| !keeps_will);
                 session.expiry_seconds = expiry_seconds;
-                let is_sudden = false;
-                table.detach(session, now_ms, is_sudden);
+                table.detach(session, now_ms, Detach::Graceful);
             }
         });
         Reply::Done
     }
 
-    /// Whether the user's memory limit allows a session to replace its subscriptions by `new`.
-    fn has_room(&self, session: &Session, new: Option<&[Subscription]>) -> bool {
-        let more =
-            new.map_or(0, |it| weight_of(it).saturating_sub(weight_of(&session.subscriptions)));
-        let user = Some(&*session.peer.principal).filter(|it| *it != NOBODY);
-        more == 0 || self.weights.admit(user, more, LARGE_SESSIONS_BYTES_MAX)
+    /// Whether the user's memory limit allows a session to replace its subscriptions by `new_subscriptions`.
+    fn fits_memory_limit(
+        &self,
+        session: &Session,
+        new_subscriptions: Option<&[Subscription]>,
+    ) -> bool {
+        let added_bytes = new_subscriptions.map_or(0, |subscriptions| {
+            excess_subscription_bytes(subscriptions)
+                .saturating_sub(excess_subscription_bytes(&session.subscriptions))
+        });
+        let user = Some(&*session.peer.principal).filter(|principal| *principal != ANONYMOUS);
+        added_bytes == 0
+            || self.subscription_bytes.admit(user, added_bytes, LARGE_SESSIONS_BYTES_MAX)
     }
 
     /// Ends a session for an operator. A connected session stays, and the reply names its connection.
-    pub(super) fn delete(&mut self, client: &str, changes: &mut Changes) -> Reply {
-        match self.sessions.get(client).filter(|it| !it.is_over).map(|it| it.holder) {
+    pub(super) fn delete(&mut self, client_id: &str, changes: &mut Changes) -> Reply {
+        match self
+            .sessions
+            .get(client_id)
+            .filter(|session| !session.is_over)
+            .map(|session| session.holder)
+        {
             None => Reply::Gone,
             Some(Some(holder)) => Reply::Held(holder),
             Some(None) => {
-                self.change(client, changes, SessionTable::end);
+                self.update_session(client_id, changes, SessionTable::end_session);
                 Reply::Done
             }
         }
     }
 
-    /// Takes the sessions from the connections of lost nodes, and runs the timers. Returns those connections.
+    /// Detaches the sessions whose connections were on lost nodes, and runs the expiry and will timers. Returns the connections that have lost their sessions.
     pub(super) fn tick(
         &mut self,
         now_ms: i64,
         is_lost: impl Fn(i32, i64) -> bool,
         changes: &mut Changes,
     ) -> Vec<Holder> {
-        self.end_deleted(now_ms, changes);
-        let renewed = std::iter::from_fn(|| self.renewed.pop_first()).take(CHANGED_AT_ONCE);
-        for client in Vec::from_iter(renewed) {
-            self.change(&client, changes, |_, _| {});
+        self.end_sessions_of_deleted_users(now_ms, changes);
+        let restored =
+            std::iter::from_fn(|| self.restored_unsaved.pop_first()).take(CHANGES_PER_TICK_MAX);
+        for client_id in Vec::from_iter(restored) {
+            self.update_session(&client_id, changes, |_, _| {});
         }
 
         let mut lost = Vec::new();
-        if self.held.keys().any(|it| is_lost(it.0, it.1)) {
-            let held = self.sessions.iter().filter_map(|(client, it)| Some((client, it.holder?)));
-            let held = held.filter(|(_, by)| is_lost(by.node, by.epoch)).take(CHANGED_AT_ONCE);
-            lost.extend(held.map(|(client, by)| (client.clone(), by)));
+        if self.connections_by_node.keys().any(|&(node, epoch)| is_lost(node, epoch)) {
+            let connected = self
+                .sessions
+                .iter()
+                .filter_map(|(client_id, session)| Some((client_id, session.holder?)));
+            let connected = connected
+                .filter(|(_, holder)| is_lost(holder.node, holder.epoch))
+                .take(CHANGES_PER_TICK_MAX);
+            lost.extend(connected.map(|(client_id, holder)| (client_id.clone(), holder)));
         }
 
-        let due = self.timers.due(now_ms).take(CHANGED_AT_ONCE);
-        for client in due.chain(lost.iter().map(|it| &it.0)).cloned().collect::<Vec<_>>() {
-            let is_sudden = true;
-            self.change(&client, changes, |table, session| {
-                table.detach(session, now_ms, is_sudden);
+        let due = self.timers.due(now_ms).take(CHANGES_PER_TICK_MAX);
+        for client_id in
+            due.chain(lost.iter().map(|(client_id, _)| client_id)).cloned().collect::<Vec<_>>()
+        {
+            self.update_session(&client_id, changes, |table, session| {
+                table.detach(session, now_ms, Detach::Abrupt);
             });
         }
-        lost.into_iter().map(|it| it.1).chain(std::mem::take(&mut self.orphans)).collect()
+        lost.into_iter()
+            .map(|(_, holder)| holder)
+            .chain(std::mem::take(&mut self.orphans))
+            .collect()
     }
 
     /// Ends the sessions of deleted users. It discards their wills, and those of users whose logins were revoked.
-    fn end_deleted(&mut self, now_ms: i64, changes: &mut Changes) {
-        self.owners.review(changes);
+    fn end_sessions_of_deleted_users(&mut self, now_ms: i64, changes: &mut Changes) {
+        self.owners.check_policy(changes);
         for principal in std::mem::take(&mut self.owners.logged_out) {
-            let theirs = self
-                .sessions
-                .iter()
-                .filter(|(_, it)| it.will.is_some() && it.peer.principal == principal);
-            for client in Vec::from_iter(theirs.map(|it| it.0.clone())) {
-                self.change(&client, changes, |_, session| session.will = None);
+            let user_sessions = self.sessions.iter().filter(|(_, session)| {
+                session.will.is_some() && session.peer.principal == principal
+            });
+            for client_id in Vec::from_iter(user_sessions.map(|(client_id, _)| client_id.clone())) {
+                self.update_session(&client_id, changes, |_, session| session.will = None);
             }
         }
 
         let deleted = self.owners.deleted.clone();
-        let all = self.sessions.iter().take_while(|_| !deleted.is_empty());
-        let theirs = all.filter(|(_, it)| !it.is_over && deleted.contains(&it.peer.principal));
-        let clients = Vec::from_iter(theirs.map(|it| it.0.clone()).take(CHANGED_AT_ONCE));
-        for client in &clients {
-            self.change(client, changes, |table, session| {
+        let candidates = self.sessions.iter().take_while(|_| !deleted.is_empty());
+        let user_sessions = candidates
+            .filter(|(_, session)| !session.is_over && deleted.contains(&session.peer.principal));
+        let clients = Vec::from_iter(
+            user_sessions.map(|(client_id, _)| client_id.clone()).take(CHANGES_PER_TICK_MAX),
+        );
+        for client_id in &clients {
+            self.update_session(client_id, changes, |table, session| {
                 table.orphans.extend(session.holder);
                 session.will = None;
-                let is_sudden = true;
-                table.detach(session, now_ms, is_sudden);
-                table.end(session);
+                table.detach(session, now_ms, Detach::Abrupt);
+                table.end_session(session);
             });
         }
 
-        if clients.len() < CHANGED_AT_ONCE {
+        if clients.len() < CHANGES_PER_TICK_MAX {
             for principal in &deleted {
                 self.owners.forget(principal, changes);
             }
@@ -361,180 +403,213 @@ impl SessionTable {
 
     /// Removes a session's first task, if that is `task`, and starts the next one.
     ///
-    /// `is_refused` says that the task's batch will never be in its topic. The client then has to send those messages again.
-    pub(super) fn finish(
+    /// `has_failed` says that the task's batch will never be in its topic. The client then has to send those messages again.
+    pub(super) fn finish_task(
         &mut self,
-        client: &str,
+        client_id: &str,
         task: &SessionTask,
-        is_refused: bool,
+        has_failed: bool,
         changes: &mut Changes,
     ) {
-        if self.sessions.get(client).and_then(|it| it.tasks.first()) != Some(task) {
+        if self.sessions.get(client_id).and_then(|session| session.tasks.first()) != Some(task) {
             return;
         }
-        self.busy.remove(client);
-        self.change(client, changes, |_, session| {
-            if let SessionTask::Append(parcel) = session.tasks.remove(0)
-                && is_refused
+        self.with_running_task.remove(client_id);
+        self.update_session(client_id, changes, |_, session| {
+            let finished = session.tasks.remove(0);
+            if let SessionTask::Append(packed) = finished
+                && has_failed
             {
-                session.progress.received.retain(|it| !parcel.ids.contains(&it.0));
+                session.progress.received.retain(|(packet_id, _)| !packed.ids.contains(packet_id));
             }
         });
     }
 
-    /// About how many messages of a partition wait for clients that are away.
-    pub(super) fn waiting(&self, partition: PartitionId) -> u64 {
-        let waiting = self.sessions.values().filter(|it| it.holder.is_none()).map(|session| {
-            let Progress { cursors, sent, .. } = &session.progress;
-            let sent = sent
-                .iter()
-                .filter(|it| matches!(it.source, Source::Record(of, _) if of == partition));
-            let unsent = session.indexed().flat_map(|it| self.index.waiting(it, cursors));
-            let unsent = unsent.filter(|it| it.partition == partition).map(|it| it.count);
-            sent.count() as u64 + unsent.sum::<u64>()
-        });
+    /// About how many messages of a partition wait for clients that are offline.
+    pub(super) fn count_offline_backlog(&self, partition: PartitionId) -> u64 {
+        let waiting =
+            self.sessions.values().filter(|session| session.holder.is_none()).map(|session| {
+                let Progress { cursors, sent, .. } = &session.progress;
+                let sent = sent.iter().filter(
+                    |message| matches!(message.source, Source::Record(id, _) if id == partition),
+                );
+                let unsent = session
+                    .indexed_subscriptions()
+                    .flat_map(|subscription| self.index.pending_messages(subscription, cursors));
+                let unsent = unsent
+                    .filter(|pending| pending.partition == partition)
+                    .map(|pending| pending.count);
+                sent.count() as u64 + unsent.sum::<u64>()
+            });
         waiting.sum()
     }
 
     pub(super) fn views(&self) -> impl Iterator<Item = SessionView<'_>> {
-        let open = self.sessions.iter().filter(|it| !it.1.is_over);
-        open.map(|(client, session)| SessionView { client, session, index: &self.index })
+        let open = self.sessions.iter().filter(|(_, session)| !session.is_over);
+        open.map(|(client_id, session)| SessionView {
+            client: client_id,
+            session,
+            index: &self.index,
+        })
     }
 
-    pub(super) fn describe(&self, client: &str) -> Reply {
-        match self.sessions.get_key_value(client).filter(|it| !it.1.is_over) {
-            Some((client, it)) => {
-                Reply::Described(Box::new(summary(client, it)), it.subscriptions.clone())
-            }
+    pub(super) fn describe(&self, client_id: &str) -> Reply {
+        match self.sessions.get_key_value(client_id).filter(|(_, session)| !session.is_over) {
+            Some((client_id, session)) => Reply::Described(
+                Box::new(summary(client_id, session)),
+                session.subscriptions.clone(),
+            ),
             None => Reply::Gone,
         }
     }
 
     pub(super) fn list(&self, prefix: &str, after: &str, count: usize) -> Vec<Summary> {
         let start = if after < prefix { Bound::Included(prefix) } else { Bound::Excluded(after) };
-        let near = self.sessions.range::<str, _>((start, Bound::Unbounded));
-        let near = near.take_while(|it| it.0.starts_with(prefix)).filter(|it| !it.1.is_over);
-        near.take(count).map(|(client, it)| summary(client, it)).collect()
+        let matching = self.sessions.range::<str, _>((start, Bound::Unbounded));
+        let matching = matching
+            .take_while(|(client_id, _)| client_id.starts_with(prefix))
+            .filter(|(_, session)| !session.is_over);
+        matching.take(count).map(|(client_id, session)| summary(client_id, session)).collect()
     }
 
-    /// Detaches the session's connection, if it has one, and then ends the session or publishes its will if that is due.
-    ///
-    /// `is_sudden` says that the connection has not saved its last progress.
-    fn detach(&mut self, session: &mut Session, now_ms: i64, is_sudden: bool) {
+    /// Detaches the session's connection, if it has one, and queues its unconfirmed QoS 2 batches. Then it ends the session or publishes its will, if that is due.
+    fn detach(&mut self, session: &mut Session, now_ms: i64, how: Detach) {
         if session.holder.take().is_some() {
             session.connected_ms = Some(session.since_ms);
             session.since_ms = now_ms;
-            session.is_stale = session.is_stale || is_sudden;
+            session.is_stale = session.is_stale || how == Detach::Abrupt;
             if session.expiry_seconds > 0 {
-                session.expiry_seconds = session.expiry_seconds.saturating_add(self.doubt_seconds);
+                session.expiry_seconds =
+                    session.expiry_seconds.saturating_add(self.clock_uncertainty_seconds);
             }
             session.tasks.extend(session.progress.outbox.drain(..).map(SessionTask::Append));
         }
-        if session.ends_ms().is_some_and(|it| it <= now_ms) {
-            self.end(session);
-        } else if session.will_due_ms().is_some_and(|it| it <= now_ms) {
-            publish_will(session);
+        if session.expires_at_ms().is_some_and(|expiry_ms| expiry_ms <= now_ms) {
+            self.end_session(session);
+        } else if session.will_due_ms().is_some_and(|due_ms| due_ms <= now_ms) {
+            queue_will(session);
         }
     }
 
     /// Ends a session: queues its will, and removes its subscriptions and progress. The entry stays until its tasks are done.
-    fn end(&mut self, session: &mut Session) {
-        publish_will(session);
-        self.subscribe(session, Vec::new());
+    fn end_session(&mut self, session: &mut Session) {
+        queue_will(session);
+        self.replace_subscriptions(session, Vec::new());
         session.progress = Progress::default();
         session.is_over = true;
     }
 
     /// Replaces a session's subscriptions. It updates the index, and queues a task to leave each shared subscription that is gone.
-    fn subscribe(&mut self, session: &mut Session, new: Vec<Subscription>) {
-        let before: Vec<_> = session.indexed().map(|it| it.filter.clone()).collect();
+    fn replace_subscriptions(&mut self, session: &mut Session, new: Vec<Subscription>) {
+        let old_filters: Vec<_> = session
+            .indexed_subscriptions()
+            .map(|subscription| subscription.filter.clone())
+            .collect();
         let old = std::mem::replace(&mut session.subscriptions, new);
         // Track the new filters before untracking the old ones, so that a filter that stays keeps its spans.
-        let kept =
-            before.iter().zip(session.indexed()).take_while(|it| *it.0 == it.1.filter).count();
-        session.indexed().skip(kept).for_each(|it| self.index.track(&it.filter));
-        before.iter().skip(kept).for_each(|it| self.index.untrack(it));
+        let unchanged_count = old_filters
+            .iter()
+            .zip(session.indexed_subscriptions())
+            .take_while(|(old_filter, subscription)| **old_filter == subscription.filter)
+            .count();
+        session
+            .indexed_subscriptions()
+            .skip(unchanged_count)
+            .for_each(|subscription| self.index.track(&subscription.filter));
+        old_filters.iter().skip(unchanged_count).for_each(|filter| self.index.untrack(filter));
 
-        let memberships = session.subscriptions.iter().filter_map(|it| it.membership.as_ref());
-        let kept: BTreeSet<_> = memberships.map(|it| it.member).collect();
-        let left =
-            old.into_iter().filter_map(|it| it.membership).filter(|it| !kept.contains(&it.member));
-        session.tasks.extend(left.map(|it| SessionTask::Leave(*it)));
+        let memberships = session
+            .subscriptions
+            .iter()
+            .filter_map(|subscription| subscription.membership.as_ref());
+        let remaining_members: BTreeSet<_> =
+            memberships.map(|membership| membership.member).collect();
+        let ended_memberships = old
+            .into_iter()
+            .filter_map(|subscription| subscription.membership)
+            .filter(|membership| !remaining_members.contains(&membership.member));
+        session.tasks.extend(ended_memberships.map(|membership| SessionTask::Leave(*membership)));
     }
 
     /// Applies `change` to a session, if it exists, and stores the result.
-    fn change(
+    fn update_session(
         &mut self,
-        client: &str,
+        client_id: &str,
         changes: &mut Changes,
         change: impl FnOnce(&mut SessionTable, &mut Session),
     ) {
-        if let Some((client, mut session)) = self.take(client) {
+        if let Some((client_id, mut session)) = self.take(client_id) {
             change(self, &mut session);
-            self.put(client, session, changes);
+            self.store(client_id, session, changes);
         }
     }
 
     /// Stores a session, starts its first task, and puts it back into the table. One that is over and has no task is deleted instead.
-    fn put(&mut self, client: Arc<str>, mut session: Box<Session>, changes: &mut Changes) {
+    fn store(&mut self, client_id: Arc<str>, mut session: Box<Session>, changes: &mut Changes) {
         let is_gone = session.is_over && session.tasks.is_empty();
         if is_gone {
-            changes.delete(SESSION, &client);
+            changes.delete(SESSION, &client_id);
         } else {
-            changes.put(SESSION, &client, &(&session, &session.progress.epochs));
+            changes.put(SESSION, &client_id, &(&session, &session.progress.epochs));
         }
 
         if std::mem::take(&mut session.has_progress_record) {
-            changes.delete(PROGRESS, &client);
+            changes.delete(PROGRESS, &client_id);
         }
 
         if let Some(task) = session.tasks.first()
-            && self.busy.insert(client.clone())
+            && self.with_running_task.insert(client_id.clone())
         {
-            changes.work.push(Work::SessionTask(client.clone(), task.clone()));
+            changes.work.push(Work::SessionTask(client_id.clone(), task.clone()));
         }
 
         if !is_gone {
-            self.insert(client, session);
+            self.insert(client_id, session);
         } else if self.owners.count(&session.peer.principal) == 0 {
             self.owners.forget(&session.peer.principal, changes);
         }
     }
 
     /// Adds a session to the table, with its timer and its counts. It writes no record.
-    fn insert(&mut self, client: Arc<str>, session: Box<Session>) {
+    fn insert(&mut self, client_id: Arc<str>, session: Box<Session>) {
         self.owners.add(&session.peer.principal);
-        self.weights.add(Some(&session.peer.principal), weight_of(&session.subscriptions));
-        self.timers.change(&client, None, session.next_timer_ms());
-        if let Some(by) = session.holder {
-            *self.held.entry((by.node, by.epoch)).or_default() += 1;
+        self.subscription_bytes
+            .add(Some(&session.peer.principal), excess_subscription_bytes(&session.subscriptions));
+        self.timers.change(&client_id, None, session.next_timer_ms());
+        if let Some(holder) = session.holder {
+            *self.connections_by_node.entry((holder.node, holder.epoch)).or_default() += 1;
         }
-        self.sessions.insert(client, session);
+        self.sessions.insert(client_id, session);
     }
 
     /// Removes a session from the table, with its timer and its counts. It writes no record.
-    fn take(&mut self, client: &str) -> Option<(Arc<str>, Box<Session>)> {
-        let (client, session) = self.sessions.remove_entry(client)?;
+    fn take(&mut self, client_id: &str) -> Option<(Arc<str>, Box<Session>)> {
+        let (client_id, session) = self.sessions.remove_entry(client_id)?;
         self.owners.remove(&session.peer.principal);
-        self.weights.remove(Some(&session.peer.principal), weight_of(&session.subscriptions));
-        self.timers.change(&client, session.next_timer_ms(), None);
-        if let Some(by) = session.holder
-            && let Some(count @ 2..) = self.held.remove(&(by.node, by.epoch))
+        self.subscription_bytes.remove(
+            Some(&session.peer.principal),
+            excess_subscription_bytes(&session.subscriptions),
+        );
+        self.timers.change(&client_id, session.next_timer_ms(), None);
+        if let Some(holder) = session.holder
+            && let Some(count @ 2..) = self.connections_by_node.remove(&(holder.node, holder.epoch))
         {
-            self.held.insert((by.node, by.epoch), count - 1);
+            self.connections_by_node.insert((holder.node, holder.epoch), count - 1);
         }
-        Some((client, session))
+        Some((client_id, session))
     }
 }
 
-/// About the memory of a session's subscriptions, beyond what every session may have.
-fn weight_of(all: &[Subscription]) -> usize {
+/// The approximate memory of a session's subscriptions, beyond what every session may have.
+fn excess_subscription_bytes(subscriptions: &[Subscription]) -> usize {
     const ENTRY_BYTES: usize = 256;
-    let bytes: usize = all.iter().map(|it| ENTRY_BYTES + it.filter.len()).sum();
-    bytes.saturating_sub(SUBSCRIPTIONS_FREE * (2 * ENTRY_BYTES + 8))
+    let bytes: usize =
+        subscriptions.iter().map(|subscription| ENTRY_BYTES + subscription.filter.len()).sum();
+    bytes.saturating_sub(SMALL_SESSION_SUBSCRIPTIONS_MAX * (2 * ENTRY_BYTES + 8))
 }
 
-fn publish_will(session: &mut Session) {
+/// Queues a task that publishes the session's will, if it has one. The will is orphaned if its connection vanished without a last save.
+fn queue_will(session: &mut Session) {
     let Some(will) = session.will.take() else { return };
     let (peer, connected_ms) =
         (session.peer.clone(), session.connected_ms.unwrap_or(session.since_ms));
@@ -545,15 +620,16 @@ fn publish_will(session: &mut Session) {
     });
 }
 
-fn summary(client: &Arc<str>, session: &Session) -> Summary {
+/// Summarizes a session for an operator.
+fn summary(client_id: &Arc<str>, session: &Session) -> Summary {
     Summary {
-        client: client.clone(),
+        client: client_id.clone(),
         peer: session.peer.clone(),
         holder: session.holder,
         since_ms: session.since_ms,
         expiry_seconds: session.expiry_seconds,
         subscriptions: session.subscriptions.len(),
         unacknowledged: session.progress.sent.len(),
-        will: session.will.as_ref().map(|it| it.message.name.clone()),
+        will: session.will.as_ref().map(|will| will.message.name.clone()),
     }
 }

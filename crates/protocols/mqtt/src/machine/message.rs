@@ -5,15 +5,18 @@ use gateway::PartitionId;
 use serde::{Deserialize, Serialize};
 
 /// An offset for each of some partitions, sorted by partition.
+#[deprecated = "RN:pub:637660:Marks:PartitionOffsets"]
 pub type Marks = Vec<(PartitionId, i64)>;
 
 /// A leader epoch for each of some partitions, sorted by partition. Offsets are right up to the end of their epoch.
 pub type Epochs = Vec<(PartitionId, i32)>;
 
-/// The offset or the epoch of one partition.
+/// Looks up the offset or the epoch of one partition in a list that is sorted by partition.
 #[must_use]
-pub fn mark_of<T: Copy>(marks: &[(PartitionId, T)], partition: PartitionId) -> Option<T> {
-    Some(marks.get(marks.binary_search_by_key(&partition, |it| it.0).ok()?)?.1)
+#[deprecated = "RN:pub:2102709:mark_of:partition_value"]
+pub fn mark_of<T: Copy>(entries: &[(PartitionId, T)], partition: PartitionId) -> Option<T> {
+    let index = entries.binary_search_by_key(&partition, |(id, _)| *id).ok()?;
+    entries.get(index).map(|(_, value)| *value)
 }
 
 /// An MQTT message.
@@ -44,7 +47,7 @@ pub struct Properties {
     pub content_type: Option<String>,
     /// The response topic.
     pub reply_to: Option<String>,
-    /// Ties an answer to its request.
+    /// Ties a response to its request.
     pub correlation: Option<Bytes>,
     /// The user properties, as names and values, in order.
     pub user: Vec<(String, String)>,

@@ -51,48 +51,50 @@ impl Account {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Owners {
+pub(super) struct SessionOwners {
     pub accounts: Option<Arc<dyn Accounts>>,
-    counts: BTreeMap<Box<str>, usize>,
+    session_counts: BTreeMap<Box<str>, usize>,
     stored: BTreeMap<Box<str>, Account>,
-    reviewed: Option<Arc<Policy>>,
+    checked_policy: Option<Arc<Policy>>,
     /// The deleted users whose sessions have not all ended yet.
     pub deleted: BTreeSet<Box<str>>,
     /// The users whose logins were ended, until their sessions have lost their wills.
     pub logged_out: BTreeSet<Box<str>>,
 }
 
-impl Owners {
+impl SessionOwners {
     pub(super) fn replay(&mut self, principal: &str, value: Option<&[u8]>) {
         self.stored.remove(principal);
-        self.stored.extend(value.and_then(Account::decode).map(|it| (principal.into(), it)));
+        self.stored
+            .extend(value.and_then(Account::decode).map(|account| (principal.into(), account)));
     }
 
     pub(super) fn count(&self, principal: &str) -> usize {
-        self.counts.get(principal).copied().unwrap_or(0)
+        self.session_counts.get(principal).copied().unwrap_or(0)
     }
 
-    pub(super) fn has_rights(&self, principal: &str) -> bool {
-        self.accounts.as_ref().is_none_or(|it| it.has_rights(principal))
+    pub(super) fn has_permissions(&self, principal: &str) -> bool {
+        self.accounts.as_ref().is_none_or(|accounts| accounts.has_rights(principal))
     }
 
     pub(super) fn add(&mut self, principal: &str) {
-        match self.counts.get_mut(principal) {
+        match self.session_counts.get_mut(principal) {
             Some(count) => *count += 1,
-            None => _ = self.counts.insert(principal.into(), 1),
+            None => _ = self.session_counts.insert(principal.into(), 1),
         }
     }
 
     pub(super) fn remove(&mut self, principal: &str) {
-        match self.counts.get_mut(principal) {
+        match self.session_counts.get_mut(principal) {
             Some(count @ 2..) => *count -= 1,
-            _ => _ = self.counts.remove(principal),
+            _ => _ = self.session_counts.remove(principal),
         }
     }
 
-    /// Stores the account of a user that is about to get a session, if that is necessary. A first
-    /// user needs no record for a session that ends with its connection.
-    pub(super) fn admit(&mut self, principal: &str, expiry_seconds: u32, changes: &mut Changes) {
+    /// Stores the account of a user that is about to get a session, so that a later deletion of the user can be detected.
+    ///
+    /// A user whose name was never deleted before (the default id) needs no record for a session that ends with its connection.
+    pub(super) fn register(&mut self, principal: &str, expiry_seconds: u32, changes: &mut Changes) {
         let Some(current) = self.current(principal) else { return };
         if expiry_seconds == 0 && current.id == UserId::default() {
             return;
@@ -102,30 +104,32 @@ impl Owners {
         }
     }
 
-    /// If the policy has changed, marks each user as deleted whose account has ended, and as logged
-    /// out if its logins were revoked.
-    pub(super) fn review(&mut self, changes: &mut Changes) {
-        let Some(policy) = self.accounts.as_ref().map(|it| it.policy()) else { return };
-        if self.reviewed.replace(policy.clone()).is_some_and(|last| Arc::ptr_eq(&last, &policy)) {
+    /// Compares the users that have sessions with the security policy, if that has changed. It marks a user as deleted if its account has ended, and as logged out if its credentials were revoked.
+    pub(super) fn check_policy(&mut self, changes: &mut Changes) {
+        let Some(policy) = self.accounts.as_ref().map(|accounts| accounts.policy()) else { return };
+        let previous_policy = self.checked_policy.replace(policy.clone());
+        if previous_policy.is_some_and(|previous| Arc::ptr_eq(&previous, &policy)) {
             return;
         }
 
-        let unstored = self.counts.keys().filter(|user| !self.stored.contains_key(*user));
+        let unstored = self.session_counts.keys().filter(|user| !self.stored.contains_key(*user));
         for principal in Vec::from_iter(self.stored.keys().chain(unstored).cloned()) {
             let Some(current) = self.current(&principal) else { continue };
-            let known = self.stored.get(&principal).copied().unwrap_or_default();
-            if known.is_ended_by(current) {
+            let stored_account = self.stored.get(&principal).copied().unwrap_or_default();
+            if stored_account.is_ended_by(current) {
                 self.deleted.insert(principal);
-            } else if known != current {
+            } else if stored_account != current {
                 self.store(&principal, current, changes);
-                self.logged_out.extend(known.password.map(|_| principal));
+                if stored_account.password.is_some() {
+                    self.logged_out.insert(principal);
+                }
             }
         }
     }
 
     /// The account of a user in the last reviewed policy.
     fn current(&self, principal: &str) -> Option<Account> {
-        Some(Account::of(self.reviewed.as_ref()?, principal.strip_prefix("User:")?))
+        Some(Account::of(self.checked_policy.as_ref()?, principal.strip_prefix("User:")?))
     }
 
     fn store(&mut self, principal: &str, account: Account, changes: &mut Changes) {

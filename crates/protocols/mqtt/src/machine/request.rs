@@ -19,6 +19,7 @@ pub struct Limits {
     /// The most memory for retained messages.
     pub retained_bytes: usize,
     /// Whether the broker authenticates clients. If so, no `Scopes` entry may take all the memory for retained messages.
+    #[deprecated = "RN:pub:9702260:has_logins:has_authentication"]
     pub has_logins: bool,
 }
 
@@ -45,7 +46,7 @@ pub enum Request {
         count: usize,
     },
     /// Adds a member to a shared subscription. If it is the first one, the subscription begins at these offsets.
-    /// It then counts against the limit of the principal, on a broker with a login.
+    /// It then counts against the limit of the principal, on a broker with authentication.
     Join(Membership, Option<MemberLogin>, Marks),
     /// Removes a member from a shared subscription.
     Leave(Membership),
@@ -57,12 +58,12 @@ pub enum Request {
         filter: Box<str>,
         /// The last name of the page before.
         after: String,
-        /// The answer has the effect of all records below these offsets.
+        /// The reply has the effect of all records below these offsets.
         barrier: Marks,
     },
     /// Lists the levels that follow a prefix in the names of retained messages.
     Branches(String),
-    /// Asks whether there is room for a retained message.
+    /// Asks whether there is capacity for a retained message.
     Room {
         /// Its name.
         name: Box<str>,
@@ -80,13 +81,14 @@ pub enum Request {
 }
 
 impl Request {
-    /// Wraps a claim, a save or a release in [`Request::Dated`].
+    /// Wraps a claim, a save or a release in [`Request::Dated`], which carries the leader epochs that the serialized progress omits. Other requests stay as they are.
     #[must_use]
+    #[deprecated = "RN:pub:2900268:dated:with_epochs"]
     pub fn dated(self) -> Request {
         let epochs = match &self {
             Request::Claim(..) => Epochs::new(),
             Request::Save(_, save) | Request::Release(_, save, _) => {
-                save.progress.as_ref().map(|it| it.epochs.clone()).unwrap_or_default()
+                save.progress.as_ref().map(|progress| progress.epochs.clone()).unwrap_or_default()
             }
             _ => return self,
         };
@@ -95,6 +97,7 @@ impl Request {
 
     /// What it asks for, without its epochs.
     #[must_use]
+    #[deprecated = "RN:pub:2311139:plain:without_epochs"]
     pub fn plain(&self) -> &Request {
         if let Request::Dated(_, request) = self { request } else { self }
     }
@@ -102,6 +105,7 @@ impl Request {
     /// A request that selects nothing, and so only waits until the shard has scanned all records below `barrier`, and has committed its
     /// copies of their retained messages.
     #[must_use]
+    #[deprecated = "RN:pub:1396485:after:wait_for_scan"]
     pub fn after(barrier: Marks) -> Request {
         Request::Retained { filter: "".into(), after: String::new(), barrier }
     }
@@ -163,7 +167,7 @@ pub enum Reply {
     Foreign,
     /// A limit is reached.
     Full,
-    /// There is no such session or share, or the caller no longer holds it.
+    /// There is no such session or shared subscription, or the caller no longer holds it.
     Gone,
     /// The shard has not seen all records below the barrier yet.
     Behind,
@@ -199,22 +203,27 @@ impl Reply {
     fn retained(&mut self) -> Vec<&mut RetainedMessage> {
         match self {
             Reply::Page(page) => page.found.iter_mut().collect(),
-            Reply::Branches(all, _) => {
-                all.iter_mut().flat_map(|it| &mut it.kept).map(|it| &mut it.0).collect()
-            }
+            Reply::Branches(branches, _) => branches
+                .iter_mut()
+                .flat_map(|branch| &mut branch.kept)
+                .map(|(retained, _)| retained)
+                .collect(),
             _ => Vec::new(),
         }
     }
 
-    /// Wraps a reply with retained messages in [`Reply::Sourced`].
+    /// Wraps a reply with retained messages in [`Reply::Sourced`], which carries the source topics that serde skips.
     #[must_use]
+    #[deprecated = "RN:pub:4141485:sourced:with_source_topics"]
     pub fn sourced(mut self) -> Reply {
-        let topics = Vec::from_iter(self.retained().into_iter().map(|it| it.topic.take()));
+        let topics =
+            Vec::from_iter(self.retained().into_iter().map(|retained| retained.topic.take()));
         if topics.is_empty() { self } else { Reply::Sourced(topics, Box::new(self)) }
     }
 
     /// Unwraps [`Reply::Dated`] and [`Reply::Sourced`], and puts their epochs and topics back into the fields that serde skips.
     #[must_use]
+    #[deprecated = "RN:pub:3157114:plain:unwrap_envelope"]
     pub fn plain(self) -> Reply {
         match self {
             Reply::Dated(epochs, mut resumed) => {
@@ -222,7 +231,11 @@ impl Reply {
                 Reply::Claimed(Some(resumed))
             }
             Reply::Sourced(topics, mut reply) => {
-                reply.retained().into_iter().zip(topics).for_each(|(it, topic)| it.topic = topic);
+                reply
+                    .retained()
+                    .into_iter()
+                    .zip(topics)
+                    .for_each(|(retained, topic)| retained.topic = topic);
                 *reply
             }
             _ => self,
@@ -266,8 +279,9 @@ pub struct Summary {
     pub will: Option<String>,
 }
 
-/// What shards hold.
+/// The numbers of sessions, shared subscriptions and retained messages in shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:818697:Census:ShardStats"]
 pub struct Census {
     /// Sessions.
     pub sessions: usize,
@@ -282,13 +296,13 @@ pub struct Census {
 }
 
 impl std::iter::Sum for Census {
-    fn sum<I: Iterator<Item = Census>>(all: I) -> Census {
-        all.fold(Census::default(), |sum, it| Census {
-            sessions: sum.sessions + it.sessions,
-            connected: sum.connected + it.connected,
-            shares: sum.shares + it.shares,
-            retained: sum.retained + it.retained,
-            retained_bytes: sum.retained_bytes + it.retained_bytes,
+    fn sum<I: Iterator<Item = Census>>(shard_stats: I) -> Census {
+        shard_stats.fold(Census::default(), |sum, stats| Census {
+            sessions: sum.sessions + stats.sessions,
+            connected: sum.connected + stats.connected,
+            shares: sum.shares + stats.shares,
+            retained: sum.retained + stats.retained,
+            retained_bytes: sum.retained_bytes + stats.retained_bytes,
         })
     }
 }

@@ -22,57 +22,63 @@ pub(super) struct Scopes {
 }
 
 /// The MQTT topic patterns of all ACLs that allow writing.
-fn patterns_of(policy: &Policy) -> BTreeSet<String> {
-    let writing = policy.acls().iter().filter(|it| {
-        it.allows && !it.is_prefix && matches!(it.action, Action::Write | Action::All)
+fn write_patterns(policy: &Policy) -> BTreeSet<String> {
+    let write_acls = policy.acls().iter().filter(|acl| {
+        acl.allows && !acl.is_prefix && matches!(acl.action, Action::Write | Action::All)
     });
-    writing
-        .filter_map(|it| it.names())
-        .filter(|it| names::is_filter(it))
+    write_acls
+        .filter_map(|acl| acl.names())
+        .filter(|pattern| names::is_filter(pattern))
         .map(str::to_owned)
         .collect()
 }
 
 impl Scopes {
-    /// Builds the scopes of a policy, with no bytes counted yet.
+    /// Builds the quota scopes for retained messages, one for each ACL pattern that allows writing, with no bytes counted yet. `%u` (user) and `%c` (client id) match any level.
     pub fn new(policy: Arc<Policy>) -> Scopes {
-        let patterns = patterns_of(&policy);
+        let patterns = write_patterns(&policy);
         let mut by_filter = Trie::<Vec<String>>::default();
         for pattern in &patterns {
-            let levels =
-                pattern.split('/').map(|it| if matches!(it, "%u" | "%c") { "+" } else { it });
+            let levels = pattern
+                .split('/')
+                .map(|level| if matches!(level, "%u" | "%c") { "+" } else { level });
             let filter = Vec::from_iter(levels).join("/");
-            by_filter.update(&filter, |it| it.get_or_insert_default().push(pattern.clone()));
+            by_filter
+                .update(&filter, |patterns| patterns.get_or_insert_default().push(pattern.clone()));
         }
         Scopes { policy, patterns, by_filter, bytes: Holdings::default() }
     }
 
     /// Switches to a newer policy. Returns false if that one defines other scopes, so that the bytes have to be counted again.
+    #[deprecated = "RN:pub:7509575:follow:update_policy"]
     pub fn follow(&mut self, policy: &Arc<Policy>) -> bool {
-        let known = std::mem::replace(&mut self.policy, policy.clone());
-        std::ptr::eq(known.acls(), policy.acls()) || patterns_of(policy) == self.patterns
+        let previous = std::mem::replace(&mut self.policy, policy.clone());
+        std::ptr::eq(previous.acls(), policy.acls()) || write_patterns(policy) == self.patterns
     }
 
-    /// The scope of a message: the narrowest pattern that matches its name, with `%u` filled in, or else the id of its topic.
-    pub fn of(&self, name: &str, partition: PartitionId) -> String {
+    /// The quota scope of a retained message: the narrowest ACL pattern that matches its MQTT topic, with the user placeholder `%u` filled in, or else the id of its Kafka topic.
+    #[deprecated = "RN:pub:4823760:of:scope_of"]
+    pub fn of(&self, mqtt_topic: &str, partition: PartitionId) -> String {
         // A client chooses its id, so `%c` narrows nothing.
         let narrowness = |pattern: &&String| {
-            let count = |is: fn(&str) -> bool| pattern.split('/').filter(|it| is(it)).count();
-            (count(|it| !matches!(it, "+" | "#" | "%c")), count(|it| it != "%u"))
+            let levels = || pattern.split('/');
+            let fixed_levels = levels().filter(|level| !matches!(*level, "+" | "#" | "%c")).count();
+            let non_user_levels = levels().filter(|level| *level != "%u").count();
+            (fixed_levels, non_user_levels)
         };
-        let mut found = Vec::new();
-        self.by_filter.select(name, &mut |patterns| found.extend(patterns));
+        let mut matching = Vec::new();
+        self.by_filter.select(mqtt_topic, &mut |patterns| matching.extend(patterns));
 
-        let Some(pattern) = found.into_iter().max_by_key(narrowness) else {
+        let Some(pattern) = matching.into_iter().max_by_key(narrowness) else {
             // The leading `#` keeps this apart from all patterns, because no filter goes on after `#`.
             return format!("#{:x}", u128::from_be_bytes(partition.topic));
         };
 
-        let mut levels = name.split('/');
-        let bound = pattern.split('/').map(|pattern_level| match levels.next() {
+        let mut levels = mqtt_topic.split('/');
+        let resolved_levels = pattern.split('/').map(|pattern_level| match levels.next() {
             Some(user) if pattern_level == "%u" => user,
             _ => pattern_level,
         });
-        Vec::from_iter(bound).join("/")
+        Vec::from_iter(resolved_levels).join("/")
     }
 }

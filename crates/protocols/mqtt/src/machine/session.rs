@@ -10,10 +10,11 @@ use serde::{Deserialize, Serialize};
 use super::message::{Epochs, Marks, Message};
 
 /// The expiry of a session that never ends by itself.
-const FOR_EVER: u32 = u32::MAX;
+const NEVER_EXPIRES: u32 = u32::MAX;
 
 /// The connection that has a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:2904113:Holder:SessionHolder"]
 pub struct Holder {
     /// Its node.
     pub node: i32,
@@ -205,35 +206,40 @@ impl Subscription {
     /// The filter as its client has written it.
     #[must_use]
     pub fn text(&self) -> String {
-        self.membership
-            .as_ref()
-            .map_or_else(|| self.filter.to_string(), |it| format!("$share/{}", it.share))
+        self.membership.as_ref().map_or_else(
+            || self.filter.to_string(),
+            |membership| format!("$share/{}", membership.share),
+        )
     }
 }
 
 impl Session {
     /// When the session expires, unless its client comes back. `None` if it is connected, is over already, or never expires.
-    pub(super) fn ends_ms(&self) -> Option<i64> {
-        if self.expiry_seconds == FOR_EVER { None } else { self.after(self.expiry_seconds) }
+    pub(super) fn expires_at_ms(&self) -> Option<i64> {
+        if self.expiry_seconds == NEVER_EXPIRES {
+            None
+        } else {
+            self.time_after_disconnect(self.expiry_seconds)
+        }
     }
 
     pub(super) fn will_due_ms(&self) -> Option<i64> {
-        self.after(self.will.as_ref()?.delay_seconds)
+        self.time_after_disconnect(self.will.as_ref()?.delay_seconds)
     }
 
     pub(super) fn next_timer_ms(&self) -> Option<i64> {
-        self.ends_ms().into_iter().chain(self.will_due_ms()).min()
+        self.expires_at_ms().into_iter().chain(self.will_due_ms()).min()
     }
 
-    /// The subscriptions that can have messages waiting while the client is away.
-    pub(super) fn indexed(&self) -> impl Iterator<Item = &Subscription> {
-        self.subscriptions
-            .iter()
-            .filter(|it| self.is_lasting && it.qos > 0 && it.membership.is_none())
+    /// The subscriptions that can have messages waiting while the client is offline.
+    pub(super) fn indexed_subscriptions(&self) -> impl Iterator<Item = &Subscription> {
+        self.subscriptions.iter().filter(|subscription| {
+            self.is_lasting && subscription.qos > 0 && subscription.membership.is_none()
+        })
     }
 
     /// The time `seconds` after the client disconnected. `None` while it is connected, or once the session is over.
-    fn after(&self, seconds: u32) -> Option<i64> {
+    fn time_after_disconnect(&self, seconds: u32) -> Option<i64> {
         (self.holder.is_none() && !self.is_over).then(|| self.since_ms + 1_000 * i64::from(seconds))
     }
 }

@@ -17,25 +17,25 @@ use super::index::{Prefixes, Retainable, ScanStart, ScannedRecord};
 use super::kept::RetainedMessage;
 use super::life::SessionTable;
 use super::request::{Census, Limits, Reply, Request};
-use super::retained::Retained;
+use super::retained::RetainedStore;
 use super::session::Holder;
-use super::shares::{Generation, Shares};
+use super::shares::{Generation, SharedSubscriptions};
 use super::view::SessionView;
 
 /// How often the index is stored. A new leader scans the records of this time again.
 const CHECKPOINT_MS: i64 = 10_000;
 
-/// The sessions, retained messages and shares of one partition.
+/// The sessions, retained messages and shared subscriptions of one partition.
 #[derive(Debug, Default)]
 pub struct SessionShard {
     table: SessionTable,
-    retained: Retained,
-    shares: Shares,
+    retained: RetainedStore,
+    shares: SharedSubscriptions,
     /// The unfinished work that the replay has found. The first tick starts it.
-    inherited: Vec<Work>,
+    replayed_work: Vec<Work>,
     checkpoint_ms: i64,
     /// Retention waits for the next checkpoint.
-    is_checkpoint_wanted: Cell<bool>,
+    is_checkpoint_requested: Cell<bool>,
 }
 
 impl SessionShard {
@@ -72,17 +72,20 @@ impl SessionShard {
     }
 
     /// Ends the replay.
+    #[deprecated = "RN:pub:2488887:begin:finish_replay"]
     pub fn begin(&mut self) {
-        self.inherited = self.table.begin().into_iter().chain(self.shares.work()).collect();
+        self.replayed_work =
+            self.table.finish_replay().into_iter().chain(self.shares.pending_deletions()).collect();
     }
 
-    /// Notes that the true time may be later than the clock by `ms`. Sessions that lose their connection meanwhile last that much
+    /// Records that the true time may be later than the clock by `ms`. Sessions that lose their connection meanwhile last that much
     /// longer.
+    #[deprecated = "RN:pub:47256:doubt_time:set_clock_uncertainty"]
     pub fn doubt_time(&mut self, ms: i64) {
-        self.table.doubt_seconds = u32::try_from(ms / 1_000).unwrap_or(u32::MAX);
+        self.table.clock_uncertainty_seconds = u32::try_from(ms / 1_000).unwrap_or(u32::MAX);
     }
 
-    /// Answers a request. The reply counts once all records of the shard are committed.
+    /// Handles a request. The reply may be sent once all records of the shard are committed.
     pub fn handle(
         &mut self,
         request: Request,
@@ -110,8 +113,8 @@ impl SessionShard {
                 table.claim(&client, *claim, now_ms, limits.sessions, changes)
             }
             Request::Save(client, save) => table.save(&client, *save, now_ms, None, changes),
-            Request::Release(client, save, how) => {
-                table.save(&client, *save, now_ms, Some(how), changes)
+            Request::Release(client, save, release) => {
+                table.save(&client, *save, now_ms, Some(release), changes)
             }
             Request::Delete(client) => table.delete(&client, changes),
             Request::Describe(client) => table.describe(&client),
@@ -129,7 +132,8 @@ impl SessionShard {
                 .generation(&share, table.index.scanned(), changes)
                 .map_or(Reply::Gone, Reply::Joined),
             Request::Retained { filter, after, barrier } => {
-                let scanned = |partition| table.index.scanned().get(partition).map(|it| it.end);
+                let scanned =
+                    |partition| table.index.scanned().get(partition).map(|scanned| scanned.end);
                 let is_past_barrier =
                     barrier.iter().all(|(partition, offset)| scanned(partition) >= Some(*offset));
                 if is_past_barrier {
@@ -144,7 +148,7 @@ impl SessionShard {
             }
             Request::Room { name, partition, bytes } => {
                 let accounts = table.owners.accounts.as_deref().filter(|_| limits.has_logins);
-                let room = retained.room_for(
+                let allowance_if_reserved = retained.reserve(
                     &name,
                     partition,
                     bytes,
@@ -152,7 +156,7 @@ impl SessionShard {
                     accounts,
                     now_ms,
                 );
-                room.map_or(Reply::Full, |allowance| Reply::Room { allowance })
+                allowance_if_reserved.map_or(Reply::Full, |allowance| Reply::Room { allowance })
             }
             Request::Members(share) => shares.members(&share).map_or(Reply::Gone, Reply::Members),
             Request::Census => Reply::Census(self.census()),
@@ -167,32 +171,35 @@ impl SessionShard {
         is_lost: impl Fn(i32, i64) -> bool,
         changes: &mut Changes,
     ) -> Vec<Holder> {
-        changes.work.append(&mut self.inherited);
+        changes.work.append(&mut self.replayed_work);
         self.retained.expire(now_ms, changes);
-        self.retained.promises.expire(now_ms);
+        self.retained.reservations.expire(now_ms);
         let is_due = now_ms.abs_diff(self.checkpoint_ms) >= CHECKPOINT_MS.unsigned_abs();
-        if self.is_checkpoint_wanted.take() || is_due {
+        if self.is_checkpoint_requested.take() || is_due {
             self.checkpoint_ms = now_ms;
             self.table.index.checkpoint(changes);
         }
         self.table.tick(now_ms, is_lost, changes)
     }
 
-    /// Notes that some work is done, or can never be done.
-    pub fn finish(&mut self, work: &Work, is_refused: bool, changes: &mut Changes) {
+    /// Records that a job is done, or has failed for good.
+    pub fn finish(&mut self, work: &Work, has_failed: bool, changes: &mut Changes) {
         match work {
-            Work::SessionTask(client, task) => self.table.finish(client, task, is_refused, changes),
-            Work::Retire(generation, _) => self.shares.forget(*generation, changes),
+            Work::SessionTask(client, task) => {
+                self.table.finish_task(client, task, has_failed, changes);
+            }
+            Work::Retire(generation, _) => self.shares.finish_deletion(*generation, changes),
             Work::CountUnmapped(..) => {}
         }
     }
 
     /// Counts what the shard holds.
     #[must_use]
+    #[deprecated = "RN:pub:4221663:census:stats"]
     pub fn census(&self) -> Census {
         Census {
             sessions: self.table.count(),
-            connected: self.table.held.values().sum(),
+            connected: self.table.connections_by_node.values().sum(),
             shares: self.shares.count(),
             retained: self.retained.count(),
             retained_bytes: self.retained.bytes,
@@ -209,7 +216,8 @@ impl SessionShard {
         self.shares.all()
     }
 
-    /// Calls `claim` with the offsets that the shard's readers need in a partition, and the leader epoch in which they were taken.
+    /// Calls `claim` with each offset range of a partition that retention has to keep, and its leader epoch: for the scan for retained messages, for sessions, and for shared subscriptions.
+    #[deprecated = "RN:pub:8445288:claims:retention_claims"]
     pub fn claims(
         &self,
         partition: PartitionId,
@@ -217,9 +225,13 @@ impl SessionShard {
     ) {
         let index = &self.table.index;
         // A new leader of the shard scans again from the stored position. Sessions may need any record from there on.
-        let stored = index.stored_scan_end(partition);
-        claim(Claimant::RetainedScan, index.epoch(partition), stored.unwrap_or(0)..i64::MAX);
-        self.is_checkpoint_wanted.set(true);
+        let checkpoint_offset = index.stored_scan_end(partition);
+        claim(
+            Claimant::RetainedScan,
+            index.epoch(partition),
+            checkpoint_offset.unwrap_or(0)..i64::MAX,
+        );
+        self.is_checkpoint_requested.set(true);
 
         for session in self.sessions() {
             for offsets in session.unfinished(partition) {
@@ -229,7 +241,7 @@ impl SessionShard {
         let shares = index
             .prefix(partition)
             .into_iter()
-            .flat_map(|it| self.shares.starts_under(it, partition));
+            .flat_map(|prefix| self.shares.starts_under(prefix, partition));
         for (generation, start) in shares {
             let name = broker::queues::anchored::name(generation, start);
             claim(Claimant::Share(name), None, start..i64::MAX);
@@ -244,50 +256,59 @@ impl SessionShard {
 
     /// The next offset of a partition that the shard needs to see.
     #[must_use]
+    #[deprecated = "RN:pub:1178230:scanned:next_scan_offset"]
     pub fn scanned(&self, partition: PartitionId) -> Option<i64> {
-        self.table.index.scanned().get(&partition).map(|it| it.end)
+        self.table.index.scanned().get(&partition).map(|scanned| scanned.end)
     }
 
     /// Where the shard begins with a partition of a topic that it does not scan yet.
     #[must_use]
+    #[deprecated = "RN:pub:6252467:beginning:scan_start"]
     pub fn beginning(&self, topic: &str) -> ScanStart {
-        self.table.index.beginning(topic)
+        self.table.index.scan_start(topic)
     }
 
     /// Sets the mapped partitions with their prefixes, and all mappings. The shard takes no claim before it knows them.
     ///
     /// Returns each partition whose mapping was removed or changed, with the number of messages that waited there for offline clients.
+    #[deprecated = "RN:pub:2922641:map:update_mappings"]
     pub fn map(
         &mut self,
         mapped: &BTreeMap<PartitionId, Arc<str>>,
-        rules: &Prefixes,
+        prefixes: &Prefixes,
         now_ms: i64,
         changes: &mut Changes,
     ) -> Vec<(PartitionId, u64)> {
         let index = &self.table.index;
-        let renamed = index.scanned().keys().filter(|id| index.is_renamed(**id, mapped.get(id)));
-        let renamed = Vec::from_iter(renamed.copied());
-        let lost = renamed.into_iter().map(|it| (it, self.lose_names(it, changes))).collect();
-        self.table.index.map(mapped, rules, now_ms, changes);
-        lost
+        let remapped =
+            index.scanned().keys().filter(|id| index.has_prefix_changed(**id, mapped.get(id)));
+        let remapped = Vec::from_iter(remapped.copied());
+        let dropped_counts = remapped
+            .into_iter()
+            .map(|partition| (partition, self.count_unmapped_backlog(partition, changes)))
+            .collect();
+        self.table.index.update_mappings(mapped, prefixes, now_ms, changes);
+        dropped_counts
     }
 
     /// Sets the prefix of the records that the shard gets next. Returns how many waiting messages that drops.
+    #[deprecated = "RN:pub:1745312:rename:set_prefix"]
     pub fn rename(
         &mut self,
         partition: PartitionId,
         prefix: &Arc<str>,
         changes: &mut Changes,
     ) -> u64 {
-        let is_renamed = self.table.index.is_renamed(partition, Some(prefix));
-        let lost = if is_renamed { self.lose_names(partition, changes) } else { 0 };
-        self.table.index.rename(partition, prefix);
-        lost
+        let has_prefix_changed = self.table.index.has_prefix_changed(partition, Some(prefix));
+        let dropped_count =
+            if has_prefix_changed { self.count_unmapped_backlog(partition, changes) } else { 0 };
+        self.table.index.set_prefix(partition, prefix);
+        dropped_count
     }
 
     /// Counts the messages that offline clients lose because a partition's mapping was removed or changed. It also queues work that
     /// counts them for the shared subscriptions.
-    fn lose_names(&mut self, partition: PartitionId, changes: &mut Changes) -> u64 {
+    fn count_unmapped_backlog(&mut self, partition: PartitionId, changes: &mut Changes) -> u64 {
         let index = &self.table.index;
         if let Some((prefix, scanned)) =
             index.prefix(partition).zip(index.scanned().get(&partition))
@@ -295,7 +316,7 @@ impl SessionShard {
             let count = |(id, start)| Work::CountUnmapped(id, partition, start..scanned.end);
             changes.work.extend(self.shares.starts_under(prefix, partition).map(count));
         }
-        self.table.waiting(partition)
+        self.table.count_offline_backlog(partition)
     }
 
     /// The leader epoch of the shard's offsets in a partition.
@@ -309,58 +330,64 @@ impl SessionShard {
         self.table.index.epochs()
     }
 
-    /// Notes that the shard's offsets in a scanned partition are right in this epoch. The next tick stores all such changes together.
+    /// Records that the shard's offsets in a scanned partition are valid in this leader epoch. The next tick stores all such changes together.
+    #[deprecated = "RN:pub:436821:date:set_epoch"]
     pub fn date(&mut self, partition: PartitionId, epoch: i32) {
         if self.epoch(partition) != Some(epoch) {
-            self.table.index.date(partition, epoch);
+            self.table.index.set_epoch(partition, epoch);
             self.checkpoint_ms = i64::MIN;
         }
     }
 
-    /// Moves the scan, the shares and the retained messages back to `end`, where the epoch of their offsets has ended and
-    /// other records may follow. Each session has an epoch of its own, and moves when its client returns.
+    /// Handles a log truncation: moves the scan, the shared subscriptions and the retained messages back to `end`, where the leader epoch of their offsets has ended. Each session has an epoch of its own, and moves when its client returns.
     pub fn rewind(&mut self, partition: PartitionId, end: i64, epoch: i32, changes: &mut Changes) {
         self.retained.rewind(partition, end, changes);
         self.shares.rewind(partition, end, changes);
-        self.table.index.start(partition, end);
+        self.table.index.start_scan(partition, end);
         self.date(partition, epoch);
     }
 
     /// Scans a partition from an offset on, unless it is further back. That is stored at once.
+    #[deprecated = "RN:pub:3268064:start:start_scan"]
     pub fn start(&mut self, partition: PartitionId, offset: i64, changes: &mut Changes) {
-        self.table.index.start(partition, offset);
+        self.table.index.start_scan(partition, offset);
         self.table.index.checkpoint(changes);
     }
 
-    /// Takes all records in `offsets`, if those continue the scan. `number` is the shard's own partition. Returns how many
-    /// messages it had no room to retain.
+    /// Indexes the records in `offsets` and stores their retained messages, if those offsets continue the scan. `shard_index` is the shard's own partition.
+    ///
+    /// Returns how many messages it had no space to retain.
+    #[deprecated = "RN:pub:7535296:absorb:apply_records"]
     pub fn absorb(
         &mut self,
         partition: PartitionId,
         offsets: &Range<i64>,
         records: &[ScannedRecord<'_>],
-        number: i32,
+        shard_index: i32,
         limits: Limits,
         changes: &mut Changes,
     ) -> usize {
-        let Some(next) = self.scanned(partition).filter(|it| offsets.contains(it)) else {
+        let Some(next_offset) = self.scanned(partition).filter(|next| offsets.contains(next))
+        else {
             return 0;
         };
 
-        let records = &records[records.partition_point(|it| it.offset < next)..];
-        self.table.index.absorb(partition, records, offsets.end);
+        let records = &records[records.partition_point(|record| record.offset < next_offset)..];
+        self.table.index.index_records(partition, records, offsets.end);
         let accounts = if limits.has_logins { self.table.owners.accounts.as_deref() } else { None };
-        let mut unretained = 0;
+        let mut not_retained_count = 0;
         let mut has_future_record = false;
-        for &Retainable { ref kept, now_ms, .. } in
-            records.iter().filter_map(|it| it.kept.as_deref()).filter(|it| it.shard == number)
+        for &Retainable { kept: ref retained, now_ms, .. } in records
+            .iter()
+            .filter_map(|record| record.kept.as_deref())
+            .filter(|retainable| retainable.shard == shard_index)
         {
             // A record from the future must not outrank those that follow it.
-            let restamped = (kept.timestamp > now_ms)
-                .then(|| RetainedMessage { timestamp: now_ms, ..kept.clone() });
-            let new = restamped.as_ref().unwrap_or(kept);
-            if !self.retained.keep(new, now_ms, limits.retained_bytes, accounts, changes) {
-                unretained += 1;
+            let restamped = (retained.timestamp > now_ms)
+                .then(|| RetainedMessage { timestamp: now_ms, ..retained.clone() });
+            let incoming = restamped.as_ref().unwrap_or(retained);
+            if !self.retained.store(incoming, now_ms, limits.retained_bytes, accounts, changes) {
+                not_retained_count += 1;
             }
             has_future_record |= restamped.is_some();
         }
@@ -369,6 +396,6 @@ impl SessionShard {
         if has_future_record {
             self.table.index.checkpoint(changes);
         }
-        unretained
+        not_retained_count
     }
 }

@@ -1,6 +1,6 @@
 //! The members of shared subscriptions. The messages are in queues, which the generation names.
 //!
-//! A share ends with its last member. One that begins again has another generation, and so gets no old messages.
+//! A shared subscription ends with its last member. One that begins again has another generation, and so gets no old messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -14,11 +14,11 @@ use super::changes::{Changes, MEMBER, RETIRED, SHARE, Work, decode, decode_with_
 use super::message::{Marks, mark_of};
 use super::session::Membership;
 
-/// The most shares of a shard. Each one reads its partitions whole.
+/// The most shared subscriptions of a shard. Each one reads its partitions whole.
 const SHARES_MAX: usize = 1_024;
 /// The most shared subscriptions that one principal may have created, so that it cannot shut others out.
-const FOUNDED_MAX: usize = 128;
-/// The most members of a share. Each change writes them all.
+const SHARES_PER_PRINCIPAL_MAX: usize = 128;
+/// The most members of a shared subscription. Each change writes them all.
 const MEMBERS_MAX: usize = 10_000;
 
 /// One incarnation of a shared subscription, from its first member to its last.
@@ -49,20 +49,20 @@ pub struct LastConnection {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Share {
+struct SharedSubscription {
     generation: Generation,
     founder: Option<Box<str>>,
     members: BTreeSet<u64>,
-    /// The members of each principal, in the trailer. It lacks those that have joined under an earlier release, or without a login.
+    /// The members of each principal, in the trailer. It lacks those that have joined under an earlier release, or without authentication.
     #[serde(skip)]
     users: BTreeMap<Box<str>, BTreeSet<u64>>,
 }
 
-impl Share {
-    /// Whether another member of `principal` fits the total and the per-user limit. A member without a login has no per-user limit.
-    fn has_room_for(&self, principal: Option<&str>) -> bool {
+impl SharedSubscription {
+    /// Whether another member of `principal` fits the total and the per-user limit. A member without authentication has no per-user limit.
+    fn can_add_member(&self, principal: Option<&str>) -> bool {
         let members_of_user =
-            || principal.and_then(|it| self.users.get(it)).map_or(0, BTreeSet::len);
+            || principal.and_then(|principal| self.users.get(principal)).map_or(0, BTreeSet::len);
         broker::access::share::admits((self.members.len(), MEMBERS_MAX), 1, members_of_user)
     }
 
@@ -72,8 +72,8 @@ impl Share {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Shares {
-    by_name: BTreeMap<Arc<str>, Share>,
+pub(super) struct SharedSubscriptions {
+    by_name: BTreeMap<Arc<str>, SharedSubscription>,
     /// Generations whose queues may still exist.
     retired: BTreeMap<u64, Marks>,
     /// By member. Each is a record of its own, because every change rewrites a share's record.
@@ -82,7 +82,7 @@ pub(super) struct Shares {
 
 type ScannedOffsets = BTreeMap<PartitionId, Range<i64>>;
 
-impl Shares {
+impl SharedSubscriptions {
     pub(super) fn count(&self) -> usize {
         self.by_name.len()
     }
@@ -92,14 +92,14 @@ impl Shares {
         self.by_name.extend(
             value
                 .and_then(decode_with_trailer)
-                .map(|(it, users)| (name.into(), Share { users, ..it })),
+                .map(|(share, users)| (name.into(), SharedSubscription { users, ..share })),
         );
     }
 
     pub(super) fn replay_retired(&mut self, name: &str, value: Option<&[u8]>) {
         if let Ok(id) = name.parse() {
             self.retired.remove(&id);
-            self.retired.extend(value.and_then(decode).map(|it| (id, it)));
+            self.retired.extend(value.and_then(decode).map(|starts| (id, starts)));
         }
     }
 
@@ -110,7 +110,7 @@ impl Shares {
         }
     }
 
-    pub(super) fn work(&self) -> impl Iterator<Item = Work> {
+    pub(super) fn pending_deletions(&self) -> impl Iterator<Item = Work> {
         self.retired.iter().map(|(id, starts)| Work::Retire(*id, starts.clone()))
     }
 
@@ -125,35 +125,41 @@ impl Shares {
         changes: &mut Changes,
     ) -> Option<Generation> {
         let Membership { share: name, member } = membership;
-        let (founder, connection) = login.map(|login| (login.principal, login.connection)).unzip();
-        let founded = || {
-            self.by_name.values().filter(|it| founder.is_some() && it.founder == founder).count()
+        let (principal, connection) =
+            login.map(|login| (login.principal, login.connection)).unzip();
+        let created_by_principal = || {
+            self.by_name
+                .values()
+                .filter(|share| principal.is_some() && share.founder == principal)
+                .count()
         };
         if !self.by_name.contains_key(name)
-            && (self.by_name.len() >= SHARES_MAX || founded() >= FOUNDED_MAX)
+            && (self.by_name.len() >= SHARES_MAX
+                || created_by_principal() >= SHARES_PER_PRINCIPAL_MAX)
         {
             return None;
         }
 
         let share = self.by_name.entry(name.clone()).or_insert_with(|| {
-            // Note a start in every scanned partition, because a later mapping may bring another one within the filter's reach.
+            // Record a start in every scanned partition, because a later mapping may bring another one within the filter's reach.
             let starts: BTreeMap<_, _> =
-                scanned.iter().map(|(id, it)| (*id, it.end)).chain(barrier).collect();
+                scanned.iter().map(|(id, offsets)| (*id, offsets.end)).chain(barrier).collect();
             let generation = Generation { id: *member, starts: starts.into_iter().collect() };
-            Share {
+            SharedSubscription {
                 generation,
-                founder: founder.clone(),
+                founder: principal.clone(),
                 members: BTreeSet::new(),
                 users: BTreeMap::new(),
             }
         });
-        if !share.members.contains(member) && !share.has_room_for(founder.as_deref()) {
+        if !share.members.contains(member) && !share.can_add_member(principal.as_deref()) {
             return None;
         }
 
-        let is_new_user =
-            founder.is_some_and(|it| share.users.entry(it).or_default().insert(*member));
-        if share.members.insert(*member) || is_new_user {
+        let is_new_user = principal
+            .is_some_and(|principal| share.users.entry(principal).or_default().insert(*member));
+        let is_new_member = share.members.insert(*member);
+        if is_new_member || is_new_user {
             share.store(name, changes);
         }
 
@@ -167,20 +173,23 @@ impl Shares {
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = (&Arc<str>, &Generation)> {
-        self.by_name.iter().map(|(name, it)| (name, &it.generation))
+        self.by_name.iter().map(|(name, share)| (name, &share.generation))
     }
 
-    /// Each member, with its user if that is known.
+    /// Each member of a shared subscription, with its user if that is known.
     pub(super) fn members(&self, name: &str) -> Option<Vec<(u64, Option<MemberLogin>)>> {
-        let Share { members, users, .. } = self.by_name.get(name)?;
-        let mut all: BTreeMap<_, _> = members.iter().map(|it| (*it, None)).collect();
-        for (principal, of_user) in users {
-            for member in of_user {
+        let SharedSubscription { members, users, .. } = self.by_name.get(name)?;
+        let mut logins: BTreeMap<_, _> = members.iter().map(|member| (*member, None)).collect();
+        for (principal, user_members) in users {
+            for member in user_members {
                 let connection = self.connections.get(member).cloned();
-                all.insert(*member, Some(MemberLogin { principal: principal.clone(), connection }));
+                logins.insert(
+                    *member,
+                    Some(MemberLogin { principal: principal.clone(), connection }),
+                );
             }
         }
-        Some(all.into_iter().collect())
+        Some(logins.into_iter().collect())
     }
 
     /// The generation of a shared subscription. It first adds a start for each partition that was mapped since the subscription began.
@@ -192,46 +201,51 @@ impl Shares {
     ) -> Option<Generation> {
         let share = self.by_name.get_mut(name)?;
         let starts = &mut share.generation.starts;
-        let new: Marks = scanned
+        let missing_starts: Marks = scanned
             .iter()
-            .map(|(id, it)| (*id, it.start))
-            .filter(|it| mark_of(starts, it.0).is_none())
+            .map(|(id, offsets)| (*id, offsets.start))
+            .filter(|(partition, _)| mark_of(starts, *partition).is_none())
             .collect();
 
-        if !new.is_empty() {
-            starts.extend(new);
+        if !missing_starts.is_empty() {
+            starts.extend(missing_starts);
             starts.sort_unstable();
             share.store(name, changes);
         }
         Some(share.generation.clone())
     }
 
-    /// The generation and the start in a partition of each share whose filter reaches a prefix.
+    /// The generation id and the start offset in `partition` of each shared subscription whose filter can match MQTT topics with this prefix.
     pub(super) fn starts_under(
         &self,
         prefix: &str,
         partition: PartitionId,
     ) -> impl Iterator<Item = (u64, i64)> {
-        self.by_name.iter().filter_map(move |(name, Share { generation, .. })| {
-            name.split_once('/').filter(|(_, filter)| names::reaches(filter, prefix))?;
+        self.by_name.iter().filter_map(move |(name, SharedSubscription { generation, .. })| {
+            let (_, filter) = name.split_once('/')?;
+            if !names::reaches(filter, prefix) {
+                return None;
+            }
             Some((generation.id, mark_of(&generation.starts, partition)?))
         })
     }
 
-    /// Handles a log that was truncated at `end`: each start beyond it moves back there, and the queue of the old start is retired.
+    /// Handles a log that was truncated at `end`: each shared subscription that starts beyond it moves back there, and the queue of its old start is deleted.
     pub(super) fn rewind(&mut self, partition: PartitionId, end: i64, changes: &mut Changes) {
         for (name, share) in &mut self.by_name {
             let Generation { id, starts } = &mut share.generation;
-            if let Some(start) = starts.iter_mut().find(|it| it.0 == partition && it.1 > end) {
-                changes
-                    .work
-                    .push(Work::Retire(*id, vec![std::mem::replace(start, (partition, end))]));
+            if let Some(start) = starts
+                .iter_mut()
+                .find(|(start_partition, offset)| *start_partition == partition && *offset > end)
+            {
+                let old_start = std::mem::replace(start, (partition, end));
+                changes.work.push(Work::Retire(*id, vec![old_start]));
                 share.store(name, changes);
             }
         }
     }
 
-    /// Removes a member. With the last one, the shared subscription ends, and its queues are retired.
+    /// Removes a member. With the last one, the shared subscription ends, and its queues are scheduled for deletion.
     pub(super) fn leave(
         &mut self,
         Membership { share: name, member }: &Membership,
@@ -242,8 +256,12 @@ impl Shares {
         }
 
         let Some(share) = self.by_name.get_mut(name) else { return };
-        share.users.retain(|_, members| !members.remove(member) || !members.is_empty());
-        if share.members.remove(member) && !share.members.is_empty() {
+        share.users.retain(|_, members| {
+            let was_last_of_user = members.remove(member) && members.is_empty();
+            !was_last_of_user
+        });
+        let was_member = share.members.remove(member);
+        if was_member && !share.members.is_empty() {
             share.store(name, changes);
         } else if share.members.is_empty() {
             let Generation { id, starts } = share.generation.clone();
@@ -255,7 +273,7 @@ impl Shares {
         }
     }
 
-    pub(super) fn forget(&mut self, id: u64, changes: &mut Changes) {
+    pub(super) fn finish_deletion(&mut self, id: u64, changes: &mut Changes) {
         if self.retired.remove(&id).is_some() {
             changes.delete(RETIRED, &id.to_string());
         }
@@ -269,14 +287,17 @@ mod tests {
     #[test]
     fn one_user_leaves_room_for_the_members_of_others() {
         let members = BTreeSet::from_iter(0..8_999);
-        let share = Share {
+        let share = SharedSubscription {
             generation: Generation { id: 0, starts: Vec::new() },
             founder: None,
             users: [("greedy".into(), members.clone())].into(),
             members,
         };
 
-        let mut shares = Shares { by_name: [("g/a".into(), share)].into(), ..Shares::default() };
+        let mut shares = SharedSubscriptions {
+            by_name: [("g/a".into(), share)].into(),
+            ..SharedSubscriptions::default()
+        };
         let mut joins = |member, user: Option<&str>| {
             let membership = Membership { share: "g/a".into(), member };
             let founder = user.map(|user| MemberLogin { principal: user.into(), connection: None });

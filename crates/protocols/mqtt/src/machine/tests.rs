@@ -525,25 +525,26 @@ fn each_rule_and_each_of_its_users_has_a_share_of_the_retained_bytes() {
     }
 
     let users = Users(Arc::new(policy));
-    let keep = |all: &mut retained::Retained, name: String, (offset, len), has_logins: bool| {
-        let message = Message { name, payload: vec![0; len].into(), ..Message::default() };
-        let kept = RetainedMessage {
-            partition: PARTITION,
-            offset,
-            timestamp: 0,
-            message,
-            topic: Some("t".into()),
+    let keep =
+        |all: &mut retained::RetainedStore, name: String, (offset, len), has_logins: bool| {
+            let message = Message { name, payload: vec![0; len].into(), ..Message::default() };
+            let kept = RetainedMessage {
+                partition: PARTITION,
+                offset,
+                timestamp: 0,
+                message,
+                topic: Some("t".into()),
+            };
+            let accounts = has_logins.then_some(&users as &dyn Accounts);
+            all.store(&kept, 9, 1_000_000, accounts, &mut Changes::default())
         };
-        let accounts = has_logins.then_some(&users as &dyn Accounts);
-        all.keep(&kept, 9, 1_000_000, accounts, &mut Changes::default())
-    };
 
-    let fill = |all: &mut retained::Retained, prefix: &str, has_logins| {
+    let fill = |all: &mut retained::RetainedStore, prefix: &str, has_logins| {
         let is_kept = |it: &i32| keep(all, format!("{prefix}/{it:04}/t"), (0, 880), has_logins);
         (0..2_000).take_while(is_kept).count()
     };
     for (first, second) in [("home/a", "home/b"), ("plant", "free"), ("free", "home/b")] {
-        let mut all = retained::Retained::default();
+        let mut all = retained::RetainedStore::default();
         let taken = [fill(&mut all, first, true), fill(&mut all, second, true)];
         assert!((880..920).contains(&taken[0]) && (80..100).contains(&taken[1]), "{taken:?}");
         let name = |number: usize| format!("{first}/{number:04}/t");
@@ -551,7 +552,7 @@ fn each_rule_and_each_of_its_users_has_a_share_of_the_retained_bytes() {
         assert!((0..taken[0]).all(|it| keep(&mut all, name(it), (2, 0), true)));
         assert!(fill(&mut all, first, true) > 800, "deleted messages still count");
     }
-    assert!(fill(&mut retained::Retained::default(), "home/a", false) > 980);
+    assert!(fill(&mut retained::RetainedStore::default(), "home/a", false) > 980);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use gateway::PartitionId;
 
-use super::index::{Index, Waiting};
+use super::index::{FilterIndex, Waiting};
 use super::message::mark_of;
 use super::session::{Session, Source, Subscription};
 
@@ -12,7 +12,7 @@ pub struct SessionView<'a> {
     /// Its client id.
     pub client: &'a str,
     pub(super) session: &'a Session,
-    pub(super) index: &'a Index,
+    pub(super) index: &'a FilterIndex,
 }
 
 /// The delivery state of a record for a session whose filter matches it.
@@ -44,21 +44,25 @@ impl<'a> SessionView<'a> {
     }
 
     /// What waits for each subscription. A message that two of them match counts twice.
+    #[deprecated = "RN:pub:5546444:waiting:pending_messages"]
     pub fn waiting(self) -> impl Iterator<Item = Waiting> + 'a {
-        self.session
-            .indexed()
-            .flat_map(move |it| self.index.waiting(it, &self.session.progress.cursors))
+        self.session.indexed_subscriptions().flat_map(move |subscription| {
+            self.index.pending_messages(subscription, &self.session.progress.cursors)
+        })
     }
 
     /// The offsets of a partition that can have a message which the client has not acknowledged, as far as the shard has scanned.
+    #[deprecated = "RN:pub:9772136:unfinished:unacknowledged_ranges"]
     pub fn unfinished(
         self,
         partition: PartitionId,
     ) -> impl Iterator<Item = std::ops::Range<i64>> + 'a {
         let cursors = &self.session.progress.cursors;
-        let unsent =
-            self.session.indexed().flat_map(move |it| self.index.spans(it, cursors, partition));
-        let sent = self.sent().filter(move |(of, _)| *of == partition);
+        let unsent = self
+            .session
+            .indexed_subscriptions()
+            .flat_map(move |subscription| self.index.spans(subscription, cursors, partition));
+        let sent = self.sent().filter(move |(id, _)| *id == partition);
         unsent.chain(sent.map(|(_, offset)| offset..offset + 1))
     }
 
@@ -69,18 +73,18 @@ impl<'a> SessionView<'a> {
             .progress
             .epochs
             .iter()
-            .find(|(of, _)| *of == partition)
+            .find(|(id, _)| *id == partition)
             .map(|(_, epoch)| *epoch)
     }
 
     /// The filters for which messages can wait.
     pub fn filters(self) -> impl Iterator<Item = &'a str> {
-        self.session.indexed().map(|it| &*it.filter)
+        self.session.indexed_subscriptions().map(|subscription| &*subscription.filter)
     }
 
     /// The partition and the offset of each message that was sent and is not acknowledged.
     pub fn sent(self) -> impl Iterator<Item = (PartitionId, i64)> + 'a {
-        self.session.progress.sent.iter().filter_map(|it| match it.source {
+        self.session.progress.sent.iter().filter_map(|message| match message.source {
             Source::Record(partition, offset) | Source::Retained(_, partition, offset) => {
                 Some((partition, offset))
             }
@@ -90,27 +94,28 @@ impl<'a> SessionView<'a> {
 
     /// All its filters, also those of shared subscriptions.
     pub fn all_filters(self) -> impl Iterator<Item = &'a str> {
-        self.session.subscriptions.iter().map(|it| &*it.filter)
+        self.session.subscriptions.iter().map(|subscription| &*subscription.filter)
     }
 
-    /// The subscription with the highest QoS that matches a name, and where a record with that name is.
+    /// Finds the unshared subscription with the highest QoS that matches the MQTT topic `mqtt_topic`, and the delivery state of the record at `offset` for it. Subscriptions that began before the record come first.
     #[must_use]
+    #[deprecated = "RN:pub:6478574:reached:delivery_state"]
     pub fn reached(
         self,
-        name: &str,
+        mqtt_topic: &str,
         partition: PartitionId,
         offset: i64,
     ) -> Option<(&'a Subscription, RecordDelivery)> {
-        let matching = self
-            .session
-            .subscriptions
-            .iter()
-            .filter(|it| it.membership.is_none() && names::matches(&it.filter, name));
-        let is_since = |it: &Subscription| mark_of(&it.since, partition) <= Some(offset);
-        let subscription = matching.max_by_key(|it| (is_since(it), it.qos))?;
-        let reached = if self.sent().any(|it| it == (partition, offset)) {
+        let matching = self.session.subscriptions.iter().filter(|subscription| {
+            subscription.membership.is_none() && names::matches(&subscription.filter, mqtt_topic)
+        });
+        let began_before_record =
+            |subscription: &Subscription| mark_of(&subscription.since, partition) <= Some(offset);
+        let subscription = matching
+            .max_by_key(|subscription| (began_before_record(subscription), subscription.qos))?;
+        let delivery = if self.sent().any(|position| position == (partition, offset)) {
             RecordDelivery::Sent
-        } else if !is_since(subscription) {
+        } else if !began_before_record(subscription) {
             RecordDelivery::TooOld
         } else if !self.session.is_lasting || subscription.qos == 0 {
             RecordDelivery::Untracked
@@ -119,6 +124,6 @@ impl<'a> SessionView<'a> {
         } else {
             RecordDelivery::Unsent
         };
-        Some((subscription, reached))
+        Some((subscription, delivery))
     }
 }

@@ -38,27 +38,27 @@ impl Limits {
         true
     }
 
-    fn wanted_packet_bytes(&self) -> Option<u64> {
+    fn requested_packet_bytes(&self) -> Option<u64> {
         let of_payload = self.payload_bytes.map(|bytes| bytes.saturating_add(HEADER_BYTES));
         self.packet_bytes.into_iter().chain(of_payload).min()
     }
 
     pub(super) fn packet_bytes(&self) -> Option<u32> {
-        nearest(self.wanted_packet_bytes()?, &PACKET_BYTES).try_into().ok()
+        clamp_to(self.requested_packet_bytes()?, &PACKET_BYTES).try_into().ok()
     }
 
     /// The settings for these limits, each as `NAME=VALUE`. A value outside Walser's range is clamped, and gets a note.
     pub(super) fn settings(&self, notes: &mut Vec<String>) -> Vec<String> {
         let mut settings = Vec::new();
-        for (name, wanted, range) in [
+        for (name, requested, range) in [
             ("mqtt.max.connections", self.connections, CONNECTIONS),
             ("mqtt.max.inflight", self.in_flight, IN_FLIGHT),
-            ("mqtt.max.packet.bytes", self.wanted_packet_bytes(), PACKET_BYTES),
+            ("mqtt.max.packet.bytes", self.requested_packet_bytes(), PACKET_BYTES),
         ] {
-            let Some(wanted) = wanted else { continue };
-            let value = nearest(wanted, &range);
-            if value != wanted {
-                notes.push(format!("{name} cannot be {wanted}, so it becomes {value}"));
+            let Some(requested) = requested else { continue };
+            let value = clamp_to(requested, &range);
+            if value != requested {
+                notes.push(format!("{name} cannot be {requested}, so it becomes {value}"));
             }
             settings.push(format!("{name}={value}"));
         }
@@ -66,22 +66,24 @@ impl Limits {
     }
 }
 
-fn nearest(wanted: u64, range: &RangeInclusive<u64>) -> u64 {
-    wanted.clamp(*range.start(), *range.end())
+fn clamp_to(requested: u64, range: &RangeInclusive<u64>) -> u64 {
+    requested.clamp(*range.start(), *range.end())
 }
 
 /// Leaves out the addresses that another one covers, because a node cannot bind both.
-pub(super) fn bindable(addresses: &[String]) -> Vec<&str> {
-    let mut kept = Vec::new();
+pub(super) fn bindable_addresses(addresses: &[String]) -> Vec<&str> {
+    let mut bindable = Vec::new();
     for address in addresses {
         let (host, port) = address.rsplit_once(':').unwrap_or_default();
-        let has_other =
-            |other: &str| host != other && addresses.contains(&format!("{other}:{port}"));
-        let is_covered = has_other("[::]") || (!host.starts_with('[') && has_other("0.0.0.0"));
+        let has_listener_on = |other_host: &str| {
+            host != other_host && addresses.contains(&format!("{other_host}:{port}"))
+        };
+        let is_covered =
+            has_listener_on("[::]") || (!host.starts_with('[') && has_listener_on("0.0.0.0"));
 
-        if !is_covered && !kept.contains(&address.as_str()) {
-            kept.push(address.as_str());
+        if !is_covered && !bindable.contains(&address.as_str()) {
+            bindable.push(address.as_str());
         }
     }
-    kept
+    bindable
 }

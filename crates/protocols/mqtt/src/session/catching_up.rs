@@ -14,7 +14,9 @@ use gateway::stored::within;
 use gateway::{AbortOnDrop, PartitionId, Response, Result};
 use names::Trie;
 
-use super::{CurrentChunk, Hit, OwedRetained, PartitionRead, RetainedPage, Session, in_slot};
+use super::{
+    CurrentChunk, Hit, PartitionRead, RetainedCursor, RetainedPage, Session, find_subscription,
+};
 use crate::agent::MqttAgent;
 use crate::driver::inbox::Chunk;
 use crate::driver::mapping::{self, MappedPartition};
@@ -24,8 +26,8 @@ use crate::machine::{
 use crate::metrics::Dropped;
 use crate::record;
 
-/// The longest wait of a read at the end of the log. The feed has found its position by then.
-const READ_WAIT: Duration = Duration::from_millis(100);
+/// The longest wait of a read at the end of the log. The fetcher has found its position by then.
+const FETCH_WAIT: Duration = Duration::from_millis(100);
 
 async fn pause_after_failure<T>(outcome: Result<T>) -> Result<T> {
     if let Err(error) = &outcome {
@@ -36,52 +38,53 @@ async fn pause_after_failure<T>(outcome: Result<T>) -> Result<T> {
 }
 
 /// Reads the next page of retained messages for a filter. While the node lacks delivery memory for it, it waits and reads again.
-async fn page_for_client(
+async fn fetch_retained_page(
     agent: &MqttAgent,
     filter: &str,
     after: &str,
     barrier: Marks,
 ) -> Result<Page> {
-    let remote = &agent.fanout.remote;
-    let mut room = agent.room(filter);
+    let shard_client = &agent.fanout.shard_client;
+    let mut memory_reservation = agent.room(filter);
     loop {
-        let mut page = remote.retained(filter, after, barrier.clone()).await?;
-        if room.keep(&mut page.found, |it| &mut it.message.payload) {
+        let mut page = shard_client.fetch_retained(filter, after, barrier.clone()).await?;
+        if memory_reservation.keep(&mut page.found, |retained| &mut retained.message.payload) {
             return Ok(page);
         }
         drop(page);
-        room.turn().await;
+        memory_reservation.turn().await;
     }
 }
 
 /// Starts to read the next page of retained messages for a subscription.
 fn spawn_page_read(
     agent: MqttAgent,
-    owed: PendingRetained,
+    pending: PendingRetained,
     barrier: Marks,
 ) -> AbortOnDrop<Result<Page>> {
     AbortOnDrop::new(async move {
-        let page = page_for_client(&agent, &owed.filter, &owed.after, barrier).await;
+        let page = fetch_retained_page(&agent, &pending.filter, &pending.after, barrier).await;
         pause_after_failure(page).await
     })
 }
 
 /// The first offset from `cursor` on that has to be read: the next one at which the backlog can have a match.
-fn skip(backlog: &Backlog, cursor: i64) -> i64 {
-    let span = backlog.spans.iter().find(|it| it.end > cursor);
-    span.map_or(backlog.scanned, |it| it.start.min(backlog.scanned)).max(cursor)
+fn next_candidate_offset(backlog: &Backlog, cursor: i64) -> i64 {
+    let span = backlog.spans.iter().find(|span| span.end > cursor);
+    span.map_or(backlog.scanned, |span| span.start.min(backlog.scanned)).max(cursor)
 }
 
-/// Counts the offsets of a read that have no record, where messages may have waited for the session.
-fn missing(backlog: Option<&Backlog>, from: i64, read: &Response) -> u64 {
+/// Counts the offsets of a read that have no record, as after compaction or retention. With a `backlog`, it counts only those in the ranges where the session's filters had matched.
+fn count_missing_offsets(backlog: Option<&Backlog>, from: i64, response: &Response) -> u64 {
     let mut next = from;
     let mut count = 0;
-    for end in read.messages.iter().map(|it| it.offset).chain([read.offset]) {
-        while let start = backlog.map_or(next, |it| skip(it, next))
+    for end in response.messages.iter().map(|stored| stored.offset).chain([response.offset]) {
+        while let start = backlog.map_or(next, |backlog| next_candidate_offset(backlog, next))
             && start < end
         {
-            let span = backlog.and_then(|it| it.spans.iter().find(|it| it.contains(&start)));
-            next = span.map_or(end, |it| it.end.min(end));
+            let span =
+                backlog.and_then(|backlog| backlog.spans.iter().find(|span| span.contains(&start)));
+            next = span.map_or(end, |span| span.end.min(end));
             count += next.abs_diff(start);
         }
         next = end + 1;
@@ -91,132 +94,143 @@ fn missing(backlog: Option<&Backlog>, from: i64, read: &Response) -> u64 {
 
 impl Session {
     /// A partition to read next, with its cursor.
-    pub(crate) fn next_behind(&self) -> Option<(PartitionId, i64)> {
-        let epoch_checks = self.catch_up.as_ref().map(|it| &*it.epoch_checks).unwrap_or_default();
-        self.inbox
-            .behind(self.turn, |partition| epoch_checks.iter().all(|it| it.partition != partition))
+    pub(crate) fn next_lagging_partition(&self) -> Option<(PartitionId, i64)> {
+        let epoch_checks =
+            self.catch_up.as_ref().map(|catch_up| &*catch_up.epoch_checks).unwrap_or_default();
+        self.inbox.next_lagging_partition(self.rotation, |partition| {
+            epoch_checks.iter().all(|check| check.partition != partition)
+        })
     }
 
-    /// Begins or finishes a read in a partition that is behind. A finished read becomes the current chunk. It is pending also if no
-    /// partition is behind.
-    pub(crate) fn poll_behind(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let Some(running) = self.catch_up.as_mut().and_then(|it| it.read.as_mut()) else {
-            return self.begin_read();
+    /// Begins or finishes a catch-up read in a partition where the session lags behind the node's fetcher. A finished read becomes the chunk to deliver. It is pending also if no partition lags.
+    pub(crate) fn poll_catch_up(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let Some(running) = self.catch_up.as_mut().and_then(|catch_up| catch_up.read.as_mut())
+        else {
+            return self.begin_catch_up_read();
         };
         let outcome = ready!(running.response.poll_unpin(context));
         let PartitionRead { partition, from, .. } = *running;
         self.catch_up.get_or_insert_default().read = None;
 
-        if let (Ok(read), Some(mapped)) = (outcome, mapping::find(self.remote().node(), partition))
-            && !self.agent.fanout.is_in_doubt(partition)
+        if let (Ok(response), Some(mapped)) =
+            (outcome, mapping::find(self.shard_client().node(), partition))
+            && !self.agent.fanout.may_be_truncated(partition)
         {
-            self.count_lost_records(&mapped, from, &read);
-            if read.offset < from {
+            self.count_lost_records(&mapped, from, &response);
+            if response.offset < from {
                 // The log has lost its end, so what the shard knew of it is wrong.
                 self.catch_up.get_or_insert_default().forget_backlog(partition);
             }
-            self.take_read(&mapped, &read);
+            self.set_current_chunk(&mapped, &response);
         }
         Poll::Ready(())
     }
 
     /// Counts the records from `from` on that compaction or retention has removed before this read.
-    fn count_lost_records(&self, mapped: &MappedPartition, from: i64, read: &Response) {
-        let backlog = self.catch_up.as_ref().and_then(|it| it.backlog_of(mapped.id));
-        let backlog = backlog.map(|it| &it.indexed);
+    fn count_lost_records(&self, mapped: &MappedPartition, from: i64, response: &Response) {
+        let backlog = self.catch_up.as_ref().and_then(|catch_up| catch_up.backlog_of(mapped.id));
+        let backlog = backlog.map(|backlog| &backlog.indexed);
         let config = self.agent.gateway().topic_config(mapped.id.topic_id());
 
-        if read.is_early {
-            Dropped::Overtaken.add(missing(backlog, from, read));
+        if response.is_early {
+            Dropped::Overtaken.add(count_missing_offsets(backlog, from, response));
             let client = &**self.agent.client();
-            let topic = &*mapped.rule.topic;
+            let topic = &*mapped.mapping.topic;
             tracing::warn!(
                 client,
                 topic,
                 from,
-                to = read.offset,
+                to = response.offset,
                 "records were deleted before an MQTT session read them"
             );
-        } else if config.is_some_and(|it| it.log.cleanup.compact) {
-            Dropped::Compacted.add(missing(backlog, from, read));
+        } else if config.is_some_and(|config| config.log.cleanup.compact) {
+            Dropped::Compacted.add(count_missing_offsets(backlog, from, response));
         }
     }
 
-    /// Starts a read of the next partition that is behind, unless the session can rejoin its feed or no longer needs it.
-    fn begin_read(&mut self) -> Poll<()> {
-        let Some((partition, cursor)) = self.next_behind() else { return Poll::Pending };
+    /// Starts a catch-up read of the next lagging partition, unless the session has caught up with the node's fetcher or no longer subscribes to the partition.
+    fn begin_catch_up_read(&mut self) -> Poll<()> {
+        let Some((partition, cursor)) = self.next_lagging_partition() else { return Poll::Pending };
         let fanout = self.agent.fanout.clone();
-        let mapped = mapping::find(fanout.remote.node(), partition);
+        let mapped = mapping::find(fanout.shard_client.node(), partition);
         if mapped.is_none() {
             // Count one, because nobody can tell any more how many messages waited.
-            mapping::loss_of(fanout.remote.node(), partition).count();
+            mapping::drop_reason(fanout.shard_client.node(), partition).count();
         }
 
-        let mapped = mapped.filter(|it| self.reaches(&it.rule.prefix));
+        let mapped = mapped.filter(|mapped| self.can_match_prefix(&mapped.mapping.prefix));
         let catch_up = self.catch_up.get_or_insert_default();
         let backlog = catch_up.backlog_of(partition);
-        let from = backlog.map_or(cursor, |it| skip(&it.indexed, cursor));
-        let online_from = backlog.map_or(0, |it| it.online_from);
+        let from =
+            backlog.map_or(cursor, |backlog| next_candidate_offset(&backlog.indexed, cursor));
+        let online_from = backlog.map_or(0, |backlog| backlog.online_from);
 
         match mapped {
             Some(_) if from >= online_from && fanout.rejoin(&self.inbox, partition, from) => {}
             Some(mapped) => {
-                let is_behind = true;
-                self.inbox.move_to(partition, from, is_behind);
-                let room = self.agent.room(&mapped.rule.topic);
+                self.inbox.set_behind_cursor(partition, from);
+                let memory_reservation = self.agent.room(&mapped.mapping.topic);
                 let response = AbortOnDrop::new(async move {
-                    // While the log is in doubt, the result would be dropped and the next read would begin at once. So pause first.
-                    if fanout.is_in_doubt(partition) {
+                    // While the log may be truncated, the result would be dropped and the next read would begin at once. So pause first.
+                    if fanout.may_be_truncated(partition) {
                         sleep(RETRY_PAUSE).await;
                     }
                     let read = || async {
-                        let _turn = fanout.remote.turn(mapped.id, from).await;
-                        fanout.remote.read(mapped.id, from, READ_WAIT).await
+                        let _read_permit = fanout.shard_client.turn(mapped.id, from).await;
+                        fanout.shard_client.read(mapped.id, from, FETCH_WAIT).await
                     };
-                    let outcome = within(room, gateway::Response::messages, read).await;
+                    let outcome =
+                        within(memory_reservation, gateway::Response::messages, read).await;
                     pause_after_failure(outcome).await
                 });
                 catch_up.read = Some(PartitionRead { partition, from, response });
                 return Poll::Ready(());
             }
-            None => self.inbox.forget(partition),
+            None => self.inbox.remove_cursor(partition),
         }
 
         catch_up.forget_backlog(partition);
         Poll::Ready(())
     }
 
-    /// Makes the matching messages of a read the current chunk.
-    fn take_read(&mut self, mapped: &MappedPartition, read: &Response) {
+    /// Matches the records of a catch-up read against the session's filters, and makes them the chunk to deliver next.
+    fn set_current_chunk(&mut self, mapped: &MappedPartition, response: &Response) {
         let mut filters = Trie::default();
-        for (slot, filter) in self.filters() {
-            filters.update(filter, |it| *it = Some(slot));
+        for (subscription_key, filter) in self.filters() {
+            filters.update(filter, |value| *value = Some(subscription_key));
         }
 
-        let (chunk, found) = Chunk::select(&filters, mapped, read);
-        let mut hits: Vec<_> = found
+        let (chunk, matches) = Chunk::match_records(&filters, mapped, response);
+        let mut hits: Vec<_> = matches
             .iter()
-            .flat_map(|(slot, indexes)| indexes.iter().map(|&place| Hit { place, slot: **slot }))
+            .flat_map(|(subscription_key, indexes)| {
+                indexes.iter().map(|&message_index| Hit {
+                    message_index,
+                    subscription_key: **subscription_key,
+                })
+            })
             .collect();
         hits.sort_unstable_by(|one, other| other.cmp(one));
 
         let backlog = self.catch_up.get_or_insert_default().backlog_of(mapped.id);
-        let online_from = backlog.map_or(0, |it| it.online_from);
-        let is_behind = true;
-        self.inbox.move_to(mapped.id, read.offset, is_behind);
-        self.current = Some(CurrentChunk { chunk: Arc::new(chunk), hits, online_from });
+        let online_from = backlog.map_or(0, |backlog| backlog.online_from);
+        self.inbox.set_behind_cursor(mapped.id, response.offset);
+        self.current_chunk = Some(CurrentChunk { chunk: Arc::new(chunk), hits, online_from });
     }
 
-    /// The next retained message that a subscription is owed, with its slot. `None` if nothing is owed.
-    pub(crate) fn poll_owed(
+    /// The next retained message that a new subscription has yet to receive, with the subscription key. `None` if there is none left.
+    pub(crate) fn poll_retained(
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<(u64, RetainedMessage)>> {
         let Some(catch_up) = self.catch_up.as_deref_mut() else { return Poll::Ready(None) };
-        while let Some(OwedRetained { slot, owed, barrier }) = catch_up.owed.front_mut() {
-            let Some(subscription) = in_slot(&self.subscriptions, *slot) else {
+        while let Some(RetainedCursor { subscription_key, pending, barrier }) =
+            catch_up.pending_retained.front_mut()
+        {
+            let Some(subscription) = find_subscription(&self.subscriptions, *subscription_key)
+            else {
                 // The client has unsubscribed.
-                catch_up.owed.pop_front();
+                catch_up.pending_retained.pop_front();
                 catch_up.page = None;
                 catch_up.next_page = None;
                 continue;
@@ -224,7 +238,7 @@ impl Session {
 
             let Some(page) = &mut catch_up.page else {
                 let next_page = catch_up.next_page.get_or_insert_with(|| {
-                    spawn_page_read(self.agent.clone(), owed.clone(), barrier.clone())
+                    spawn_page_read(self.agent.clone(), pending.clone(), barrier.clone())
                 });
                 if let Ok(Page { found, resume, .. }) = ready!(next_page.poll_unpin(context)) {
                     catch_up.page = Some(RetainedPage { messages: found.into(), resume });
@@ -233,58 +247,67 @@ impl Session {
                 continue;
             };
 
-            let Some(kept) = page.messages.pop_front() else {
+            let Some(retained) = page.messages.pop_front() else {
                 match page.resume.take() {
-                    Some(resume) => owed.after = resume,
-                    None => drop(catch_up.owed.pop_front()),
+                    Some(resume) => pending.after = resume,
+                    None => drop(catch_up.pending_retained.pop_front()),
                 }
                 catch_up.page = None;
                 continue;
             };
-            owed.after.clone_from(&kept.message.name);
+            pending.after.clone_from(&retained.message.name);
 
             // A message beyond the barrier reaches the subscription from its partition. But that path drops messages with
-            // QoS 0 from the time when the client was away.
-            let is_beyond_barrier =
-                mark_of(barrier, kept.partition).is_some_and(|it| kept.offset >= it);
-            let was_away = catch_up.backlog.iter().any(|backlog| {
-                backlog.indexed.partition == kept.partition && kept.offset < backlog.online_from
+            // QoS 0 from the time when the client was offline.
+            let is_beyond_barrier = mark_of(barrier, retained.partition)
+                .is_some_and(|barrier_offset| retained.offset >= barrier_offset);
+            let was_offline = catch_up.backlog.iter().any(|backlog| {
+                backlog.indexed.partition == retained.partition
+                    && retained.offset < backlog.online_from
             });
-            if !is_beyond_barrier || (was_away && subscription.qos.min(kept.message.qos) == 0) {
-                return Poll::Ready(Some((*slot, kept)));
+            if !is_beyond_barrier
+                || (was_offline && subscription.qos.min(retained.message.qos) == 0)
+            {
+                return Poll::Ready(Some((*subscription_key, retained)));
             }
         }
         Poll::Ready(None)
     }
 
-    /// Finds a message that an earlier connection was sent. `None` if it is gone, or the client may no longer read it.
+    /// Reads a message again that an earlier connection has sent, for its retransmission. `None` if it is gone, or the client may no longer read it.
     pub fn reread(
         &self,
         source: Source,
     ) -> impl Future<Output = Result<Option<Message>>> + Send + use<> {
         let agent = self.agent.clone();
         let epoch_checks = Vec::from_iter(
-            self.catch_up.iter().flat_map(|it| &it.epoch_checks).map(|it| (it.partition, it.epoch)),
+            self.catch_up
+                .iter()
+                .flat_map(|catch_up| &catch_up.epoch_checks)
+                .map(|check| (check.partition, check.epoch)),
         );
         // A task of its own, because a future that is not polled must not wait in the queue for delivery memory.
         AbortOnDrop::new(async move {
-            let remote = &agent.fanout.remote;
+            let shard_client = &agent.fanout.shard_client;
             let (partition, offset) = match source {
                 Source::Record(partition, offset) => (partition, offset),
                 Source::Retained(name, partition, offset) => {
-                    let kept = page_for_client(&agent, &name, "", Vec::new()).await?.found.pop();
+                    let retained =
+                        fetch_retained_page(&agent, &name, "", Vec::new()).await?.found.pop();
                     // If another message has replaced it, its record may still exist.
-                    if let Some(kept) =
-                        kept.filter(|it| (it.partition, it.offset) == (partition, offset))
-                    {
-                        return Ok(agent.may_read_kept(&kept).then_some(kept.message));
+                    if let Some(retained) = retained.filter(|retained| {
+                        (retained.partition, retained.offset) == (partition, offset)
+                    }) {
+                        return Ok(agent.may_read_retained(&retained).then_some(retained.message));
                     }
                     (partition, offset)
                 }
                 Source::Arrived => return Ok(None),
             };
 
-            let Some(mapped) = mapping::find(remote.node(), partition) else { return Ok(None) };
+            let Some(mapped) = mapping::find(shard_client.node(), partition) else {
+                return Ok(None);
+            };
             // `Session::mark_lost` has marked the message.
             if offset < 0 {
                 return Ok(None);
@@ -292,28 +315,30 @@ impl Session {
 
             // Another record may have taken its offset.
             if let Some(epoch) = mark_of(&epoch_checks, partition)
-                && offset >= remote.cut(mapped.id, epoch).await?.end
+                && offset >= shard_client.cut(mapped.id, epoch).await?.end
             {
                 return Ok(None);
             }
 
-            let read = within(agent.room(&mapped.rule.topic), gateway::Response::messages, || {
-                remote.read(mapped.id, offset, READ_WAIT)
-            })
-            .await?;
+            let response =
+                within(agent.room(&mapped.mapping.topic), gateway::Response::messages, || {
+                    shard_client.read(mapped.id, offset, FETCH_WAIT)
+                })
+                .await?;
 
             // A new leader may not serve the record yet.
             gateway::Kind::Unavailable
-                .unless(read.offset != offset, "the partition has a new leader")?;
-            let Some(stored) = read.messages.first().filter(|it| it.offset == offset) else {
+                .unless(response.offset != offset, "the partition has a new leader")?;
+            let Some(stored) = response.messages.first().filter(|stored| stored.offset == offset)
+            else {
                 Dropped::Overtaken.count();
                 return Ok(None);
             };
 
             let record = gateway::stored::parse(&stored.record);
-            let name = record::name_of(&mapped.rule, &record);
+            let name = record::mqtt_topic_of(&mapped.mapping, &record);
             let message = record::message_of(&name, &record, &stored.record);
-            let may_read = agent.may_name(Action::Read, &message.name, &mapped.rule.topic);
+            let may_read = agent.is_authorized(Action::Read, &message.name, &mapped.mapping.topic);
             Ok(may_read.then_some(message))
         })
     }
@@ -321,10 +346,10 @@ impl Session {
 
 impl MqttAgent {
     /// Whether the client may read a retained message. The permissions on the topic that the message came from count.
-    pub(crate) fn may_read_kept(&self, kept: &RetainedMessage) -> bool {
-        let RetainedMessage { partition, message, topic, .. } = kept;
+    pub(crate) fn may_read_retained(&self, retained: &RetainedMessage) -> bool {
+        let RetainedMessage { partition, message, topic, .. } = retained;
         // An earlier release let clients write below `$SYS`.
-        if crate::special::is_system(&message.name) {
+        if crate::special::is_system_topic(&message.name) {
             return false;
         }
         if self.gateway().guard().is_open() {
@@ -334,9 +359,9 @@ impl MqttAgent {
         let image = self.gateway().image();
         let config = self.gateway().config();
         // Release 4a70d7a has stored only the id of the topic.
-        let by_id = || image.topic_by_id(partition.topic_id()).map(|it| &it.name);
+        let by_id = || image.topic_by_id(partition.topic_id()).map(|topic| &topic.name);
         let topic = topic.as_ref().or_else(by_id);
         let topic = topic.unwrap_or(&config.mqtt.rule_for(&message.name).topic);
-        self.may_name(Action::Read, &message.name, topic)
+        self.is_authorized(Action::Read, &message.name, topic)
     }
 }

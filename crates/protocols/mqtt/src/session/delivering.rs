@@ -1,4 +1,4 @@
-//! Picks the next message for a session's client, and applies the options of its subscriptions and its rights.
+//! Picks the next message for a session's client, and applies the options of its subscriptions and its permissions.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -7,7 +7,7 @@ use broker::access::{Action, QuotaKind};
 use smallvec::SmallVec;
 
 use super::{CurrentChunk, Hit, Session};
-use crate::driver::inbox::Portion;
+use crate::driver::inbox::InboxEntry;
 use crate::driver::lease::Lease;
 use crate::machine::{Message, RetainedMessage, Source, Subscription, mark_of};
 use crate::metrics::Dropped;
@@ -41,8 +41,9 @@ pub struct CopyOptions {
 #[derive(Debug)]
 pub enum Origin {
     /// The session sends it again.
+    #[deprecated = "RN:pub:1997262:Own:Unshared"]
     Own(Source),
-    /// Another member of its share gets it.
+    /// Another member of its shared subscription gets it.
     Shared(Lease),
 }
 
@@ -51,25 +52,37 @@ impl Delivery {
         Delivery { message, copies: SmallVec::new(), origin }
     }
 
-    /// Adds the copy for a matching subscription. One that `is_owed` as a retained message has the RETAIN flag in any case.
-    fn add(&mut self, subscription: &Subscription, is_owed: bool) {
+    /// Adds the copy for a matching subscription. It keeps the RETAIN flag only with Retain As Published.
+    fn add_copy(&mut self, subscription: &Subscription) {
         self.copies.push(CopyOptions {
             qos: subscription.qos.min(self.message.qos),
-            is_retained: self.message.is_retained && subscription.keeps_retain || is_owed,
+            is_retained: self.message.is_retained && subscription.keeps_retain,
+            subscription_id: subscription.id,
+        });
+    }
+
+    /// Adds the copy that a new subscription gets of a retained message. It always has the RETAIN flag.
+    fn add_retained_copy(&mut self, subscription: &Subscription) {
+        self.copies.push(CopyOptions {
+            qos: subscription.qos.min(self.message.qos),
+            is_retained: true,
             subscription_id: subscription.id,
         });
     }
 }
 
 impl CurrentChunk {
-    /// Merges the matches of a portion's subscriptions, and leaves out those before its first offset.
-    fn of(portion: Portion) -> CurrentChunk {
-        let Portion { chunk, first, others, from } = portion;
+    /// Prepares an inbox entry for delivery: merges the matches of its subscriptions in descending order, so that the next one is last, and drops those before its start offset.
+    fn of(entry: InboxEntry) -> CurrentChunk {
+        let InboxEntry { chunk, first_hits: first, other_hits: others, start_offset: from } = entry;
         let mut hits: Vec<_> = others
             .iter()
             .chain([&first])
-            .flat_map(|(slot, indexes)| {
-                indexes.iter().rev().map(|&place| Hit { place, slot: *slot })
+            .flat_map(|(subscription_key, indexes)| {
+                indexes.iter().rev().map(|&message_index| Hit {
+                    message_index,
+                    subscription_key: *subscription_key,
+                })
             })
             .collect();
         if !others.is_empty() {
@@ -77,7 +90,7 @@ impl CurrentChunk {
         }
 
         let is_early = |hit: &Hit| {
-            let (offset, _) = &chunk.messages[hit.place as usize];
+            let (offset, _) = &chunk.messages[hit.message_index as usize];
             *offset < from
         };
         while hits.pop_if(|hit| is_early(hit)).is_some() {}
@@ -86,13 +99,13 @@ impl CurrentChunk {
 }
 
 impl Session {
-    /// The next message. The cursors move past it. [`Session::poll_eviction`] has to be polled by the same task.
+    /// The next message to deliver. It waits while the client's fetch quota throttles it, and moves the cursors past the message. [`Session::poll_eviction`] has to be polled by the same task.
     ///
     /// The fetch quota pays for each copy that the client gets, which are at most `copies_max`.
     pub fn poll_next(&mut self, context: &mut Context<'_>, copies_max: usize) -> Poll<Delivery> {
-        if let Some(pause) = &mut self.pause {
+        if let Some(pause) = &mut self.throttle {
             ready!(pause.poll(context));
-            self.pause = None;
+            self.throttle = None;
         }
 
         for _ in 0..STEPS_MAX {
@@ -100,7 +113,7 @@ impl Session {
                 if self.agent.gateway().guard().has_quotas() {
                     let bytes = delivery.message.name.len() + delivery.message.payload.len();
                     let copies = delivery.copies.len().min(copies_max);
-                    self.pause = self.agent.pause_for(QuotaKind::Fetch, bytes * copies);
+                    self.throttle = self.agent.pause_for(QuotaKind::Fetch, bytes * copies);
                 }
                 return Poll::Ready(delivery);
             }
@@ -121,16 +134,19 @@ impl Session {
 
     /// Whether the session waits for its quota or for retained messages.
     #[must_use]
+    #[deprecated = "RN:pub:7098119:is_waiting:is_delivery_paused"]
     pub fn is_waiting(&self) -> bool {
-        self.pause.is_some() || self.catch_up.as_ref().is_some_and(|it| it.next_page.is_some())
+        self.throttle.is_some()
+            || self.catch_up.as_ref().is_some_and(|catch_up| catch_up.next_page.is_some())
     }
 
-    /// Frees the messages that are queued behind a long wait. The session may be waiting for that very memory.
+    /// Frees the messages that are buffered while delivery is paused; they are read from the log again later. The session may be waiting for that very memory.
+    #[deprecated = "RN:pub:2074789:shed:release_buffers"]
     pub fn shed(&mut self) {
-        self.inbox.stall(self.current.take().as_ref().and_then(CurrentChunk::cursor));
+        self.inbox.stall(self.current_chunk.take().as_ref().and_then(CurrentChunk::cursor));
         if let Some(catch_up) = &mut self.catch_up {
             catch_up.read = None;
-            if self.pause.is_some() {
+            if self.throttle.is_some() {
                 catch_up.page = None;
             }
         }
@@ -138,36 +154,36 @@ impl Session {
 
     /// Makes one step towards the next message. `Ready(None)` means progress without a message.
     fn poll_step(&mut self, context: &mut Context<'_>) -> Poll<Option<Delivery>> {
-        if self.current.is_none() || self.catch_up.is_some() {
-            self.take_cuts();
+        if self.current_chunk.is_none() || self.catch_up.is_some() {
+            self.apply_truncations();
             self.poll_epoch_checks(context);
         }
 
-        if self.figures.is_some()
-            && let Poll::Ready((slot, message)) = self.poll_figure(context)
+        if self.sys_stats.is_some()
+            && let Poll::Ready((subscription_key, message)) = self.poll_sys_stat(context)
         {
-            return Poll::Ready(self.figure_delivery(slot, message));
+            return Poll::Ready(self.sys_stat_delivery(subscription_key, message));
         }
-        if let Some((slot, kept)) = ready!(self.poll_owed(context)) {
-            return Poll::Ready(self.retained_delivery(slot, kept));
+        if let Some((subscription_key, retained)) = ready!(self.poll_retained(context)) {
+            return Poll::Ready(self.retained_delivery(subscription_key, retained));
         }
-        if self.current.is_some() {
-            return Poll::Ready(self.next_of_current());
+        if self.current_chunk.is_some() {
+            return Poll::Ready(self.next_from_current_chunk());
         }
 
-        // The feeds, the shared subscriptions and the session's own reads take turns, so that none starves the others.
-        self.turn = self.turn.wrapping_add(1);
-        let first = self.turn % 3;
-        for source in (first..first + 3).map(|it| it % 3) {
+        // The fetchers, the shared subscriptions and the session's own reads take turns, so that none starves the others.
+        self.rotation = self.rotation.wrapping_add(1);
+        let first_source = self.rotation % 3;
+        for source in (first_source..first_source + 3).map(|step| step % 3) {
             match source {
-                0 if let Some(portion) = self.inbox.take() => {
-                    self.current = Some(CurrentChunk::of(portion));
+                0 if let Some(entry) = self.inbox.take() => {
+                    self.current_chunk = Some(CurrentChunk::of(entry));
                     return Poll::Ready(None);
                 }
-                1 if let Some((slot, message, lease)) = self.inbox.take_leased() => {
-                    return Poll::Ready(self.shared_delivery(slot, lease, message));
+                1 if let Some((subscription_key, message, lease)) = self.inbox.take_leased() => {
+                    return Poll::Ready(self.shared_delivery(subscription_key, lease, message));
                 }
-                2 if self.poll_behind(context).is_ready() => return Poll::Ready(None),
+                2 if self.poll_catch_up(context).is_ready() => return Poll::Ready(None),
                 _ => {}
             }
         }
@@ -179,84 +195,114 @@ impl Session {
         });
 
         // A partition may have fallen behind since it was looked at.
-        let is_reading = self.catch_up.as_ref().is_some_and(|it| it.read.is_some());
-        let has_work = self.inbox.listen() || (!is_reading && self.next_behind().is_some());
+        let is_reading = self.catch_up.as_ref().is_some_and(|catch_up| catch_up.read.is_some());
+        let has_work = self.inbox.has_pending_or_park()
+            || (!is_reading && self.next_lagging_partition().is_some());
         if has_work { Poll::Ready(None) } else { Poll::Pending }
     }
 
-    fn figure_delivery(&self, slot: u64, message: Message) -> Option<Delivery> {
-        let is_owed = message.is_retained;
+    /// The delivery of a `$SYS` statistic to the subscription with `subscription_key`. `None` if that is gone.
+    fn sys_stat_delivery(&self, subscription_key: u64, message: Message) -> Option<Delivery> {
+        let is_retained = message.is_retained;
         let mut delivery = Delivery::new(Arc::new(message), Origin::Own(Source::Arrived));
-        delivery.add(self.subscription(slot)?, is_owed);
+        let subscription = self.subscription(subscription_key)?;
+        if is_retained {
+            delivery.add_retained_copy(subscription);
+        } else {
+            delivery.add_copy(subscription);
+        }
         Some(delivery)
     }
 
-    /// The delivery of a retained message to the subscription in `slot`. `None` if that is gone or skips the message, or if the client
+    /// The delivery of a retained message to the subscription with `subscription_key`. `None` if that is gone or skips the message, or if the client
     /// may not read it.
-    fn retained_delivery(&self, slot: u64, kept: RetainedMessage) -> Option<Delivery> {
-        let subscription = self.subscription(slot)?;
-        if !self.wants(subscription, &kept.message) || !self.agent.may_read_kept(&kept) {
+    fn retained_delivery(
+        &self,
+        subscription_key: u64,
+        retained: RetainedMessage,
+    ) -> Option<Delivery> {
+        let subscription = self.subscription(subscription_key)?;
+        if !self.passes_no_local(subscription, &retained.message)
+            || !self.agent.may_read_retained(&retained)
+        {
             return None;
         }
 
-        let source =
-            Source::Retained(kept.message.name.as_str().into(), kept.partition, kept.offset);
-        let mut delivery = Delivery::new(Arc::new(kept.message), Origin::Own(source));
-        delivery.add(subscription, true);
+        let source = Source::Retained(
+            retained.message.name.as_str().into(),
+            retained.partition,
+            retained.offset,
+        );
+        let mut delivery = Delivery::new(Arc::new(retained.message), Origin::Own(source));
+        delivery.add_retained_copy(subscription);
         Some(delivery)
     }
 
-    /// The delivery of a leased message to the shared subscription in `slot`. `None` if that is gone; the message then goes to another
+    /// The delivery of a leased message to the shared subscription with `subscription_key`. `None` if that is gone; the message then goes to another
     /// member.
-    fn shared_delivery(&self, slot: u64, lease: Lease, message: Arc<Message>) -> Option<Delivery> {
-        let subscription = self.subscription(slot)?;
+    fn shared_delivery(
+        &self,
+        subscription_key: u64,
+        lease: Lease,
+        message: Arc<Message>,
+    ) -> Option<Delivery> {
+        let subscription = self.subscription(subscription_key)?;
         let mut delivery = Delivery::new(message, Origin::Shared(lease));
-        delivery.add(subscription, false);
+        delivery.add_copy(subscription);
         Some(delivery)
     }
 
     /// Applies the No Local option.
-    fn wants(&self, subscription: &Subscription, message: &Message) -> bool {
+    fn passes_no_local(&self, subscription: &Subscription, message: &Message) -> bool {
         !subscription.skips_own || message.publisher != self.agent.client().as_bytes()
     }
 
     /// Takes the next message out of the current chunk. Returns `None` if the client does not get that message.
-    fn next_of_current(&mut self) -> Option<Delivery> {
-        let mut current = self.current.take()?;
-        let place = current.hits.last()?.place;
+    fn next_from_current_chunk(&mut self) -> Option<Delivery> {
+        let mut current = self.current_chunk.take()?;
+        let message_index = current.hits.last()?.message_index;
         let (offset, message) = current.next_message()?.clone();
         let partition = current.chunk.partition;
 
         self.held_back.retain(|held| held.partition != partition || offset < held.end);
         let mut delivery = Delivery::new(message, Origin::Own(Source::Record(partition, offset)));
-        while let Some(Hit { slot, .. }) = current.hits.pop_if(|it| it.place == place) {
-            if let Some(subscription) = self.subscription(slot)
+        while let Some(Hit { subscription_key, .. }) =
+            current.hits.pop_if(|hit| hit.message_index == message_index)
+        {
+            if let Some(subscription) = self.subscription(subscription_key)
                 && mark_of(&subscription.since, partition).is_none_or(|since| offset >= since)
-                && self.wants(subscription, &delivery.message)
+                && self.passes_no_local(subscription, &delivery.message)
             {
-                let mut all_held = self.held_back.iter();
-                match all_held.find(|held| (held.slot, held.partition) == (slot, partition)) {
-                    None => delivery.add(subscription, false),
+                let mut held_back_ranges = self.held_back.iter();
+                match held_back_ranges.find(|held| {
+                    (held.subscription_key, held.partition) == (subscription_key, partition)
+                }) {
+                    None => delivery.add_copy(subscription),
                     Some(held) if held.sends_retained && delivery.message.is_retained => {
-                        delivery.add(subscription, true);
+                        delivery.add_retained_copy(subscription);
                     }
                     Some(_) => {}
                 }
             }
         }
 
+        // Messages with QoS 0 are not kept for an offline client.
         if offset < current.online_from && !delivery.copies.is_empty() {
             delivery.copies.retain(|copy| copy.qos > 0);
             if delivery.copies.is_empty() {
-                Dropped::Offline.count_named(&delivery.message.name);
+                Dropped::Offline.count_with_detail(&delivery.message.name);
             }
         }
 
-        let is_wanted = !delivery.copies.is_empty()
-            && self.agent.may_name(Action::Read, &delivery.message.name, &current.chunk.rule.topic);
+        let is_deliverable = !delivery.copies.is_empty()
+            && self.agent.is_authorized(
+                Action::Read,
+                &delivery.message.name,
+                &current.chunk.mapping.topic,
+            );
         if !current.hits.is_empty() {
-            self.current = Some(current);
+            self.current_chunk = Some(current);
         }
-        is_wanted.then_some(delivery)
+        is_deliverable.then_some(delivery)
     }
 }

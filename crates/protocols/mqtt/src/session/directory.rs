@@ -1,69 +1,81 @@
 //! Finds the subscriptions of a session by their texts, and counts their bytes. A small session uses a linear search instead.
 
-use super::{Directory, Session, SubscriptionSlot, index_of};
+use super::{KeyedSubscription, Session, SubscriptionIndex, index_of};
 use crate::machine::Subscription;
 
-/// A session with more subscriptions gets a directory.
-const SEARCHED_MAX: usize = 64;
+/// A session with more subscriptions gets a hash index.
+const LINEAR_SEARCH_MAX: usize = 64;
 
 /// About what a subscription adds to a save.
 pub(super) fn size_of(subscription: &Subscription) -> usize {
-    let share = subscription.membership.as_ref().map_or(0, |it| it.share.len());
+    let share = subscription.membership.as_ref().map_or(0, |membership| membership.share.len());
     subscription.filter.len() + share + size_of_val(&*subscription.since)
 }
 
-fn total(all: &[SubscriptionSlot]) -> usize {
-    all.iter().map(|it| size_of(&it.subscription)).sum()
+fn total_size(subscriptions: &[KeyedSubscription]) -> usize {
+    subscriptions.iter().map(|entry| size_of(&entry.subscription)).sum()
 }
 
-impl Directory {
-    pub(super) fn measure(&mut self, all: &[SubscriptionSlot]) {
-        self.bytes = total(all);
+impl SubscriptionIndex {
+    pub(super) fn recount_bytes(&mut self, subscriptions: &[KeyedSubscription]) {
+        self.bytes = total_size(subscriptions);
     }
 }
 
 impl Session {
     pub(super) fn subscribed_bytes(&self) -> usize {
-        self.directory.as_ref().map_or_else(|| total(&self.subscriptions), |it| it.bytes)
+        self.subscription_index
+            .as_ref()
+            .map_or_else(|| total_size(&self.subscriptions), |directory| directory.bytes)
     }
 
-    /// The index of the subscription with the same filter and group.
-    pub(super) fn place_of(&mut self, wanted: &Subscription) -> Option<usize> {
-        fn key(it: &Subscription) -> (&str, Option<&str>) {
-            (&it.filter, it.membership.as_ref().map(|it| &*it.share))
+    /// The position of the subscription with the same filter and group. A large session builds a hash index on first use.
+    pub(super) fn position_of(&mut self, target: &Subscription) -> Option<usize> {
+        fn key(subscription: &Subscription) -> (&str, Option<&str>) {
+            (
+                &subscription.filter,
+                subscription.membership.as_ref().map(|membership| &*membership.share),
+            )
         }
-        let all = &self.subscriptions;
-        if all.len() <= SEARCHED_MAX {
-            return all.iter().position(|it| key(&it.subscription) == key(wanted));
+        let subscriptions = &self.subscriptions;
+        if subscriptions.len() <= LINEAR_SEARCH_MAX {
+            return subscriptions.iter().position(|entry| key(&entry.subscription) == key(target));
         }
 
-        let new = || {
-            Box::new(Directory {
-                slots: all.iter().map(|it| (it.subscription.text(), it.slot)).collect(),
-                bytes: total(all),
+        let build_index = || {
+            Box::new(SubscriptionIndex {
+                subscription_keys: subscriptions
+                    .iter()
+                    .map(|entry| (entry.subscription.text(), entry.subscription_key))
+                    .collect(),
+                bytes: total_size(subscriptions),
             })
         };
-        let slot = self.directory.get_or_insert_with(new).slots.get(&wanted.text())?;
-        index_of(all, *slot)
+        let subscription_key = self
+            .subscription_index
+            .get_or_insert_with(build_index)
+            .subscription_keys
+            .get(&target.text())?;
+        index_of(subscriptions, *subscription_key)
     }
 
-    pub(super) fn add_subscription(&mut self, slot: u64, subscription: Subscription) {
-        if let Some(directory) = &mut self.directory {
-            directory.slots.insert(subscription.text(), slot);
+    pub(super) fn add_subscription(&mut self, subscription_key: u64, subscription: Subscription) {
+        if let Some(directory) = &mut self.subscription_index {
+            directory.subscription_keys.insert(subscription.text(), subscription_key);
             directory.bytes += size_of(&subscription);
         } else {
             // Most sessions stay small.
             self.subscriptions.reserve_exact(1);
         }
-        self.subscriptions.push(SubscriptionSlot { slot, subscription });
+        self.subscriptions.push(KeyedSubscription { subscription_key, subscription });
     }
 
-    pub(super) fn remove_subscription(&mut self, at: usize) -> SubscriptionSlot {
-        let SubscriptionSlot { slot, subscription } = self.subscriptions.remove(at);
-        if let Some(directory) = &mut self.directory {
-            directory.slots.remove(&subscription.text());
+    pub(super) fn remove_subscription(&mut self, index: usize) -> KeyedSubscription {
+        let KeyedSubscription { subscription_key, subscription } = self.subscriptions.remove(index);
+        if let Some(directory) = &mut self.subscription_index {
+            directory.subscription_keys.remove(&subscription.text());
             directory.bytes = directory.bytes.saturating_sub(size_of(&subscription));
         }
-        SubscriptionSlot { slot, subscription }
+        KeyedSubscription { subscription_key, subscription }
     }
 }

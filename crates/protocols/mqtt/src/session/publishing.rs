@@ -20,7 +20,7 @@ use registry::Mark;
 
 use super::Session;
 use crate::driver::client::ShardClient;
-use crate::driver::exchange::SharedName;
+use crate::driver::exchange::ExchangeTopic;
 use crate::limits::COPIES_BYTES_MAX;
 use crate::machine::{Message, PackedBatch};
 use crate::record;
@@ -28,9 +28,9 @@ use crate::special::split_delay;
 
 /// The number of producer epochs. Each outbox is an epoch of its session's producer id, so the partition recognizes a repeated one, and
 /// refuses an older one.
-const EPOCHS: u64 = i16::MAX as u64;
-/// How many open batches are searched linearly. Most rounds have one batch, but copies for queues can make thousands.
-const SEARCHED_MAX: usize = 16;
+const PRODUCER_EPOCH_COUNT: u64 = i16::MAX as u64;
+/// How many open batches are searched linearly. Most packers have one batch, but copies for queues can make thousands.
+const LINEAR_SEARCH_MAX: usize = 16;
 
 /// Collects messages, in one batch for each partition.
 pub struct Packer<'a> {
@@ -41,12 +41,12 @@ pub struct Packer<'a> {
 }
 
 struct Batches<'a> {
-    remote: &'a ShardClient,
-    client: &'a str,
+    shard_client: &'a ShardClient,
+    client_id: &'a str,
     now: Timestamp,
     open: Vec<OpenBatch>,
-    /// The indexes of the batches after the first [`SEARCHED_MAX`].
-    further: BTreeMap<PartitionId, usize>,
+    /// The indexes of the batches after the first [`LINEAR_SEARCH_MAX`].
+    overflow_indexes: BTreeMap<PartitionId, usize>,
     bytes: usize,
 }
 
@@ -55,10 +55,17 @@ struct OpenBatch {
     partition: PartitionId,
     batch: BatchBuilder,
     bytes_max: usize,
-    ids: Vec<u16>,
-    is_delayed: bool,
+    packet_ids: Vec<u16>,
+    timing: Timing,
     /// Set if the topic demands schemas. All payloads of the batch then have this form.
     form: Option<PayloadForm>,
+}
+
+/// When the messages of a batch are delivered.
+#[derive(Clone, Copy, PartialEq)]
+enum Timing {
+    Immediate,
+    Delayed,
 }
 
 /// What a topic that demands schemas checks of each payload.
@@ -71,7 +78,7 @@ struct PayloadForm {
 
 impl PayloadForm {
     fn of(message: &Message) -> PayloadForm {
-        let schema = Mark::split(&message.payload).map(|(mark, _)| mark);
+        let schema = Mark::split(&message.payload).map(|(schema_id, _)| schema_id);
         PayloadForm { is_empty: message.payload.is_empty(), schema }
     }
 }
@@ -79,14 +86,18 @@ impl PayloadForm {
 /// The indexes of the batches that have a message.
 pub struct BatchIndexes {
     /// The batch for its own topic.
+    #[deprecated = "RN:pub:9694480:own:primary"]
     pub own: usize,
     /// The batches for the queues that `amq.topic` routes it to.
     pub copies: Box<[usize]>,
 }
 
 /// Whether a topic takes delayed messages.
-fn has_delays(remote: &ShardClient, topic: &TopicImage) -> bool {
-    remote.replicas.topic(TopicRef::Id(topic.id)).is_ok_and(|it| it.config().delivery_delay)
+fn allows_delays(shard_client: &ShardClient, topic: &TopicImage) -> bool {
+    shard_client
+        .replicas
+        .topic(TopicRef::Id(topic.id))
+        .is_ok_and(|topic| topic.config().delivery_delay)
 }
 
 impl Packer<'_> {
@@ -95,30 +106,48 @@ impl Packer<'_> {
         self.publisher.0
     }
 
-    /// Adds a message with a valid name, which its publisher may write. `id` is its packet id for [`PackedBatch::ids`], if it has QoS 2.
+    /// Adds a message with a valid name, which its publisher may write. `packet_id` is its packet id for [`PackedBatch::ids`], if it has QoS 2.
     ///
-    /// Returns `None` if it has to wait for the next packer. After [`Kind::NoTopic`], the caller has to call [`ShardClient::prepare`].
-    pub fn add(&mut self, message: &Message, id: Option<u16>) -> Result<Option<BatchIndexes>> {
+    /// Returns `None` if it has to wait for the next packer. After [`Kind::NoTopic`], the caller has to call [`ShardClient::prepare_topic`].
+    pub fn add(
+        &mut self,
+        message: &Message,
+        packet_id: Option<u16>,
+    ) -> Result<Option<BatchIndexes>> {
         let Packer { config, image, publisher, batches } = self;
-        let (seconds, name) = split_delay(&message.name)?;
-        let author = (seconds > 0 && !batches.remote.guard.is_open()).then(|| {
-            let user = publisher.0.strip_prefix("User:").and_then(|it| image.policy().user_id(it));
-            Author::new(*publisher, user, Destination::Mqtt { client: batches.client, name })
-                .encode()
+        let (delay_seconds, mqtt_topic) = split_delay(&message.name)?;
+        let author = (delay_seconds > 0 && !batches.shard_client.guard.is_open()).then(|| {
+            let (principal, _) = *publisher;
+            let user = principal
+                .strip_prefix("User:")
+                .and_then(|mqtt_topic| image.policy().user_id(mqtt_topic));
+            Author::new(
+                *publisher,
+                user,
+                Destination::Mqtt { client: batches.client_id, name: mqtt_topic },
+            )
+            .encode()
         });
         let author_bytes = author.as_ref().map_or(0, |author| AUTHOR.len() + author.len());
-        let size = record::size_of(message) + batches.client.len() + author_bytes;
-        let rule = config.mqtt.rule_for(name);
-        let shared = config.mqtt.routing_key_of(name);
-        let shared_name = SharedName { guard: &batches.remote.guard, name, topic: &rule.topic };
-        let queues =
-            shared.iter().flat_map(|key| shared_name.queues(image.topology(), key, *publisher));
+        let size = record::size_of(message) + batches.client_id.len() + author_bytes;
+        let topic_mapping = config.mqtt.rule_for(mqtt_topic);
+        let amqp_routing_key = config.mqtt.routing_key_of(mqtt_topic);
+        let exchange_topic = ExchangeTopic {
+            guard: &batches.shard_client.guard,
+            name: mqtt_topic,
+            topic: &topic_mapping.topic,
+        };
+        let queues = amqp_routing_key
+            .iter()
+            .flat_map(|key| exchange_topic.queues(image.topology(), key, *publisher));
 
         // Leave out a queue on a mapped topic, which would give MQTT's subscribers the copy too.
-        let is_plain =
-            |topic: &&Arc<TopicImage>| config.mqtt.rules().all(|it| it.topic != topic.name);
-        let queues =
-            Vec::from_iter(queues.filter_map(|it| image.topic_by_id(it.topic)).filter(is_plain));
+        let is_unmapped = |topic: &&Arc<TopicImage>| {
+            config.mqtt.rules().all(|mapping| mapping.topic != topic.name)
+        };
+        let queues = Vec::from_iter(
+            queues.filter_map(|queue| image.topic_by_id(queue.topic)).filter(is_unmapped),
+        );
         Kind::TooLarge.unless(
             size * queues.len() <= COPIES_BYTES_MAX,
             format_args!("The copies of a message for the queues of amq.topic have at most {COPIES_BYTES_MAX} bytes together."),
@@ -128,140 +157,164 @@ impl Packer<'_> {
         }
 
         let topic = image
-            .topic(&rule.topic)
+            .topic(&topic_mapping.topic)
             .ok_or_else(|| Kind::NoTopic.because("The topic does not exist."))?;
-        if seconds > 0 {
-            batches.remote.check_delay(config, name)?;
+        if delay_seconds > 0 {
+            batches.shard_client.check_delay(config, mqtt_topic)?;
             Kind::NoTopic.unless(
-                has_delays(batches.remote, topic),
+                allows_delays(batches.shard_client, topic),
                 "The topic takes no delayed messages yet.",
             )?;
         }
 
-        let key = record::key_of(rule, name);
-        let routing_key = shared.as_deref().unwrap_or_default().as_bytes();
-        let Some(own) = batches.place(topic, key, message, size, seconds > 0) else {
+        let key = record::key_of(topic_mapping, mqtt_topic);
+        let routing_key = amqp_routing_key.as_deref().unwrap_or_default().as_bytes();
+        let timing = if delay_seconds > 0 { Timing::Delayed } else { Timing::Immediate };
+        let Some(primary) = batches.select_batch(topic, key, message, size, timing) else {
             return Ok(None);
         };
 
-        let is_copy_delayed = false;
-        let copies = queues
-            .into_iter()
-            .map(|it| batches.place(it, routing_key, message, size, is_copy_delayed));
+        let copies = queues.into_iter().map(|queue| {
+            batches.select_batch(queue, routing_key, message, size, Timing::Immediate)
+        });
         let Some(copies) = copies.collect::<Option<Box<[usize]>>>() else { return Ok(None) };
-        for at in &copies {
-            batches.push(*at, routing_key, message, &[(EXCHANGE, SHARED_EXCHANGE)]);
+        for index in &copies {
+            batches.push(*index, routing_key, message, &[(EXCHANGE, SHARED_EXCHANGE)]);
         }
 
-        if seconds == 0 {
-            batches.push(own, key, message, &[]);
+        if delay_seconds == 0 {
+            batches.push(primary, key, message, &[]);
         } else {
-            let ms = 1_000 * i64::from(seconds);
-            let later =
-                Message { expires_ms: message.expires_ms.map(|it| it + ms), ..message.clone() };
-            let due = batches.now.plus_ms(ms).0.to_string();
+            let delay_ms = 1_000 * i64::from(delay_seconds);
+            let delayed = Message {
+                expires_ms: message.expires_ms.map(|expires_ms| expires_ms + delay_ms),
+                ..message.clone()
+            };
+            let due = batches.now.plus_ms(delay_ms).0.to_string();
             let mut headers = vec![(DELIVER_AT, &*due)];
             headers.extend(author.as_deref().map(|author| (AUTHOR, author)));
-            batches.push(own, key, &later, &headers);
+            batches.push(primary, key, &delayed, &headers);
         }
 
-        batches.open[own].ids.extend(id);
-        Ok(Some(BatchIndexes { own, copies }))
+        batches.open[primary].packet_ids.extend(packet_id);
+        Ok(Some(BatchIndexes { own: primary, copies }))
     }
 
-    /// Builds the batches. Given a session and the number of its outbox, it makes them idempotent.
+    /// Builds the record batches. Given a session and the number of its outbox (the QoS 2 messages that are saved with the session), it gives them a producer id and epoch, so that appending them again makes no duplicates.
     pub fn finish(self, outbox: Option<(&Session, u64)>) -> Result<Vec<PackedBatch>> {
-        let finish = |OpenBatch { partition, mut batch, ids, .. }| {
-            if let Some((session, number)) = outbox {
+        let finish = |OpenBatch { partition, mut batch, packet_ids: ids, .. }| {
+            if let Some((session, outbox_number)) = outbox {
                 // A recovered session repeats numbers that the partition has seen, so it is another producer. An id drops three bits.
-                let series =
-                    ((number / EPOCHS) << 32).wrapping_add(u64::from(session.recovery) << 3);
-                let id = ProducerId::of_gateway(session.birth.wrapping_add(series));
-                batch =
-                    batch.producer(id, ProducerEpoch((number % EPOCHS).try_into().unwrap_or(0)), 0);
+                let id_offset = ((outbox_number / PRODUCER_EPOCH_COUNT) << 32)
+                    .wrapping_add(u64::from(session.recovery_epoch) << 3);
+                let id = ProducerId::of_gateway(session.first_holder_token.wrapping_add(id_offset));
+                batch = batch.producer(
+                    id,
+                    ProducerEpoch((outbox_number % PRODUCER_EPOCH_COUNT).try_into().unwrap_or(0)),
+                    0,
+                );
             }
             Ok(PackedBatch {
                 partition,
-                batch: batch.build().map_err(|it| Kind::TooLarge.because(it))?,
+                batch: batch.build().map_err(|error| Kind::TooLarge.because(error))?,
                 ids,
             })
         };
         // Only the last batches can be empty: their message has had to wait.
-        self.batches.open.into_iter().take_while(|it| !it.batch.is_empty()).map(finish).collect()
+        self.batches
+            .open
+            .into_iter()
+            .take_while(|open_batch| !open_batch.batch.is_empty())
+            .map(finish)
+            .collect()
     }
 }
 
 impl Batches<'_> {
     /// The index of the batch that takes a message, or `None` if the message has to wait for the next packer. A topic refuses
     /// whole batches, so a message that it may refuse does not share one with others.
-    fn place(
+    fn select_batch(
         &mut self,
         topic: &TopicImage,
         key: &[u8],
         message: &Message,
         size: usize,
-        is_delayed: bool,
+        timing: Timing,
     ) -> Option<usize> {
-        let number = match topic.partitions.len() {
+        let partition_index = match topic.partitions.len() {
             1 => 0,
             count => client::partition_for_key(key, count),
         };
-        let partition = PartitionId::of(topic, number);
-        let at = match self.find(partition) {
-            Some(at) => at,
-            None => self.begin(topic, partition, message, is_delayed),
+        let partition = PartitionId::of(topic, partition_index);
+        let index = match self.find(partition) {
+            Some(index) => index,
+            None => self.open_batch(topic, partition, message, timing),
         };
 
-        let open = &self.open[at];
-        let is_alike = open.is_delayed == is_delayed
-            && open.form.is_none_or(|form| form == PayloadForm::of(message));
+        let open = &self.open[index];
+        let is_compatible =
+            open.timing == timing && open.form.is_none_or(|form| form == PayloadForm::of(message));
         let fits = open.batch.is_empty()
-            || (is_alike && open.batch.size_estimate() + size <= open.bytes_max);
-        fits.then_some(at)
+            || (is_compatible && open.batch.size_estimate() + size <= open.bytes_max);
+        fits.then_some(index)
     }
 
     /// The index of a partition's batch.
     fn find(&self, partition: PartitionId) -> Option<usize> {
-        let among_first =
-            self.open.iter().take(SEARCHED_MAX).position(|it| it.partition == partition);
-        among_first.or_else(|| self.further.get(&partition).copied())
+        let among_first = self
+            .open
+            .iter()
+            .take(LINEAR_SEARCH_MAX)
+            .position(|open_batch| open_batch.partition == partition);
+        among_first.or_else(|| self.overflow_indexes.get(&partition).copied())
     }
 
     /// Begins an empty batch for messages like `first`, and returns its index.
-    fn begin(
+    fn open_batch(
         &mut self,
         topic: &TopicImage,
         partition: PartitionId,
         first: &Message,
-        is_delayed: bool,
+        timing: Timing,
     ) -> usize {
-        let at = self.open.len();
-        if at >= SEARCHED_MAX {
-            self.further.insert(partition, at);
+        let index = self.open.len();
+        if index >= LINEAR_SEARCH_MAX {
+            self.overflow_indexes.insert(partition, index);
         }
         broker::activity::note_write(&topic.name);
 
-        let config = self.remote.replicas.topic(TopicRef::Id(topic.id)).ok().map(|it| it.config());
+        let config = self
+            .shard_client
+            .replicas
+            .topic(TopicRef::Id(topic.id))
+            .ok()
+            .map(|topic| topic.config());
         let bytes_max = config.as_ref().map_or(0, |config| {
             config.log.max_message_bytes.min(config.log.segment_bytes) as usize
         });
-        let demands_schema = config.is_some_and(|it| it.demands_value_schema);
+        let demands_schema = config.is_some_and(|config| config.demands_value_schema);
         self.open.push(OpenBatch {
             partition,
             batch: BatchBuilder::new(Codec::None),
             bytes_max,
-            ids: Vec::new(),
-            is_delayed,
+            packet_ids: Vec::new(),
+            timing,
             form: demands_schema.then(|| PayloadForm::of(first)),
         });
-        at
+        index
     }
 
-    /// Adds a message to the batch at an index. `more` has further headers.
-    fn push(&mut self, at: usize, key: &[u8], message: &Message, more: &[(&str, &str)]) {
-        let batch = &mut self.open[at].batch;
+    /// Adds a message to the batch at an index. `extra_headers` has further headers.
+    fn push(
+        &mut self,
+        index: usize,
+        key: &[u8],
+        message: &Message,
+        extra_headers: &[(&str, &str)],
+    ) {
+        let batch = &mut self.open[index].batch;
         let before = batch.size_estimate();
-        record::push(batch, self.now, key, message, self.client, more);
+        record::push(batch, self.now, key, message, self.client_id, extra_headers);
         self.bytes += batch.size_estimate() - before;
     }
 }
@@ -270,44 +323,56 @@ impl Session {
     /// An empty packer.
     #[must_use]
     pub fn packer(&self) -> Packer<'_> {
-        self.remote().packer(self.agent.client(), self.agent.caller().who())
+        self.shard_client().packer(self.agent.client(), self.agent.caller().who())
     }
 
     /// Makes the topic of a name ready, after a packer has asked for that.
-    pub fn prepare<'a>(&self, name: &'a str) -> impl Future<Output = Result<()>> + Send + use<'a> {
-        let remote = self.remote().clone();
-        async move { remote.prepare(name).await }
+    #[deprecated = "RN:pub:935856:prepare:prepare_topic"]
+    pub fn prepare<'a>(
+        &self,
+        mqtt_topic: &'a str,
+    ) -> impl Future<Output = Result<()>> + Send + use<'a> {
+        let shard_client = self.shard_client().clone();
+        async move { shard_client.prepare_topic(mqtt_topic).await }
     }
 
     /// Appends the batches of a [`Packer`], and waits for all in-sync replicas. Returns the outcome of each.
     pub fn append(
         &self,
-        parcels: Vec<PackedBatch>,
+        packed_batches: Vec<PackedBatch>,
         is_outbox: bool,
     ) -> impl Future<Output = Vec<Result<()>>> + Send + use<> {
         let agent = self.agent.clone();
         let flow = self.flow.clone();
         async move {
-            let remote = &agent.fanout.remote;
-            let mut appends = parcels.iter().map(|parcel| async {
-                remote.unless_deleted(parcel, remote.append(&flow, parcel, is_outbox).await)?;
+            let shard_client = &agent.fanout.shard_client;
+            let mut appends = packed_batches.iter().map(|packed| async {
+                shard_client.ignore_if_queue_deleted(
+                    packed,
+                    shard_client.append(&flow, packed, is_outbox).await,
+                )?;
                 Ok(RecoveryCheck::now(
-                    remote.node(),
-                    parcel.partition.topic_id(),
-                    parcel.partition.number,
+                    shard_client.node(),
+                    packed.partition.topic_id(),
+                    packed.partition.number,
                 ))
             });
 
             // Most clients publish one message at a time, and a join would allocate and move its future twice.
-            let outcomes: Vec<Result<RecoveryCheck>> = if parcels.len() == 1
+            let outcomes: Vec<Result<RecoveryCheck>> = if packed_batches.len() == 1
                 && let Some(append) = appends.next()
             {
                 vec![append.await]
             } else {
                 join_all(Vec::from_iter(appends)).await
             };
-            agent.pay(QuotaKind::Produce, parcels.iter().map(|it| it.batch.len()).sum()).await;
-            outcomes.into_iter().map(|appended| appended?.confirm(remote.node())).collect()
+            agent
+                .pay(
+                    QuotaKind::Produce,
+                    packed_batches.iter().map(|packed| packed.batch.len()).sum(),
+                )
+                .await;
+            outcomes.into_iter().map(|appended| appended?.confirm(shard_client.node())).collect()
         }
     }
 }
@@ -316,7 +381,7 @@ impl ShardClient {
     /// An empty packer for the messages of a client id.
     pub(crate) fn packer<'a>(
         &'a self,
-        client: &'a str,
+        client_id: &'a str,
         publisher: (&'a str, IpAddr),
     ) -> Packer<'a> {
         let config = self.node().config();
@@ -327,11 +392,11 @@ impl ShardClient {
             image,
             publisher,
             batches: Batches {
-                remote: self,
-                client,
+                shard_client: self,
+                client_id,
                 now,
                 open: Vec::new(),
-                further: BTreeMap::new(),
+                overflow_indexes: BTreeMap::new(),
                 bytes: 0,
             },
         }
@@ -339,67 +404,71 @@ impl ShardClient {
 
     /// Fails if messages with this name cannot be delayed. Delays cannot be switched off again, so Walser switches them on
     /// automatically only for MQTT's default topic.
-    pub(crate) fn check_delay(&self, config: &BrokerConfig, name: &str) -> Result<()> {
+    pub(crate) fn check_delay(&self, config: &BrokerConfig, mqtt_topic: &str) -> Result<()> {
         Kind::Invalid.unless(
-            config.mqtt.routing_key_of(name).is_none(),
+            config.mqtt.routing_key_of(mqtt_topic).is_none(),
             "A name that is shared with amq.topic cannot be delayed.",
         )?;
 
-        let rule = config.mqtt.rule_for(name);
+        let mapping = config.mqtt.rule_for(mqtt_topic);
         let topic_config =
-            self.replicas.topic(TopicRef::Name(&rule.topic)).ok().map(|it| it.config());
-        let is_default_topic = rule.prefix.is_empty()
-            && topic_config.as_ref().is_none_or(|it| !it.log.cleanup.compact);
+            self.replicas.topic(TopicRef::Name(&mapping.topic)).ok().map(|topic| topic.config());
+        let is_default_topic = mapping.prefix.is_empty()
+            && topic_config.as_ref().is_none_or(|config| !config.log.cleanup.compact);
         Kind::Invalid.unless(
-            is_default_topic || topic_config.is_some_and(|it| it.delivery_delay),
-            format_args!("Delayed messages need delivery.delay=true on topic {}.", rule.topic),
+            is_default_topic || topic_config.is_some_and(|config| config.delivery_delay),
+            format_args!("Delayed messages need delivery.delay=true on topic {}.", mapping.topic),
         )
     }
 
     /// Creates the topic that stores an MQTT topic name, or enables delays on it if it exists. An operator has named it in a mapping, so
     /// the permission to publish is enough.
-    pub(crate) async fn prepare(&self, name: &str) -> Result<()> {
+    pub(crate) async fn prepare_topic(&self, mqtt_topic: &str) -> Result<()> {
         let config = self.node().config();
-        let (seconds, name) = split_delay(name)?;
-        let rule = config.mqtt.rule_for(name);
-        let Some(topic) = self.node().image().topic(&rule.topic).cloned() else {
-            return self.topic_of(rule).await.map(drop);
+        let (delay_seconds, mqtt_topic) = split_delay(mqtt_topic)?;
+        let mapping = config.mqtt.rule_for(mqtt_topic);
+        let Some(topic) = self.node().image().topic(&mapping.topic).cloned() else {
+            return self.ensure_mapped_topic(mapping).await.map(drop);
         };
 
-        if seconds > 0 && rule.prefix.is_empty() {
+        if delay_seconds > 0 && mapping.prefix.is_empty() {
             self.replicas.allow_delays(&topic.name).await?;
             self.spread_metadata().await;
             Kind::Unavailable
-                .unless(has_delays(self, &topic), "The topic takes no delayed messages yet.")?;
+                .unless(allows_delays(self, &topic), "The topic takes no delayed messages yet.")?;
         }
         Ok(())
     }
 
     /// Ignores the failure to append copies for a queue that has been deleted meanwhile.
-    pub(crate) fn unless_deleted(&self, parcel: &PackedBatch, outcome: Result<()>) -> Result<()> {
-        let is_gone = || self.node().image().topic_by_id(parcel.partition.topic_id()).is_none();
+    pub(crate) fn ignore_if_queue_deleted(
+        &self,
+        packed: &PackedBatch,
+        outcome: Result<()>,
+    ) -> Result<()> {
+        let is_gone = || self.node().image().topic_by_id(packed.partition.topic_id()).is_none();
         match outcome {
-            Err(_) if is_gone() && record::begins_with(&parcel.batch, EXCHANGE) => Ok(()),
+            Err(_) if is_gone() && record::has_first_header(&packed.batch, EXCHANGE) => Ok(()),
             outcome => outcome,
         }
     }
 
-    fn topic_for(&self, parcel: &PackedBatch) -> Result<Arc<TopicImage>> {
-        let topic = self.node().image().topic_by_id(parcel.partition.topic_id()).cloned();
+    fn topic_for(&self, packed: &PackedBatch) -> Result<Arc<TopicImage>> {
+        let topic = self.node().image().topic_by_id(packed.partition.topic_id()).cloned();
         topic.ok_or_else(|| Kind::NoTopic.because("The topic was deleted."))
     }
 
     /// Appends a batch through a connection's flow. An outbox batch keeps its own producer id, and any other gets that of the node.
-    async fn append(&self, flow: &Flow, parcel: &PackedBatch, is_outbox: bool) -> Result<()> {
-        let PackedBatch { partition, batch, .. } = parcel;
-        let topic = self.topic_for(parcel)?;
+    async fn append(&self, flow: &Flow, packed: &PackedBatch, is_outbox: bool) -> Result<()> {
+        let PackedBatch { partition, batch, .. } = packed;
+        let topic = self.topic_for(packed)?;
         if is_outbox {
-            flow.write((&topic.name, partition.number), |patience| {
-                self.store(*partition, batch.clone(), patience)
+            flow.write((&topic.name, partition.number), |deadlines| {
+                self.store(*partition, batch.clone(), deadlines)
             })
             .await?;
         } else {
-            let is_delayed = record::begins_with(batch, DELIVER_AT);
+            let is_delayed = record::has_first_header(batch, DELIVER_AT);
             flow.append(&self.producer, (&topic, partition.number), batch.clone(), is_delayed)
                 .await?;
         }
@@ -410,11 +479,11 @@ impl ShardClient {
     pub(crate) async fn publish(
         &self,
         message: &Message,
-        client: &str,
+        client_id: &str,
         publisher: (&str, IpAddr),
     ) -> Result<()> {
-        for parcel in &self.pack(message, client, publisher).await? {
-            self.unless_deleted(parcel, self.append_parcel(parcel).await)?;
+        for packed in &self.pack(message, client_id, publisher).await? {
+            self.ignore_if_queue_deleted(packed, self.append_packed(packed).await)?;
         }
         Ok(())
     }
@@ -423,24 +492,27 @@ impl ShardClient {
     pub(crate) async fn pack(
         &self,
         message: &Message,
-        client: &str,
+        client_id: &str,
         publisher: (&str, IpAddr),
     ) -> Result<Vec<PackedBatch>> {
         loop {
-            let mut packer = self.packer(client, publisher);
+            let mut packer = self.packer(client_id, publisher);
             match packer.add(message, None) {
-                Err(error) if error.is(Kind::NoTopic) => self.prepare(&message.name).await?,
+                Err(error) if error.is(Kind::NoTopic) => self.prepare_topic(&message.name).await?,
                 added => return added.and_then(|_| packer.finish(None)),
             }
         }
     }
 
     /// Appends a batch of [`ShardClient::pack`] once.
-    pub(crate) async fn append_parcel(&self, parcel: &PackedBatch) -> Result<()> {
-        let topic = self.topic_for(parcel)?;
-        let is_delayed = record::begins_with(&parcel.batch, DELIVER_AT);
-        let place = (&*topic, parcel.partition.number);
+    pub(crate) async fn append_packed(&self, packed: &PackedBatch) -> Result<()> {
+        let topic = self.topic_for(packed)?;
+        let is_delayed = record::has_first_header(&packed.batch, DELIVER_AT);
+        let topic_partition = (&*topic, packed.partition.number);
         let deadlines = self.router.within(CALL_TIME_MAX);
-        self.producer.append(place, parcel.batch.clone(), is_delayed, deadlines).await.map(drop)
+        self.producer
+            .append(topic_partition, packed.batch.clone(), is_delayed, deadlines)
+            .await
+            .map(drop)
     }
 }

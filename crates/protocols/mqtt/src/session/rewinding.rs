@@ -1,7 +1,7 @@
-//! Moves a session back when a log has lost its end.
+//! Moves a session back after a log truncation.
 //!
-//! The offsets of a connected session have the epoch of their feed, which tells the inbox of a cut. A session that comes back
-//! has stored epochs. If one of them is in doubt, the session asks for its end, and reads nothing of that partition meanwhile.
+//! The offsets of a connected session have the leader epoch of their fetcher, which tells the inbox of a truncation. A resumed session
+//! has stored epochs. If one of them may be truncated, the session looks up its end offset, and reads nothing of that partition meanwhile.
 
 use std::collections::BTreeMap;
 use std::task::{Context, Poll};
@@ -11,16 +11,16 @@ use futures_util::FutureExt;
 use gateway::limits::RETRY_PAUSE;
 use gateway::{AbortOnDrop, Kind, PartitionId, Result};
 
-use super::{CurrentChunk, EpochCheck, Session, SubscriptionSlot};
+use super::{CurrentChunk, EpochCheck, KeyedSubscription, Session};
 use crate::driver::mapping::{self, MappedPartition};
 use crate::machine::{Epochs, Marks, mark_of};
 
-/// How long a reconnecting client waits for feeds that have not yet found a truncation.
-const FEEDS_WAIT: std::time::Duration = std::time::Duration::from_secs(5);
+/// How long a reconnecting client waits for fetchers that have not yet found a truncation.
+const FETCHERS_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// Lowers the mark of a partition to `end`. Returns whether the mark was beyond it.
-fn lower(marks: &mut Marks, partition: PartitionId, end: i64) -> bool {
-    for (id, offset) in marks {
+/// Lowers the offset of a partition to `end`. Returns whether the offset was beyond it.
+fn lower_offset(offsets: &mut Marks, partition: PartitionId, end: i64) -> bool {
+    for (id, offset) in offsets {
         if *id == partition && *offset > end {
             *offset = end;
             return true;
@@ -30,42 +30,51 @@ fn lower(marks: &mut Marks, partition: PartitionId, end: i64) -> bool {
 }
 
 impl Session {
-    /// Waits until this node's feeds have passed each truncation that the `stored` epochs are already past.
+    /// Waits until this node's fetchers have handled each log truncation that a resumed session's `stored_epochs` leader epochs already reflect.
     ///
-    /// A feed tells all sessions of a truncation. One that has received newer messages at another node would get them again.
-    pub(crate) async fn await_feeds(&mut self, stored: &Epochs) -> Result<()> {
+    /// A fetcher rewinds all sessions after a truncation. A session that has received newer messages at another node would get them again.
+    pub(crate) async fn await_fetchers(&mut self, stored_epochs: &Epochs) -> Result<()> {
         let fanout = self.agent.fanout.clone();
-        let remote = &fanout.remote;
-        if stored.iter().any(|(partition, epoch)| remote.epoch(*partition) < *epoch) {
-            remote.node().catch_up().await;
+        let shard_client = &fanout.shard_client;
+        if stored_epochs.iter().any(|(partition, epoch)| shard_client.epoch(*partition) < *epoch) {
+            shard_client.node().catch_up().await;
         }
 
-        let is_past = |partition| {
-            mark_of(stored, partition).is_some_and(|epoch| remote.renew(partition, epoch).is_some())
+        let is_epoch_current = |partition| {
+            mark_of(stored_epochs, partition)
+                .is_some_and(|epoch| shard_client.renew(partition, epoch).is_some())
         };
-        let until = Deadline::after(FEEDS_WAIT);
-        while stored.iter().any(|&(id, _)| is_past(id) && fanout.is_in_doubt(id)) {
-            Kind::Unavailable.unless(!until.has_passed(), "a partition has just been recovered")?;
+        let deadline = Deadline::after(FETCHERS_TIMEOUT);
+        while stored_epochs
+            .iter()
+            .any(|&(id, _)| is_epoch_current(id) && fanout.may_be_truncated(id))
+        {
+            Kind::Unavailable
+                .unless(!deadline.has_passed(), "a partition has just been recovered")?;
             sleep(RETRY_PAUSE).await;
         }
-        self.inbox.forget_cuts(is_past);
+        self.inbox.discard_truncations(is_epoch_current);
         Ok(())
     }
 
-    /// Asks for the ends of those stored epochs that are in doubt.
-    pub(crate) fn check_epochs(&mut self, partitions: &[MappedPartition], stored: &Epochs) {
-        for partition in partitions.iter().map(|it| it.id) {
-            let is_doubted = |epoch: &i32| self.remote().renew(partition, *epoch).is_none();
-            let undated = || mapping::undated_epoch(self.remote().node(), partition);
-            let Some(epoch) = mark_of(stored, partition).or_else(undated).filter(is_doubted) else {
+    /// Starts a lookup of the end offset for each stored leader epoch of a resumed session whose records may have been truncated.
+    pub(crate) fn check_epochs(&mut self, partitions: &[MappedPartition], stored_epochs: &Epochs) {
+        for partition in partitions.iter().map(|mapped| mapped.id) {
+            let may_be_truncated =
+                |epoch: &i32| self.shard_client().renew(partition, *epoch).is_none();
+            let legacy_epoch =
+                || mapping::legacy_offset_epoch(self.shard_client().node(), partition);
+            let Some(epoch) =
+                mark_of(stored_epochs, partition).or_else(legacy_epoch).filter(may_be_truncated)
+            else {
                 continue;
             };
 
-            let remote = self.remote().clone();
+            let shard_client = self.shard_client().clone();
             let end = AbortOnDrop::new(async move {
-                while let Some(mapped) = mapping::find(remote.node(), partition) {
-                    match remote.cut(mapped.id, epoch).await {
-                        Ok(cut) => return Ok(cut.end),
+                while let Some(mapped) = mapping::find(shard_client.node(), partition) {
+                    match shard_client.cut(mapped.id, epoch).await {
+                        Ok(boundary) => return Ok(boundary.end),
                         Err(_) => sleep(RETRY_PAUSE).await,
                     }
                 }
@@ -81,11 +90,15 @@ impl Session {
 
     /// The epochs for a save. They are read before its offsets, because one that is too old only repeats messages.
     pub(crate) fn epochs(&self) -> Epochs {
-        let mut all: BTreeMap<_, _> = self.agent.fanout.epochs(|prefix| self.reaches(prefix));
-        all.extend(
-            self.catch_up.iter().flat_map(|it| &it.epoch_checks).map(|it| (it.partition, it.epoch)),
+        let mut epochs: BTreeMap<_, _> =
+            self.agent.fanout.epochs(|prefix| self.can_match_prefix(prefix));
+        epochs.extend(
+            self.catch_up
+                .iter()
+                .flat_map(|catch_up| &catch_up.epoch_checks)
+                .map(|check| (check.partition, check.epoch)),
         );
-        all.into_iter().collect()
+        epochs.into_iter().collect()
     }
 
     /// Rewinds the session for each check of a stored epoch that has finished.
@@ -104,38 +117,38 @@ impl Session {
         for (partition, end) in ends {
             // The shard has left out the matches before the old offsets.
             if self.rewind(partition, end) {
-                self.distrust_backlog(partition, end);
+                self.truncate_backlog(partition, end);
             }
         }
     }
 
-    /// Rewinds the session for each lost end of a log that the feeds have found.
-    pub(crate) fn take_cuts(&mut self) {
-        for (partition, end) in self.inbox.take_cuts() {
+    /// Rewinds the session for each log truncation that the fetchers have found.
+    pub(crate) fn apply_truncations(&mut self) {
+        for (partition, end) in self.inbox.take_truncations() {
             self.rewind(partition, end);
-            self.distrust_backlog(partition, end);
+            self.truncate_backlog(partition, end);
         }
     }
 
     /// Moves all offsets of a partition back to `end`. Returns whether any was beyond it.
     fn rewind(&mut self, partition: PartitionId, end: i64) -> bool {
-        self.cuts.push((partition, end));
+        self.truncations.push((partition, end));
         self.held_back.retain(|held| held.partition != partition);
-        let current = self.current.take_if(|it| it.chunk.partition == partition);
+        let current = self.current_chunk.take_if(|current| current.chunk.partition == partition);
         let unsent = current.as_ref().and_then(CurrentChunk::cursor).map(|(_, offset)| offset);
 
         let mut has_moved = self.inbox.rewind(partition, end, unsent);
-        for SubscriptionSlot { subscription, .. } in &mut self.subscriptions {
-            if lower(&mut subscription.since, partition, end) {
+        for KeyedSubscription { subscription, .. } in &mut self.subscriptions {
+            if lower_offset(&mut subscription.since, partition, end) {
                 has_moved = true;
                 self.has_unsaved_subscriptions = true;
             }
         }
 
         if let Some(catch_up) = &mut self.catch_up {
-            catch_up.read.take_if(|it| it.partition == partition);
-            for owed in &mut catch_up.owed {
-                if lower(&mut owed.barrier, partition, end) {
+            catch_up.read.take_if(|response| response.partition == partition);
+            for pending in &mut catch_up.pending_retained {
+                if lower_offset(&mut pending.barrier, partition, end) {
                     catch_up.next_page = None;
                 }
             }
@@ -143,10 +156,12 @@ impl Session {
         has_moved
     }
 
-    /// Stops relying on what the shard knew of a partition from `end` on.
-    fn distrust_backlog(&mut self, partition: PartitionId, end: i64) {
+    /// Stops relying on the shard's index of matches in a partition from `end` on.
+    fn truncate_backlog(&mut self, partition: PartitionId, end: i64) {
         let Some(catch_up) = &mut self.catch_up else { return };
-        for backlog in catch_up.backlog.iter_mut().filter(|it| it.indexed.partition == partition) {
+        for backlog in
+            catch_up.backlog.iter_mut().filter(|backlog| backlog.indexed.partition == partition)
+        {
             backlog.indexed.scanned = backlog.indexed.scanned.min(end);
             backlog.online_from = backlog.online_from.min(end);
         }

@@ -10,17 +10,17 @@ use env::clock::timeout;
 use gateway::{Kind, PartitionId, Position, Result, incomplete};
 
 use super::directory::size_of;
-use super::{HeldBack, OwedRetained, PartitionBacklog, Session, SubscriptionSlot};
+use super::{HeldBack, KeyedSubscription, PartitionBacklog, RetainedCursor, Session};
 use crate::driver::mapping::{self, MappedPartition};
 use crate::driver::sharing::Subscriber;
-use crate::limits::{FILTERS_BYTES_MAX, SUBSCRIPTIONS_FREE};
+use crate::limits::{FILTERS_BYTES_MAX, SMALL_SESSION_SUBSCRIPTIONS_MAX};
 use crate::machine::{
     Backlog, LastConnection, Marks, MemberLogin, Membership, PendingRetained, Progress, Reply,
     Request, Resumed, Subscription, mark_of,
 };
 
 /// How long a reconnecting client waits for the end offsets of its partitions. It can do without them.
-const ENDS_WAIT: Duration = Duration::from_secs(1);
+const END_OFFSETS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// When a subscription gets the retained messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ struct Usage {
     count_max: usize,
     bytes: usize,
     /// The texts of the granted subscriptions that the session does not have yet.
-    new: BTreeSet<String>,
+    new_filters: BTreeSet<String>,
 }
 
 impl Session {
@@ -67,7 +67,7 @@ impl Session {
             count: self.subscriptions.len(),
             count_max: config.mqtt.subscriptions_max,
             bytes: self.subscribed_bytes(),
-            new: BTreeSet::new(),
+            new_filters: BTreeSet::new(),
         };
 
         let mut outcomes = Vec::new();
@@ -78,60 +78,68 @@ impl Session {
                 Box::new(Membership { share, member: gateway.env().random.next_u64() })
             });
 
-            let rule = config.mqtt.rule_for(&subscription.filter);
-            let outcome = self.admit(&subscription, &config, rule, &mut usage);
+            let mapping = config.mqtt.rule_for(&subscription.filter);
+            let outcome = self.check_subscription(&subscription, &config, mapping, &mut usage);
             if outcome.is_ok() {
-                // Creates the topic now, so that the first message does not wait until the feeds notice a new topic.
-                fanout.remote.topic_of(rule).await?;
+                // Creates the topic now, so that the first message does not wait until the fetchers notice a new topic.
+                fanout.shard_client.ensure_mapped_topic(mapping).await?;
                 granted.push((subscription, retain_handling));
             }
             outcomes.push(outcome);
         }
 
         let partitions =
-            self.partitions_reached(granted.iter().map(|(subscription, _)| subscription));
-        let (ends, written) = tokio::try_join!(
-            fanout.remote.barrier(&partitions),
-            fanout.remote.locate_all(&partitions, Position::AfterWritten),
+            self.matching_partitions(granted.iter().map(|(subscription, _)| subscription));
+        let (end_offsets, written_offsets) = tokio::try_join!(
+            fanout.shard_client.end_offsets(&partitions),
+            fanout.shard_client.list_offsets(&partitions, Position::AfterWritten),
         )?;
 
         for (mut subscription, retain_handling) in granted {
-            let existing = self.place_of(&subscription);
-            let slot =
-                existing.map_or_else(|| fanout.next_slot(), |at| self.subscriptions[at].slot);
+            let existing = self.position_of(&subscription);
+            let subscription_key = existing.map_or_else(
+                || fanout.next_subscription_key(),
+                |index| self.subscriptions[index].subscription_key,
+            );
             if subscription.membership.is_none() {
-                let since = self.add_to_fanout(slot, &subscription.filter, &partitions, &ends);
+                let start_offsets = self.add_to_fanout(
+                    subscription_key,
+                    &subscription.filter,
+                    &partitions,
+                    &end_offsets,
+                );
                 let sends_retained = match retain_handling {
                     RetainHandling::Always => true,
                     RetainHandling::IfNew => existing.is_none(),
                     RetainHandling::Never => false,
                 };
                 if sends_retained {
-                    self.owe_retained(
-                        slot,
+                    self.queue_retained(
+                        subscription_key,
                         &subscription.filter,
-                        &since,
+                        &start_offsets,
                         existing.is_none(),
                         usage.count,
                     );
                 }
 
                 if existing.is_none() {
-                    let held = since.iter().filter_map(|&(partition, start)| {
-                        let end = mark_of(&written, partition).filter(|end| *end > start)?;
-                        Some(HeldBack { slot, partition, end, sends_retained })
+                    let held_back = start_offsets.iter().filter_map(|&(partition, start)| {
+                        let end =
+                            mark_of(&written_offsets, partition).filter(|end| *end > start)?;
+                        Some(HeldBack { subscription_key, partition, end, sends_retained })
                     });
-                    self.held_back.extend(held);
+                    self.held_back.extend(held_back);
                 }
-                subscription.since = since;
+                subscription.since = start_offsets;
                 subscription.since.shrink_to_fit();
             }
 
-            self.begin_figures(slot, &subscription);
+            self.start_sys_stats(subscription_key, &subscription);
             match existing {
-                Some(at) => self.replace_options(at, subscription),
+                Some(index) => self.replace_options(index, subscription),
                 None => {
-                    self.add_subscription(slot, subscription);
+                    self.add_subscription(subscription_key, subscription);
                     self.has_unsaved_subscriptions = true;
                 }
             }
@@ -140,28 +148,35 @@ impl Session {
     }
 
     /// Checks the permission and the limits for a subscription. A new one is added to `usage`.
-    fn admit(
+    fn check_subscription(
         &mut self,
         subscription: &Subscription,
         config: &BrokerConfig,
-        rule: &Rule,
+        mapping: &Rule,
         usage: &mut Usage,
     ) -> Result<()> {
         // Each delivery is checked too, so such a filter may be wider than the permissions.
-        let is_narrowed =
-            config.mqtt.drops_denied && subscription.membership.is_none() && self.agent.has_names();
-        if !is_narrowed {
-            self.agent.require_name(Action::Read, &subscription.filter, &rule.topic)?;
+        let is_filtered_on_delivery = config.mqtt.drops_denied
+            && subscription.membership.is_none()
+            && self.agent.has_any_mqtt_permission();
+        if !is_filtered_on_delivery {
+            self.agent.authorize(Action::Read, &subscription.filter, &mapping.topic)?;
         }
 
         broker::activity::note_filter(&subscription.text());
-        if self.place_of(subscription).is_some() || usage.new.contains(&subscription.text()) {
+        if self.position_of(subscription).is_some()
+            || usage.new_filters.contains(&subscription.text())
+        {
             return Ok(());
         }
 
         // A subscription gets a start offset for each partition.
-        let partitions =
-            self.agent.gateway().image().topic(&rule.topic).map_or(1, |it| it.partitions.len());
+        let partitions = self
+            .agent
+            .gateway()
+            .image()
+            .topic(&mapping.topic)
+            .map_or(1, |topic| topic.partitions.len());
         let size = size_of(subscription) + partitions * std::mem::size_of::<(PartitionId, i64)>();
         let count_max = usage.count_max;
         Kind::Busy.unless(
@@ -171,72 +186,88 @@ impl Session {
 
         usage.count += 1;
         usage.bytes += size;
-        usage.new.insert(subscription.text());
+        usage.new_filters.insert(subscription.text());
         Ok(())
     }
 
-    /// The partitions that can have messages for those of the subscriptions that are not shared, sorted.
-    fn partitions_reached<'a>(
+    /// The partitions, sorted, that can have messages for the unshared ones among these subscriptions.
+    fn matching_partitions<'a>(
         &self,
         subscriptions: impl Iterator<Item = &'a Subscription> + Clone,
     ) -> Vec<MappedPartition> {
-        let unshared = subscriptions.filter(|it| it.membership.is_none());
-        mapping::all(self.remote().node(), |prefix| {
-            unshared.clone().any(|it| names::reaches(&it.filter, prefix))
+        let unshared = subscriptions.filter(|subscription| subscription.membership.is_none());
+        mapping::mapped_partitions(self.shard_client().node(), |prefix| {
+            unshared.clone().any(|subscription| names::reaches(&subscription.filter, prefix))
         })
     }
 
-    /// Registers a filter of this session with the fanout. Returns the offsets from which the feeds deliver its messages.
+    /// Registers a filter of this session with the fanout. Returns the offsets from which the fetchers deliver its messages.
     fn add_to_fanout(
         &mut self,
-        slot: u64,
+        subscription_key: u64,
         filter: &str,
         partitions: &[MappedPartition],
-        ends: &Marks,
+        end_offsets: &Marks,
     ) -> Marks {
-        let mut reached = partitions.to_vec();
-        reached.retain(|it| names::reaches(filter, &it.rule.prefix));
+        let mut matching_partitions = partitions.to_vec();
+        matching_partitions.retain(|mapped| names::reaches(filter, &mapped.mapping.prefix));
 
-        // In a partition that no subscription reaches, no feed has kept the cursor of an earlier one up to date.
-        for partition in &reached {
-            if !self.reaches(&partition.rule.prefix) {
-                self.inbox.forget(partition.id);
+        // In a partition that no subscription reaches, no fetcher has kept the cursor of an earlier one up to date.
+        for partition in &matching_partitions {
+            if !self.can_match_prefix(&partition.mapping.prefix) {
+                self.inbox.remove_cursor(partition.id);
                 if let Some(catch_up) = &mut self.catch_up {
                     catch_up.forget_backlog(partition.id);
                 }
             }
         }
 
-        self.agent.fanout.add(&self.inbox, [(slot, filter)].into_iter(), &reached, ends)
+        self.agent.fanout.add_subscriptions(
+            &self.inbox,
+            [(subscription_key, filter)].into_iter(),
+            &matching_partitions,
+            end_offsets,
+        )
     }
 
-    /// Queues the retained messages of a subscription. If the queue is long, it skips a subscription that is in it already.
-    fn owe_retained(
+    /// Queues a subscription for the delivery of its retained messages. If the queue is long, it skips a subscription that is in it already.
+    ///
+    /// From the offsets in `barrier` on, the subscription gets its messages from the partitions instead.
+    fn queue_retained(
         &mut self,
-        slot: u64,
+        subscription_key: u64,
         filter: &str,
         barrier: &[(PartitionId, i64)],
         is_new: bool,
         subscription_count: usize,
     ) {
-        let queue = &mut self.catch_up.get_or_insert_default().owed;
+        let queue = &mut self.catch_up.get_or_insert_default().pending_retained;
         // Searching the queue takes long, so a short filter may be there twice.
         let unsearched_max = if filter.len() <= 256 { 2 * subscription_count } else { 0 };
-        let is_short = queue.len() < unsearched_max.max(SUBSCRIPTIONS_FREE);
+        let is_short = queue.len() < unsearched_max.max(SMALL_SESSION_SUBSCRIPTIONS_MAX);
 
-        if is_new || is_short || queue.iter().all(|it| it.slot != slot) {
-            let owed = PendingRetained { filter: filter.into(), after: String::new() };
-            queue.push_back(OwedRetained { slot, owed, barrier: barrier.to_vec() });
+        if is_new
+            || is_short
+            || queue.iter().all(|queued| queued.subscription_key != subscription_key)
+        {
+            let pending = PendingRetained { filter: filter.into(), after: String::new() };
+            queue.push_back(RetainedCursor {
+                subscription_key,
+                pending,
+                barrier: barrier.to_vec(),
+            });
         }
     }
 
     /// Gives the subscription at an index new options. Its flow of messages goes on.
-    fn replace_options(&mut self, at: usize, new: Subscription) {
-        let is_large = self.subscriptions.len() > SUBSCRIPTIONS_FREE;
-        let old = &mut self.subscriptions[at].subscription;
+    fn replace_options(&mut self, index: usize, new: Subscription) {
+        let is_large = self.subscriptions.len() > SMALL_SESSION_SUBSCRIPTIONS_MAX;
+        let old = &mut self.subscriptions[index].subscription;
 
         // A large session is not written again for a subscription that stays as it is.
-        let options = |it: &Subscription| (it.qos, it.skips_own, it.keeps_retain, it.id);
+        let options = |subscription: &Subscription| {
+            (subscription.qos, subscription.skips_own, subscription.keeps_retain, subscription.id)
+        };
         if is_large && options(old) == options(&new) {
             return;
         }
@@ -247,121 +278,130 @@ impl Session {
     }
 
     /// Lets new shared subscriptions get messages. They have to be saved first, so that the cluster ends their
-    /// memberships if this node dies. Returns the shares that are full, whose subscriptions are removed.
+    /// memberships if this node dies. Returns the shared subscriptions that are full, whose subscriptions are removed.
     pub async fn join_shares(&mut self) -> Result<Vec<Arc<str>>> {
         let fanout = self.agent.fanout.clone();
-        let mut full = Vec::new();
-        for SubscriptionSlot { slot, subscription } in
-            self.subscriptions.iter().filter(|it| it.slot >= self.unjoined_from)
+        let mut full_shares = Vec::new();
+        for KeyedSubscription { subscription_key, subscription } in self
+            .subscriptions
+            .iter()
+            .filter(|entry| entry.subscription_key >= self.first_unjoined_subscription_key)
         {
             let Subscription { membership: Some(membership), filter, .. } = subscription else {
                 continue;
             };
 
-            let partitions =
-                mapping::all(fanout.remote.node(), |prefix| names::reaches(filter, prefix));
+            let partitions = mapping::mapped_partitions(fanout.shard_client.node(), |prefix| {
+                names::reaches(filter, prefix)
+            });
             let login = self.agent.sender().map(|caller| {
                 let client = Box::from(&**self.agent.client());
                 let connection = Some(LastConnection { address: caller.address(), client });
                 MemberLogin { principal: caller.principal().into(), connection }
             });
-            let ends = fanout.remote.locate_all(&partitions, Position::AfterWritten).await?;
-            let request = Request::Join((**membership).clone(), login, ends);
+            let start_offsets =
+                fanout.shard_client.list_offsets(&partitions, Position::AfterWritten).await?;
+            let request = Request::Join((**membership).clone(), login, start_offsets);
 
-            match fanout.remote.ask(&membership.share, request).await? {
+            match fanout.shard_client.call(&membership.share, request).await? {
                 Reply::Joined(generation) => {
                     let subscriber = Subscriber {
                         inbox: self.inbox.clone(),
-                        slot: *slot,
+                        subscription_key: *subscription_key,
                         member: membership.member,
                         caller: self.agent.caller().clone(),
                         client: self.agent.client().clone(),
-                        window: self.window.into(),
+                        window: self.in_flight_max.into(),
                     };
                     fanout.shares.join(&membership.share, filter, generation, subscriber);
                 }
-                Reply::Full => full.push(membership.share.clone()),
+                Reply::Full => full_shares.push(membership.share.clone()),
                 _ => return Err(incomplete()),
             }
         }
 
-        self.unjoined_from = fanout.next_slot();
-        if !full.is_empty() {
-            self.subscriptions.retain(|SubscriptionSlot { subscription, .. }| {
-                subscription.membership.as_ref().is_none_or(|it| !full.contains(&it.share))
+        self.first_unjoined_subscription_key = fanout.next_subscription_key();
+        if !full_shares.is_empty() {
+            self.subscriptions.retain(|KeyedSubscription { subscription, .. }| {
+                subscription
+                    .membership
+                    .as_ref()
+                    .is_none_or(|membership| !full_shares.contains(&membership.share))
             });
-            self.directory = None;
+            self.subscription_index = None;
             self.has_unsaved_subscriptions = true;
         }
-        Ok(full)
+        Ok(full_shares)
     }
 
     /// Removes a subscription. Returns whether the session had it.
     pub fn unsubscribe(&mut self, group: Option<&str>, filter: &str) -> bool {
-        let membership = group
-            .map(|it| Box::new(Membership { share: format!("{it}/{filter}").into(), member: 0 }));
-        let wanted = Subscription { filter: filter.into(), membership, ..Subscription::default() };
-        let Some(at) = self.place_of(&wanted) else { return false };
+        let membership = group.map(|group| {
+            Box::new(Membership { share: format!("{group}/{filter}").into(), member: 0 })
+        });
+        let target = Subscription { filter: filter.into(), membership, ..Subscription::default() };
+        let Some(index) = self.position_of(&target) else { return false };
 
-        let SubscriptionSlot { slot, subscription } = self.remove_subscription(at);
-        self.held_back.retain(|held| held.slot != slot);
+        let KeyedSubscription { subscription_key, subscription } = self.remove_subscription(index);
+        self.held_back.retain(|held| held.subscription_key != subscription_key);
         let fanout = &self.agent.fanout;
         match subscription.membership {
-            Some(membership) => fanout.shares.leave(&membership.share, slot),
-            None => fanout.remove([(slot, filter)].into_iter()),
+            Some(membership) => fanout.shares.leave(&membership.share, subscription_key),
+            None => fanout.remove_subscriptions([(subscription_key, filter)].into_iter()),
         }
 
         self.has_unsaved_subscriptions = true;
         true
     }
 
-    /// Resumes a stored session, and returns its progress. All its partitions begin behind.
+    /// Resumes a stored session, and returns its progress. It begins with catch-up reads in all its partitions.
     ///
-    /// Returns `None`, and changes nothing, if the shard did not know one of them yet. The claim then has to be made again.
+    /// Returns `None`, and changes nothing, if the shard has not scanned one of them yet. The session then has to be claimed again.
     pub(crate) async fn resume(&mut self, resumed: Resumed) -> Result<Option<Progress>> {
         let fanout = self.agent.fanout.clone();
         let Resumed { birth, subscriptions, mut progress, mut backlog, .. } = resumed;
 
-        let partitions = self.partitions_reached(subscriptions.iter());
-        let ends = timeout(ENDS_WAIT, fanout.remote.barrier(&partitions)).await;
-        let ends = ends.and_then(Result::ok).unwrap_or_default();
-        self.await_feeds(&progress.epochs).await?;
+        let partitions = self.matching_partitions(subscriptions.iter());
+        let end_offsets =
+            timeout(END_OFFSETS_TIMEOUT, fanout.shard_client.end_offsets(&partitions)).await;
+        let end_offsets = end_offsets.and_then(Result::ok).unwrap_or_default();
+        self.await_fetchers(&progress.epochs).await?;
 
         // The partitions may have changed during the wait.
-        let partitions = self.partitions_reached(subscriptions.iter());
-        let is_reached = |id: PartitionId| partitions.binary_search_by_key(&id, |it| it.id).is_ok();
-        backlog.retain(|it| is_reached(it.partition));
+        let partitions = self.matching_partitions(subscriptions.iter());
+        let is_subscribed =
+            |id: PartitionId| partitions.binary_search_by_key(&id, |mapped| mapped.id).is_ok();
+        backlog.retain(|backlog| is_subscribed(backlog.partition));
         let mut cursors: BTreeMap<_, _> =
-            progress.cursors.drain(..).filter(|(id, _)| is_reached(*id)).collect();
+            progress.cursors.drain(..).filter(|(id, _)| is_subscribed(*id)).collect();
         for Backlog { partition, first, .. } in &backlog {
             let cursor = cursors.entry(*partition).or_insert(*first);
             *cursor = (*cursor).max(*first);
         }
 
-        let unknown: Marks = partitions
+        let unscanned: Marks = partitions
             .iter()
-            .filter(|it| !cursors.contains_key(&it.id))
-            .map(|it| (it.id, 0))
+            .filter(|mapped| !cursors.contains_key(&mapped.id))
+            .map(|mapped| (mapped.id, 0))
             .collect();
-        if !unknown.is_empty() {
-            fanout.remote.ask(self.agent.client(), Request::after(unknown)).await?;
+        if !unscanned.is_empty() {
+            fanout.shard_client.call(self.agent.client(), Request::after(unscanned)).await?;
             return Ok(None);
         }
 
-        self.birth = birth;
+        self.first_holder_token = birth;
         self.restore_subscriptions(subscriptions);
         for (partition, cursor) in &cursors {
-            let is_behind = true;
-            self.inbox.move_to(*partition, *cursor, is_behind);
+            self.inbox.set_behind_cursor(*partition, *cursor);
         }
-        fanout.add(&self.inbox, self.filters(), &partitions, &ends);
+        fanout.add_subscriptions(&self.inbox, self.filters(), &partitions, &end_offsets);
         self.check_epochs(&partitions, &progress.epochs);
 
-        let owed = self.restore_owed(&mut progress.owed, &cursors);
+        let pending_retained = self.restore_pending_retained(&mut progress.owed, &cursors);
         let catch_up = self.catch_up.get_or_insert_default();
-        catch_up.owed = owed;
+        catch_up.pending_retained = pending_retained;
         for indexed in backlog {
-            let online_from = mark_of(&ends, indexed.partition).unwrap_or(indexed.scanned);
+            let online_from = mark_of(&end_offsets, indexed.partition).unwrap_or(indexed.scanned);
             catch_up.backlog.push(PartitionBacklog { indexed, online_from });
         }
 
@@ -369,38 +409,42 @@ impl Session {
         Ok(Some(progress))
     }
 
-    /// Gives stored subscriptions new slots.
+    /// Gives stored subscriptions new subscription keys.
     fn restore_subscriptions(&mut self, stored: Vec<Subscription>) {
-        let with_slot =
-            |subscription| SubscriptionSlot { slot: self.agent.fanout.next_slot(), subscription };
-        let all: Vec<_> = stored.into_iter().map(with_slot).collect();
-        for SubscriptionSlot { slot, subscription } in &all {
-            self.begin_figures(*slot, subscription);
+        let with_key = |subscription| KeyedSubscription {
+            subscription_key: self.agent.fanout.next_subscription_key(),
+            subscription,
+        };
+        let subscriptions: Vec<_> = stored.into_iter().map(with_key).collect();
+        for KeyedSubscription { subscription_key, subscription } in &subscriptions {
+            self.start_sys_stats(*subscription_key, subscription);
         }
-        self.subscriptions = all;
-        self.directory = None;
+        self.subscriptions = subscriptions;
+        self.subscription_index = None;
     }
 
-    /// Empties `stored`, and finds the slot and the barrier for each subscription that is still owed retained messages.
-    fn restore_owed(
+    /// Empties `stored`, and rebuilds the queue of subscriptions that have not received all their retained messages yet.
+    fn restore_pending_retained(
         &self,
         stored: &mut Vec<PendingRetained>,
         cursors: &BTreeMap<PartitionId, i64>,
-    ) -> VecDeque<OwedRetained> {
+    ) -> VecDeque<RetainedCursor> {
         if stored.is_empty() {
             return VecDeque::new();
         }
 
-        let slots = BTreeMap::from_iter(self.filters().map(|(slot, filter)| (filter, slot)));
-        let restore = |owed: PendingRetained| {
-            let slot = *slots.get(&*owed.filter)?;
-            let since = &self.subscription(slot)?.since;
+        let subscription_keys = BTreeMap::from_iter(
+            self.filters().map(|(subscription_key, filter)| (filter, subscription_key)),
+        );
+        let restore = |pending: PendingRetained| {
+            let subscription_key = *subscription_keys.get(&*pending.filter)?;
+            let since = &self.subscription(subscription_key)?.since;
             // The partitions bring what is retained from these offsets on.
             let barrier = cursors
                 .iter()
                 .map(|(&id, &cursor)| (id, mark_of(since, id).unwrap_or(0).max(cursor)))
                 .collect();
-            Some(OwedRetained { slot, owed, barrier })
+            Some(RetainedCursor { subscription_key, pending, barrier })
         };
         stored.drain(..).filter_map(restore).collect()
     }

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn a_deletion_outranks_an_older_message_that_another_partition_shows_later() {
-    let mut retained = crate::machine::retained::Retained::default();
+    let mut retained = crate::machine::retained::RetainedStore::default();
     let mut changes = Changes::default();
     for (number, timestamp, payload, count) in
         [(0, 5, "", 0), (1, 4, "old", 0), (1, 5, "as old", 0), (1, 6, "new", 1)]
@@ -18,7 +18,7 @@ fn a_deletion_outranks_an_older_message_that_another_partition_shows_later() {
             message,
             topic: Some("t".into()),
         };
-        retained.keep(&kept, 9, usize::MAX, None, &mut changes);
+        retained.store(&kept, 9, usize::MAX, None, &mut changes);
         assert_eq!(retained.count(), count, "after {payload:?}");
     }
 }
