@@ -8,6 +8,7 @@ pub(crate) mod backup;
 mod cert;
 mod cluster;
 mod config;
+pub(crate) mod connection;
 mod credentials;
 mod dlq;
 #[cfg(feature = "export")]
@@ -15,16 +16,15 @@ pub(crate) mod export;
 mod format;
 mod group;
 pub(crate) mod insight;
+pub(crate) mod loss_consent;
 mod message;
 #[cfg(feature = "mirror")]
 pub(crate) mod mirror;
 #[cfg(feature = "outbox")]
 pub(crate) mod outbox;
-pub(crate) mod preview;
 mod rates;
 #[cfg_attr(not(feature = "registry"), path = "cli/no_registry.rs")]
 mod registry;
-pub(crate) mod remote;
 #[cfg(feature = "registry")]
 pub(crate) mod schema;
 pub(crate) mod top_level;
@@ -39,22 +39,26 @@ use std::path::PathBuf;
 use clap::Args;
 
 pub(crate) use access::{
-    AclVerb, ListAclsArgs, PasswordArgs, QuotaVerb, RemoveAclsArgs, RuleArgs, SetQuotaArgs,
+    AclArgs, AclVerb, ListAclsArgs, PasswordArgs, QuotaVerb, RemoveAclsArgs, SetQuotaArgs,
     TestAclArgs, UserArgs, UserVerb,
 };
-pub(crate) use cert::{AuthorityVerb, CertVerb, IssueCertArgs, Local, ReplaceAuthorityArgs};
+pub(crate) use cert::{AuthorityVerb, CertVerb, DataDirArgs, IssueCertArgs, ReplaceAuthorityArgs};
 pub(crate) use cluster::{
     AdoptArgs, CheckArgs, ClusterStatusArgs, ClusterVerb, Consent, NodeArgs, RebalanceArgs,
     RecoverClusterArgs, RemoveNodeArgs, TokenArgs,
 };
 pub(crate) use config::{ConfigVerb, ExplainArgs, ListKeysArgs, ResourceArgs, SetArgs};
 pub(crate) use credentials::Credentials;
-pub(crate) use dlq::{DlqVerb, LetterArgs, ListLettersArgs, SettleArgs, ShowLettersArgs};
+pub(crate) use dlq::{
+    DeadLetterFilterArgs, DlqVerb, ListDeadLettersArgs, SettleArgs, ShowDeadLettersArgs,
+};
 pub(crate) use group::{
     DeleteGroupsArgs, DescribeGroupsArgs, GroupVerb, LagArgs, ListGroupsArgs, SeekArgs,
 };
-pub(crate) use message::{FindMessagesArgs, MessageVerb, SpanArgs, TraceMessageArgs};
-pub(crate) use rates::{BenchConsumeArgs, BenchProduceArgs, BenchVerb, TopArgs, duration};
+pub(crate) use message::{FindMessagesArgs, MessageVerb, SearchRangeArgs, TraceMessageArgs};
+pub(crate) use rates::{
+    BenchConsumeArgs, BenchProduceArgs, BenchVerb, TopArgs, parse_positive_duration,
+};
 pub(crate) use registry::DecodeArgs;
 #[cfg(feature = "registry")]
 pub(crate) use registry::{RegistryArgs, SubjectVersion};
@@ -62,7 +66,9 @@ pub(crate) use topic::{
     AlterTopicArgs, ConsumeArgs, CopyArgs, CreateTopicArgs, DeleteTopicsArgs, DescribeTopicsArgs,
     ListTopicsArgs, ProduceArgs, RecoverTopicArgs, TopicVerb, TrimArgs,
 };
-pub(crate) use values::{Assignment, OutputFormat, Position, SeekTarget, TopicSelector, isolation};
+pub(crate) use values::{
+    ConfigAssignment, OutputFormat, Position, SeekTarget, TopicSelector, parse_isolation_level,
+};
 
 #[derive(Args, Debug)]
 pub(crate) struct QuickstartArgs {

@@ -5,27 +5,33 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Raises the soft limit to the hard one, and logs whether it is enough for `connections`.
-pub(crate) fn raise(connections: usize) {
+/// Raises the soft limit on open files to the hard limit, and logs whether that is enough for `max_connections`.
+pub(crate) fn raise_open_file_limit(max_connections: usize) {
     let before = getrlimit(Resource::Nofile);
-    let set = |current| setrlimit(Resource::Nofile, Rlimit { current, maximum: before.maximum });
+    let set_soft_limit =
+        |current| setrlimit(Resource::Nofile, Rlimit { current, maximum: before.maximum });
     // macOS has no hard limit, but refuses a soft one beyond a setting of its kernel. This is the second attempt for that case.
     let fallback = before.current.max(Some(10_240));
     if before.current != before.maximum
-        && let Err(error) = set(before.maximum).or_else(|_| set(fallback))
+        && let Err(error) = set_soft_limit(before.maximum).or_else(|_| set_soft_limit(fallback))
     {
         tracing::warn!(%error, "the limit on open files cannot be raised");
     }
 
     let now = getrlimit(Resource::Nofile).current;
-    let shown = |limit: Option<u64>| limit.map_or("none".to_owned(), |limit| limit.to_string());
+    let format_limit =
+        |limit: Option<u64>| limit.map_or("none".to_owned(), |limit| limit.to_string());
     // At debug level, because a refused start should print only its reason.
-    tracing::debug!(before = shown(before.current), now = shown(now), "limit on open files");
+    tracing::debug!(
+        before = format_limit(before.current),
+        now = format_limit(now),
+        "limit on open files"
+    );
 
-    let connections = u64::try_from(connections).unwrap_or(u64::MAX);
-    if now.is_some_and(|now| now < connections) {
+    let max_connections = u64::try_from(max_connections).unwrap_or(u64::MAX);
+    if now.is_some_and(|now| now < max_connections) {
         tracing::debug!(
-            connections,
+            connections = max_connections,
             "fewer files may be open than max.connections; connections beyond that wait unaccepted"
         );
     }

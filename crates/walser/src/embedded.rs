@@ -16,14 +16,14 @@ use crate::serve;
 use crate::serve::failure::StartError;
 
 /// How long a stop waits for work on other threads. The logs are closed by then.
-const THREADS_END_WITHIN: Duration = Duration::from_secs(5);
+const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How to start a [`Broker`]. By default, every protocol listens on a free port of loopback.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Options {
     /// The data directory. `None` for a temporary one.
-    folder: Option<PathBuf>,
+    data_dir: Option<PathBuf>,
     settings: Vec<(String, String)>,
     cluster_wait: Duration,
 }
@@ -32,9 +32,9 @@ pub struct Options {
 #[derive(Debug)]
 pub struct Broker {
     addresses: Addresses,
-    stop: Option<oneshot::Sender<()>>,
+    stop_sender: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<Result<(), StartError>>>,
-    _folder: Option<TempDir>,
+    _temp_dir: Option<TempDir>,
 }
 
 #[derive(Debug)]
@@ -49,7 +49,7 @@ struct Addresses {
     nats: Option<SocketAddr>,
 }
 
-/// A folder that is deleted when this is dropped.
+/// A directory that is deleted when this value is dropped.
 #[derive(Debug)]
 struct TempDir(PathBuf);
 
@@ -70,14 +70,14 @@ impl Drop for TempDir {
 }
 
 impl Options {
-    /// Keeps the data in a folder, which is created if it is missing. The next start there has all records.
+    /// Keeps the data in a directory, which is created if it is missing. The next start there has all records.
     pub fn in_folder(folder: impl Into<PathBuf>) -> Options {
-        Options { folder: Some(folder.into()), ..Options::temporary() }
+        Options { data_dir: Some(folder.into()), ..Options::temporary() }
     }
 
-    /// Keeps the data in a new temporary folder, which is deleted when the broker stops.
+    /// Keeps the data in a new temporary directory, which is deleted when the broker stops.
     pub fn temporary() -> Options {
-        Options { folder: None, settings: Vec::new(), cluster_wait: Duration::from_secs(60) }
+        Options { data_dir: None, settings: Vec::new(), cluster_wait: Duration::from_secs(60) }
     }
 
     /// Adds a setting, as `walser start --set` does. A wrong one fails the start.
@@ -91,41 +91,46 @@ impl Options {
         Options { cluster_wait, ..self }
     }
 
-    /// Starts the broker, and blocks until clients can connect.
+    /// Starts the broker on a thread of its own, and blocks until clients can connect.
     pub fn start(self) -> Result<Broker, StartError> {
-        let folder = self.folder.clone().unwrap_or_else(|| {
+        let data_dir = self.data_dir.clone().unwrap_or_else(|| {
             let name = u128::from_be_bytes(Env::system().random.id());
             std::env::temp_dir().join(format!("walser-{name:032x}"))
         });
-        let temporary = self.folder.is_none().then(|| TempDir::new(folder.clone())).transpose()?;
-        let config = self.config(&folder.to_string_lossy())?;
-        let (ready, started) = mpsc::channel();
-        let (stop, stopped) = oneshot::channel();
+        let temp_dir =
+            self.data_dir.is_none().then(|| TempDir::new(data_dir.clone())).transpose()?;
+        let config = self.build_config(&data_dir.to_string_lossy())?;
+        let (ready_sender, ready_receiver) = mpsc::channel();
+        let (stop_sender, stop_receiver) = oneshot::channel();
         let thread = std::thread::Builder::new().name("walser".to_owned());
         let thread = thread
-            .spawn(move || run(config, self.cluster_wait, &ready, stopped))
-            .map_err(system)?;
+            .spawn(move || run_broker(config, self.cluster_wait, &ready_sender, stop_receiver))
+            .map_err(system_error)?;
 
-        match started.recv() {
-            Ok(addresses) => {
-                Ok(Broker { addresses, stop: Some(stop), thread: Some(thread), _folder: temporary })
-            }
-            Err(_) => {
-                Err(outcome(thread).err().unwrap_or_else(|| system("the broker ended at once")))
-            }
+        match ready_receiver.recv() {
+            Ok(addresses) => Ok(Broker {
+                addresses,
+                stop_sender: Some(stop_sender),
+                thread: Some(thread),
+                _temp_dir: temp_dir,
+            }),
+            // The thread has ended before it became ready, so its result has the reason.
+            Err(_) => Err(join_broker_thread(thread)
+                .err()
+                .unwrap_or_else(|| system_error("the broker ended at once"))),
         }
     }
 
-    /// Builds the broker's configuration: `folder` as the data directory and free ports on loopback, overridden by the caller's
-    /// settings.
-    fn config(&self, folder: &str) -> Result<BrokerConfig, StartError> {
-        if folder.contains(',') {
+    /// Builds the broker's configuration: `data_dir` as the data directory and free ports on loopback, overridden by the caller's settings.
+    fn build_config(&self, data_dir: &str) -> Result<BrokerConfig, StartError> {
+        // `log.dirs` is a comma-separated list.
+        if data_dir.contains(',') {
             return Err(StartError::Settings(format!(
-                "the name of the data directory {folder} has a comma"
+                "the name of the data directory {data_dir} has a comma"
             )));
         }
 
-        let mut defaults = vec![("log.dirs", folder), ("listeners", "PLAINTEXT://127.0.0.1:0")];
+        let mut defaults = vec![("log.dirs", data_dir), ("listeners", "PLAINTEXT://127.0.0.1:0")];
         // `protocols` would have no effect on a protocol with its own listeners.
         if self.settings.iter().all(|(name, _)| name != "protocols") {
             defaults.extend(cfg!(feature = "http").then_some(("http.listeners", "127.0.0.1:0")));
@@ -142,7 +147,7 @@ impl Options {
         {
             settings
                 .set(name, value, source.clone())
-                .map_err(|it| StartError::Settings(it.to_string()))?;
+                .map_err(|error| StartError::Settings(error.to_string()))?;
         }
 
         BrokerConfig::from_settings(settings).map_err(|errors| {
@@ -202,38 +207,37 @@ impl Broker {
         self.addresses.nats
     }
 
-    /// Stops the broker cleanly, and blocks until its folder is free. Fails if the broker had ended by itself, as
-    /// after a failure of its disk.
+    /// Stops the broker cleanly, and blocks until its data directory is free. Fails if the broker had ended by itself, as after a failure of its disk.
     pub fn stop(mut self) -> Result<(), StartError> {
-        self.end()
+        self.stop_and_join()
     }
 
-    fn end(&mut self) -> Result<(), StartError> {
-        self.stop = None;
-        self.thread.take().map_or(Ok(()), outcome)
+    fn stop_and_join(&mut self) -> Result<(), StartError> {
+        // Dropping the sender is the signal to stop.
+        self.stop_sender = None;
+        self.thread.take().map_or(Ok(()), join_broker_thread)
     }
 }
 
 impl Drop for Broker {
     fn drop(&mut self) {
-        let _ = self.end();
+        let _ = self.stop_and_join();
     }
 }
 
-/// Runs a broker on a new runtime, until the sender of `stopped` is dropped or the broker fails or is removed. Sends its addresses to
-/// `ready` once clients can connect. The start waits up to `cluster_wait` for other nodes.
-fn run(
+/// Runs a broker on a new runtime, until the sender of `stop_receiver` is dropped, the broker fails, or it is removed from its cluster. Sends its addresses to `ready_sender` once clients can connect. The start waits up to `cluster_wait` for other nodes.
+fn run_broker(
     config: BrokerConfig,
     cluster_wait: Duration,
-    ready: &mpsc::Sender<Addresses>,
-    stopped: oneshot::Receiver<()>,
+    ready_sender: &mpsc::Sender<Addresses>,
+    stop_receiver: oneshot::Receiver<()>,
 ) -> Result<(), StartError> {
-    let runtime = serve::runtime(&config).map_err(system)?;
-    let outcome = runtime.block_on(async {
+    let runtime = serve::runtime(&config).map_err(system_error)?;
+    let result = runtime.block_on(async {
         let running = Box::pin(serve::serve(config, sleep(cluster_wait))).await?;
         let running = running
-            .ok_or_else(|| system("the other nodes of the cluster did not answer in time"))?;
-        let _ = ready.send(Addresses {
+            .ok_or_else(|| system_error("the other nodes of the cluster did not answer in time"))?;
+        let _ = ready_sender.send(Addresses {
             bootstrap: running.addresses.first().map(ToString::to_string).unwrap_or_default(),
             console: running.urls.first().cloned(),
             rocketmq: running.rocketmq.first().copied(),
@@ -245,22 +249,22 @@ fn run(
         });
 
         let failure = tokio::select! {
-            _ = stopped => None,
+            _ = stop_receiver => None,
             () = running.removed() => None,
             failure = running.failed() => Some(failure),
         };
         running.stop().await?;
         failure.map_or(Ok(()), Err)
     });
-    runtime.shutdown_timeout(THREADS_END_WITHIN);
-    outcome
+    runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
+    result
 }
 
 /// Waits for the broker's thread to end, and turns a panic into an error.
-fn outcome(thread: JoinHandle<Result<(), StartError>>) -> Result<(), StartError> {
-    thread.join().unwrap_or_else(|_| Err(system("the broker has panicked")))
+fn join_broker_thread(thread: JoinHandle<Result<(), StartError>>) -> Result<(), StartError> {
+    thread.join().unwrap_or_else(|_| Err(system_error("the broker has panicked")))
 }
 
-fn system(why: impl std::fmt::Display) -> StartError {
-    StartError::System(why.to_string())
+fn system_error(reason: impl std::fmt::Display) -> StartError {
+    StartError::System(reason.to_string())
 }

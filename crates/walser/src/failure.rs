@@ -1,7 +1,6 @@
 //! How a command fails: with an exit code that scripts can rely on, and a message that says what
 //! was wrong, why, and what to do.
 
-use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use client::ClientError;
@@ -9,11 +8,11 @@ use wire::ErrorCode;
 
 use walser::serve::StartError;
 
-/// The meaning of each exit code.
+/// The kind of a failure. Its value is the exit code of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ExitMeaning {
+pub(crate) enum FailureKind {
     /// The reader of the output closed it, as in `| head`.
-    Done = 0,
+    OutputClosed = 0,
     /// The command failed.
     Failed = 1,
     /// The command line or a setting is invalid.
@@ -25,16 +24,16 @@ pub(crate) enum ExitMeaning {
     /// The named thing does not exist.
     NotFound = 5,
     /// Another process listens on the address.
-    AddressTaken = 6,
+    AddressInUse = 6,
     /// The data directory cannot be used.
     DataDir = 7,
     /// Some records were sent before an invalid line.
     PartlySent = 8,
 }
 
-impl ExitMeaning {
+impl FailureKind {
     /// Exit codes and their meanings, in order.
-    pub(crate) const TABLE: &[(u8, &str)] = &[
+    pub(crate) const EXIT_CODES: &[(u8, &str)] = &[
         (0, "success"),
         (1, "failure; the message says why"),
         (2, "the command line, the input or a setting is invalid; nothing was changed"),
@@ -49,9 +48,9 @@ impl ExitMeaning {
         ),
     ];
 
-    pub(crate) fn help() -> String {
+    pub(crate) fn exit_codes_help() -> String {
         let lines: Vec<String> =
-            Self::TABLE.iter().map(|(code, meaning)| format!("  {code}  {meaning}")).collect();
+            Self::EXIT_CODES.iter().map(|(code, meaning)| format!("  {code}  {meaning}")).collect();
         format!("Exit codes:\n{}", lines.join("\n"))
     }
 }
@@ -59,75 +58,76 @@ impl ExitMeaning {
 /// Why a command failed.
 #[derive(Debug)]
 pub(crate) struct Failure {
-    pub(crate) meaning: ExitMeaning,
+    pub(crate) kind: FailureKind,
     /// One or more complete messages, one per line.
-    pub(crate) lines: Vec<String>,
+    pub(crate) messages: Vec<String>,
 }
 
 impl Failure {
-    pub(crate) fn new(meaning: ExitMeaning, line: impl Into<String>) -> Failure {
-        Failure { meaning, lines: vec![line.into()] }
+    pub(crate) fn new(kind: FailureKind, message: impl Into<String>) -> Failure {
+        Failure { kind, messages: vec![message.into()] }
     }
 
-    pub(crate) fn failed(line: impl Into<String>) -> Failure {
-        Failure::new(ExitMeaning::Failed, line)
+    pub(crate) fn failed(message: impl Into<String>) -> Failure {
+        Failure::new(FailureKind::Failed, message)
     }
 
-    pub(crate) fn usage(line: impl Into<String>) -> Failure {
-        Failure::new(ExitMeaning::Usage, line)
+    pub(crate) fn usage(message: impl Into<String>) -> Failure {
+        Failure::new(FailureKind::Usage, message)
     }
 
-    pub(crate) fn not_found(line: impl Into<String>) -> Failure {
-        Failure::new(ExitMeaning::NotFound, line)
+    pub(crate) fn not_found(message: impl Into<String>) -> Failure {
+        Failure::new(FailureKind::NotFound, message)
     }
 
     /// Reports all invalid settings.
-    pub(crate) fn settings(errors: &[broker::config::ConfigError]) -> Failure {
-        let lines = errors.iter().map(ToString::to_string).collect();
-        Failure { meaning: ExitMeaning::Usage, lines }
+    pub(crate) fn invalid_settings(errors: &[broker::config::ConfigError]) -> Failure {
+        let messages = errors.iter().map(ToString::to_string).collect();
+        Failure { kind: FailureKind::Usage, messages }
     }
 
-    /// Combines several failures. The first one decides the exit code.
-    pub(crate) fn all(failures: Vec<Failure>) -> Result<(), Failure> {
+    /// Merges `failures` into one, whose exit code is that of the first. Returns `Ok` if there are none.
+    pub(crate) fn combine(failures: Vec<Failure>) -> Result<(), Failure> {
         let mut failures = failures.into_iter();
         let Some(mut first) = failures.next() else { return Ok(()) };
-        first.lines.extend(failures.flat_map(|failure| failure.lines));
+        first.messages.extend(failures.flat_map(|failure| failure.messages));
         Err(first)
     }
 
-    /// Prints the messages and returns the exit code.
+    /// Prints each message to standard error after the label `error:`, and returns the exit code.
     pub(crate) fn report(&self) -> ExitCode {
-        let mark = if crate::output::has_colour(std::io::stderr().is_terminal()) {
+        let label = if crate::output::should_use_colour(&std::io::stderr()) {
             "\u{1b}[1;31merror:\u{1b}[0m"
         } else {
             "error:"
         };
-        for line in &self.lines {
-            eprintln!("{mark} {}", crate::output::harmless(line));
+        for message in &self.messages {
+            eprintln!("{label} {}", crate::output::escape_control_chars(message));
         }
-        ExitCode::from(self.meaning as u8)
+        ExitCode::from(self.kind as u8)
     }
 }
 
 impl From<ClientError> for Failure {
+    /// Maps an error of the Kafka client to an exit code, and adds advice to the common connection errors.
     fn from(error: ClientError) -> Failure {
-        let meaning = match &error {
+        let kind = match &error {
             ClientError::Connect { .. }
             | ClientError::Resolve { .. }
             | ClientError::ConnectionLost { .. }
             | ClientError::NotKafka { .. }
             | ClientError::Tls { .. }
             | ClientError::NoToken { is_refused: false, .. }
-            | ClientError::Timeout { .. } => ExitMeaning::Unreachable,
-            ClientError::NoToken { is_refused: true, .. } => ExitMeaning::Denied,
-            ClientError::BadAddress { .. } => ExitMeaning::Usage,
-            _ => error.code().map_or(ExitMeaning::Failed, meaning_of),
+            | ClientError::Timeout { .. } => FailureKind::Unreachable,
+            ClientError::NoToken { is_refused: true, .. } => FailureKind::Denied,
+            ClientError::BadAddress { .. } => FailureKind::Usage,
+            _ => error.code().map_or(FailureKind::Failed, kind_of_error_code),
         };
-        let line = match &error {
+        let message = match &error {
             ClientError::Connect { .. } => format!(
                 "{error} Start one with 'walser quickstart', or name another with --bootstrap-server"
             ),
-            // The request that carries Walser's own commands means nothing to a user.
+            // Walser's own admin commands travel inside an Envelope request, whose name means nothing to a user.
             ClientError::Broker { api: "Envelope", subject, code, .. } => {
                 format!("{subject} refused the command: {} ({})", code.message(), code.name())
             }
@@ -139,39 +139,40 @@ impl From<ClientError> for Failure {
             }
             _ => error.to_string(),
         };
-        Failure::new(meaning, line)
+        Failure::new(kind, message)
     }
 }
 
-/// The exit code for an error code from a broker.
-fn meaning_of(code: ErrorCode) -> ExitMeaning {
+/// Maps a Kafka error code to the kind of failure, which decides the exit code.
+fn kind_of_error_code(code: ErrorCode) -> FailureKind {
     match code {
         ErrorCode::UnknownTopicOrPartition
         | ErrorCode::UnknownTopicId
         | ErrorCode::GroupIdNotFound
-        | ErrorCode::ResourceNotFound => ExitMeaning::NotFound,
+        | ErrorCode::ResourceNotFound => FailureKind::NotFound,
         ErrorCode::TopicAuthorizationFailed
         | ErrorCode::GroupAuthorizationFailed
         | ErrorCode::ClusterAuthorizationFailed
         | ErrorCode::SaslAuthenticationFailed
-        | ErrorCode::PolicyViolation => ExitMeaning::Denied,
+        | ErrorCode::PolicyViolation => FailureKind::Denied,
         ErrorCode::InvalidConfig
         | ErrorCode::InvalidTopicException
         | ErrorCode::InvalidPartitions
-        | ErrorCode::InvalidReplicationFactor => ExitMeaning::Usage,
-        _ => ExitMeaning::Failed,
+        | ErrorCode::InvalidReplicationFactor => FailureKind::Usage,
+        _ => FailureKind::Failed,
     }
 }
 
 impl From<StartError> for Failure {
+    /// Maps the reason why a broker did not start to an exit code.
     fn from(error: StartError) -> Failure {
-        let meaning = match &error {
-            StartError::AddressTaken { .. } => ExitMeaning::AddressTaken,
-            StartError::DataDir { .. } | StartError::Halted(_) => ExitMeaning::DataDir,
-            StartError::Settings(_) => ExitMeaning::Usage,
-            StartError::System(_) => ExitMeaning::Failed,
+        let kind = match &error {
+            StartError::AddressTaken { .. } => FailureKind::AddressInUse,
+            StartError::DataDir { .. } | StartError::Halted(_) => FailureKind::DataDir,
+            StartError::Settings(_) => FailureKind::Usage,
+            StartError::System(_) => FailureKind::Failed,
         };
-        Failure::new(meaning, error.to_string())
+        Failure::new(kind, error.to_string())
     }
 }
 
@@ -182,10 +183,11 @@ impl From<broker::security::SetupError> for Failure {
 }
 
 impl From<std::io::Error> for Failure {
+    /// Converts an I/O error. A broken pipe, as in `walser ... | head`, ends the command silently with exit code 0.
     fn from(error: std::io::Error) -> Failure {
         match error.kind() {
             std::io::ErrorKind::BrokenPipe => {
-                Failure { meaning: ExitMeaning::Done, lines: Vec::new() }
+                Failure { kind: FailureKind::OutputClosed, messages: Vec::new() }
             }
             _ => Failure::failed(error.to_string()),
         }
@@ -205,9 +207,9 @@ mod tests {
             message: None,
         });
 
-        assert_eq!(failure.meaning, ExitMeaning::Denied);
+        assert_eq!(failure.kind, FailureKind::Denied);
         assert!(
-            failure.lines.concat().starts_with("host:9092 refused the command: "),
+            failure.messages.concat().starts_with("host:9092 refused the command: "),
             "{failure:?}"
         );
     }

@@ -3,20 +3,20 @@
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-/// Adds a tip with the right option or command, if there is one.
-pub(crate) fn explain(mut error: clap::Error) -> clap::Error {
+/// Adds a tip to a usage error if the user has typed an option or a subcommand of another tool, such as Kafka's scripts.
+pub(crate) fn add_tip(mut error: clap::Error) -> clap::Error {
     let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
-    let (kind, tip): (_, fn(&str) -> Option<&'static str>) = match error.kind() {
-        ErrorKind::UnknownArgument => (ContextKind::InvalidArg, of_argument),
+    let (context, find_tip): (_, fn(&str) -> Option<&'static str>) = match error.kind() {
+        ErrorKind::UnknownArgument => (ContextKind::InvalidArg, tip_for_option),
         ErrorKind::InvalidSubcommand if usage.contains(" amqp ") => {
-            (ContextKind::InvalidSubcommand, of_amqp)
+            (ContextKind::InvalidSubcommand, tip_for_amqp_subcommand)
         }
-        ErrorKind::InvalidSubcommand => (ContextKind::InvalidSubcommand, of_subcommand),
+        ErrorKind::InvalidSubcommand => (ContextKind::InvalidSubcommand, tip_for_subcommand),
         _ => return error,
     };
 
-    let tip = match error.get(kind) {
-        Some(ContextValue::String(given)) => tip(given),
+    let tip = match error.get(context) {
+        Some(ContextValue::String(typed_word)) => find_tip(typed_word),
         _ => None,
     };
     if let Some(tip) = tip {
@@ -28,9 +28,9 @@ pub(crate) fn explain(mut error: clap::Error) -> clap::Error {
     error
 }
 
-/// The tip for an option of Kafka's tools that this command line does not have.
-fn of_argument(given: &str) -> Option<&'static str> {
-    Some(match given.split('=').next().unwrap_or(given) {
+/// Returns what to type instead of an option of Kafka's tools that this command line does not have. `None` for other options.
+fn tip_for_option(option: &str) -> Option<&'static str> {
+    Some(match option.split('=').next().unwrap_or(option) {
         "--topic" => "the topic is given without a flag: 'walser topic consume orders'",
         "--from-beginning" => {
             "leave it out: reading begins at the start unless --from says otherwise"
@@ -60,14 +60,14 @@ fn of_argument(given: &str) -> Option<&'static str> {
     })
 }
 
-fn of_amqp(given: &str) -> Option<&'static str> {
-    (given == "list")
+fn tip_for_amqp_subcommand(subcommand: &str) -> Option<&'static str> {
+    (subcommand == "list")
         .then_some("use 'walser amqp queues', 'walser amqp exchanges' or 'walser amqp bindings'")
 }
 
-/// The tip for a command that people often guess.
-fn of_subcommand(given: &str) -> Option<&'static str> {
-    Some(match given {
+/// Returns what to type instead of a subcommand that does not exist, but that people often guess.
+fn tip_for_subcommand(subcommand: &str) -> Option<&'static str> {
+    Some(match subcommand {
         "produce" => "use 'walser topic produce'",
         "consume" => "use 'walser topic consume'",
         "create" => "use 'walser topic create'",
@@ -82,7 +82,7 @@ fn of_subcommand(given: &str) -> Option<&'static str> {
 mod tests {
     use clap::Parser;
 
-    use super::explain;
+    use super::add_tip;
     use crate::cli::top_level::Cli;
 
     #[test]
@@ -96,7 +96,7 @@ mod tests {
             ("produce orders", "'walser topic produce'"),
         ] {
             let arguments = ["walser"].into_iter().chain(line.split(' '));
-            let error = explain(Cli::try_parse_from(arguments).unwrap_err());
+            let error = add_tip(Cli::try_parse_from(arguments).unwrap_err());
             assert_eq!(error.exit_code(), 2);
             let text = error.to_string();
             assert!(text.contains(part) && !text.contains("as a value"), "{line}: {text}");

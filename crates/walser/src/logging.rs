@@ -1,6 +1,5 @@
 //! Log lines on standard error: coloured on a terminal, plain elsewhere, or JSON by a setting.
 
-use std::io::IsTerminal;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Map, Value};
@@ -21,38 +20,42 @@ use crate::output;
 /// Logging starts before the settings are read, so its format can change.
 static IS_JSON: AtomicBool = AtomicBool::new(false);
 
-/// Chooses the format of all further lines.
-pub(crate) fn set_json(is_json: bool) {
-    IS_JSON.store(is_json, Ordering::Relaxed);
+/// Writes all further log lines as JSON.
+pub(crate) fn switch_to_json() {
+    IS_JSON.store(true, Ordering::Relaxed);
 }
 
-/// Starts logging with a filter, or with the command's default level.
-pub(crate) fn start(filter: Option<&str>, default_level: &str) -> Result<(), Failure> {
+/// Installs the global logger, which writes to standard error. `filter` comes from `--log-level`, and `default_level` applies without it.
+pub(crate) fn init(filter: Option<&str>, default_level: &str) -> Result<(), Failure> {
     let text = filter.unwrap_or(default_level);
-    let filter: Targets = with_quiet(&with_moved(text)).parse().map_err(|error| {
-        Failure::usage(format!(
-            "--log-level (or WALSER_LOG) '{text}' is not a filter: {error}; \
+    let filter: Targets =
+        silence_openraft(&add_renamed_targets(text)).parse().map_err(|error| {
+            Failure::usage(format!(
+                "--log-level (or WALSER_LOG) '{text}' is not a filter: {error}; \
              give error, warn, info, debug, trace or TARGET=LEVEL with commas between"
-        ))
-    })?;
+            ))
+        })?;
 
-    let lines = fmt::layer()
+    let stderr_layer = fmt::layer()
         .with_writer(std::io::stderr)
-        .with_ansi(output::has_colour(std::io::stderr().is_terminal()))
+        .with_ansi(output::should_use_colour(&std::io::stderr()))
         .event_format(LogFormat(Format::default()));
-    tracing_subscriber::registry().with(filter).with(lines).init();
+    tracing_subscriber::registry().with(filter).with(stderr_layer).init();
     Ok(())
 }
 
-/// Adds `openraft=off` to a log filter, unless the filter names that library. It logs an error ten times a second while a node is away,
-/// and the quorum itself reports what matters.
-fn with_quiet(filter: &str) -> String {
-    const CHATTY: &str = "openraft";
-    if filter.contains(CHATTY) { filter.to_owned() } else { format!("{CHATTY}=off,{filter}") }
+/// Adds `openraft=off` to a log filter, unless the filter names that library. It logs an error ten times a second while a node is down, and Walser's metadata quorum itself reports what matters.
+fn silence_openraft(filter: &str) -> String {
+    const RAFT_TARGET: &str = "openraft";
+    if filter.contains(RAFT_TARGET) {
+        filter.to_owned()
+    } else {
+        format!("{RAFT_TARGET}=off,{filter}")
+    }
 }
 
-/// The targets of release 0.3.0 whose lines have moved, each with its new targets.
-const MOVED: [(&str, &[&str]); 3] = [
+/// The log targets of release 0.3.0 whose code has moved, each with its new targets.
+const RENAMED_TARGETS: [(&str, &[&str]); 3] = [
     (
         "walser_gateway",
         &[
@@ -68,20 +71,21 @@ const MOVED: [(&str, &[&str]); 3] = [
     ("walser_stomp", &["walser_amqp::stomp"]),
 ];
 
-/// Extends a log filter, so that the level of each old target in [`MOVED`] also applies to its new targets. Skips a new target if the
-/// filter names its crate.
-fn with_moved(filter: &str) -> String {
+/// Keeps log filters of older releases working: the level of each old target in [`RENAMED_TARGETS`] also applies to its new targets. Skips a new target if the filter already names its crate.
+fn add_renamed_targets(filter: &str) -> String {
     let mut directives = vec![filter.to_owned()];
-    for (target, level) in filter.split(',').filter_map(|it| it.split_once('=')) {
-        let moved = MOVED.iter().filter(|(old, _)| *old == target).flat_map(|(_, new)| *new);
-        let unnamed = moved
-            .filter(|new| new.split_once("::").is_some_and(|(name, _)| !filter.contains(name)));
-        directives.extend(unnamed.map(|new| format!("{new}={level}")));
+    for (target, level) in filter.split(',').filter_map(|directive| directive.split_once('=')) {
+        let new_targets =
+            RENAMED_TARGETS.iter().filter(|(old, _)| *old == target).flat_map(|(_, new)| *new);
+        let unmentioned_targets = new_targets.filter(|new| {
+            new.split_once("::").is_some_and(|(crate_name, _)| !filter.contains(crate_name))
+        });
+        directives.extend(unmentioned_targets.map(|new| format!("{new}={level}")));
     }
     directives.join(",")
 }
 
-/// Formats log lines as text, or as JSON once [`set_json`] has asked for that.
+/// Formats log lines as text, or as JSON after [`switch_to_json`].
 struct LogFormat(Format);
 
 impl<S, N> FormatEvent<S, N> for LogFormat
@@ -89,6 +93,7 @@ where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
 {
+    /// Writes one log event: in the default text format, or as a JSON object if JSON logging is on.
     fn format_event(
         &self,
         context: &FmtContext<'_, S, N>,
@@ -147,11 +152,11 @@ mod tests {
     #[test]
     fn an_old_target_reaches_its_moved_lines() {
         assert_eq!(
-            super::with_moved("warn,walser_stomp=debug"),
+            super::add_renamed_targets("warn,walser_stomp=debug"),
             "warn,walser_stomp=debug,walser_amqp::stomp=debug"
         );
         assert_eq!(
-            super::with_moved("walser_amqp=off,walser_stomp=debug"),
+            super::add_renamed_targets("walser_amqp=off,walser_stomp=debug"),
             "walser_amqp=off,walser_stomp=debug"
         );
     }

@@ -23,7 +23,7 @@ use crate::failure::Failure;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let cli = Cli::try_parse().unwrap_or_else(|error| hints::explain(error).exit());
+    let cli = Cli::try_parse().unwrap_or_else(|error| hints::add_tip(error).exit());
     match run(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(),
@@ -40,40 +40,40 @@ fn run(cli: Cli) -> Result<(), Failure> {
         _ => "warn",
     };
 
-    let filter = cli.log_level.as_deref().map(units::log_filter).transpose();
-    logging::start(filter.map_err(Failure::usage)?.as_deref(), default_level)?;
+    let filter = cli.log_level.as_deref().map(units::normalize_log_filter).transpose();
+    logging::init(filter.map_err(Failure::usage)?.as_deref(), default_level)?;
     match cli.verb {
         Verb::Quickstart(args) => verbs::quickstart::run(&args),
         Verb::Start(args) => verbs::start::run(&args),
-        Verb::Topic(verb) => verbs::on_client_runtime(verbs::topic::run(verb)),
-        Verb::Message(verb) => verbs::on_client_runtime(verbs::message::run(verb)),
-        Verb::Backlog(args) => verbs::on_client_runtime(verbs::insight::backlog(args)),
-        Verb::Route(args) => verbs::on_client_runtime(verbs::insight::route(args)),
-        Verb::Connection(verb) => verbs::on_client_runtime(verbs::insight::connection(verb)),
+        Verb::Topic(verb) => verbs::block_on_command(verbs::topic::run(verb)),
+        Verb::Message(verb) => verbs::block_on_command(verbs::message::run(verb)),
+        Verb::Backlog(args) => verbs::block_on_command(verbs::insight::run_backlog(args)),
+        Verb::Route(args) => verbs::block_on_command(verbs::insight::run_route(args)),
+        Verb::Connection(verb) => verbs::block_on_command(verbs::insight::run_connection(verb)),
         #[cfg(feature = "registry")]
-        Verb::Schema(verb) => verbs::on_client_runtime(verbs::schema::run(verb)),
-        Verb::Dlq(verb) => verbs::on_client_runtime(verbs::dlq::run(verb)),
-        Verb::Group(verb) => verbs::on_client_runtime(verbs::group::run(verb)),
-        Verb::Protocol(verb) => verbs::on_client_runtime(verbs::protocols::run(verb)),
-        Verb::User(verb) => verbs::on_client_runtime(verbs::user::run(verb)),
-        Verb::Acl(verb) => verbs::on_client_runtime(verbs::acl::run(verb)),
-        Verb::Quota(verb) => verbs::on_client_runtime(verbs::quota::run(verb)),
+        Verb::Schema(verb) => verbs::block_on_command(verbs::schema::run(verb)),
+        Verb::Dlq(verb) => verbs::block_on_command(verbs::dlq::run(verb)),
+        Verb::Group(verb) => verbs::block_on_command(verbs::group::run(verb)),
+        Verb::Protocol(verb) => verbs::block_on_command(verbs::protocols::run(verb)),
+        Verb::User(verb) => verbs::block_on_command(verbs::user::run(verb)),
+        Verb::Acl(verb) => verbs::block_on_command(verbs::acl::run(verb)),
+        Verb::Quota(verb) => verbs::block_on_command(verbs::quota::run(verb)),
         Verb::Cert(verb) => verbs::cert::run(verb),
-        Verb::Cluster(verb) => verbs::on_client_runtime(verbs::cluster::run(verb)),
-        Verb::Config(verb) => verbs::on_client_runtime(verbs::config::run(verb)),
-        Verb::Top(args) => verbs::on_client_runtime(verbs::top::run(&args)),
-        Verb::Bench(verb) => verbs::on_client_runtime(verbs::bench::run(verb)),
+        Verb::Cluster(verb) => verbs::block_on_command(verbs::cluster::run(verb)),
+        Verb::Config(verb) => verbs::block_on_command(verbs::config::run(verb)),
+        Verb::Top(args) => verbs::block_on_command(verbs::top::run(&args)),
+        Verb::Bench(verb) => verbs::block_on_command(verbs::bench::run(verb)),
         #[cfg(feature = "export")]
-        Verb::Export(args) => verbs::on_client_runtime(verbs::export::run(&args)),
+        Verb::Export(args) => verbs::block_on_command(verbs::export::run(&args)),
         #[cfg(feature = "outbox")]
-        Verb::Outbox(verb) => verbs::on_client_runtime(verbs::outbox::run(verb)),
+        Verb::Outbox(verb) => verbs::block_on_command(verbs::outbox::run(verb)),
         #[cfg(feature = "mirror")]
-        Verb::Mirror(verb) => verbs::on_client_runtime(verbs::mirror::run(verb)),
+        Verb::Mirror(verb) => verbs::block_on_command(verbs::mirror::run(verb)),
         Verb::Backup(verb) => verbs::backup::run(&verb),
         Verb::Import(args) => verbs::import::run(&args),
         Verb::Dump(args) => verbs::dump::run(&args),
-        Verb::Completions(args) => verbs::reference::completions(&args),
-        Verb::Man(args) => verbs::reference::man(&args),
-        Verb::Docs(args) => verbs::reference::docs(&args),
+        Verb::Completions(args) => verbs::reference::print_completions(&args),
+        Verb::Man(args) => verbs::reference::generate_man_pages(&args),
+        Verb::Docs(args) => verbs::reference::write_guide_pages(&args),
     }
 }

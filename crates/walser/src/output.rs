@@ -2,7 +2,7 @@
 //!
 //! Clients choose many of the names that appear here. No control character of theirs reaches the terminal.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 
 use comfy_table::{Table, presets};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -10,15 +10,15 @@ use serde_json::Value;
 
 use crate::cli::values::OutputFormat;
 
-/// Whether to use colour: on a terminal, unless `NO_COLOR` is set.
-pub(crate) fn has_colour(is_terminal: bool) -> bool {
-    is_terminal && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
+/// Whether to use colour on `stream`: on a terminal, unless `NO_COLOR` is set.
+pub(crate) fn should_use_colour(stream: &impl IsTerminal) -> bool {
+    stream.is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
 /// This program as it was called, so that printed commands can be copied.
-pub(crate) fn program() -> String {
-    let called = std::env::args().next().unwrap_or_default();
-    if called.contains('/') { called } else { "walser".to_owned() }
+pub(crate) fn program_name() -> String {
+    let invoked_as = std::env::args().next().unwrap_or_default();
+    if invoked_as.contains('/') { invoked_as } else { "walser".to_owned() }
 }
 
 /// Rows of a table with named columns.
@@ -55,8 +55,8 @@ impl Rows {
         self.rows.len()
     }
 
-    /// The rows as an array of objects.
-    pub(crate) fn json(&self) -> Value {
+    /// Converts the rows to a JSON array of objects, whose keys are the column names.
+    pub(crate) fn to_json(&self) -> Value {
         let object = |row: &Vec<Value>| {
             let pairs = self.columns.iter().zip(row);
             Value::Object(
@@ -66,13 +66,13 @@ impl Rows {
         Value::Array(self.rows.iter().map(object).collect())
     }
 
-    /// The rows as a table: two spaces between columns, column names in capitals.
-    pub(crate) fn table(&self) -> String {
+    /// Formats the rows as a text table: two spaces between columns, column names in capitals.
+    pub(crate) fn to_table(&self) -> String {
         let mut table = Table::new();
         table.load_style(presets::NOTHING);
         table.set_header(self.columns.iter().map(|name| name.to_uppercase()));
         for row in &self.rows {
-            table.add_row(row.iter().map(cell_text));
+            table.add_row(row.iter().map(format_cell));
         }
 
         for column in table.column_iter_mut() {
@@ -90,60 +90,63 @@ impl Rows {
     /// Prints the rows in the requested format.
     pub(crate) fn print(&self, format: OutputFormat) -> io::Result<()> {
         match format {
-            OutputFormat::Table => print(&self.table()),
-            OutputFormat::Json => print_json(&self.json()),
+            OutputFormat::Table => print(&self.to_table()),
+            OutputFormat::Json => print_json(&self.to_json()),
         }
     }
 }
 
-fn cell_text(cell: &Value) -> String {
+/// Formats a JSON value as a table cell. Null becomes a dash, and an array a comma-separated list.
+fn format_cell(cell: &Value) -> String {
     match cell {
         Value::Null => "-".to_owned(),
-        Value::String(text) => harmless(text),
-        Value::Array(items) => items.iter().map(cell_text).collect::<Vec<_>>().join(","),
+        Value::String(text) => escape_control_chars(text),
+        Value::Array(items) => items.iter().map(format_cell).collect::<Vec<_>>().join(","),
         other => other.to_string(),
     }
 }
 
 /// Makes text safe to print as one line on a terminal: control characters become the escapes of JSON.
-pub(crate) fn harmless(text: &str) -> String {
+pub(crate) fn escape_control_chars(text: &str) -> String {
     forms::text::harmless(text).into_owned()
 }
 
 /// Quotes text, if necessary, so that a shell takes it as one word. It is for commands that people copy.
-pub(crate) fn shell_word(text: &str) -> String {
-    let is_plain = |it: char| it.is_ascii_alphanumeric() || "_-+=.,:/@".contains(it);
+pub(crate) fn shell_quote(text: &str) -> String {
+    let is_plain =
+        |character: char| character.is_ascii_alphanumeric() || "_-+=.,:/@".contains(character);
     if text.chars().all(is_plain) {
         text.to_owned()
     } else {
-        format!("'{}'", harmless(text).replace('\'', r"'\''"))
+        format!("'{}'", escape_control_chars(text).replace('\'', r"'\''"))
     }
 }
 
 /// Writes bytes that a client has chosen. A pipe gets them as they are, and a terminal gets control characters as text.
 pub(crate) struct EscapingWriter<'a> {
-    pub(crate) out: &'a mut dyn Write,
+    pub(crate) inner: &'a mut dyn Write,
     pub(crate) is_terminal: bool,
 }
 
 impl Write for EscapingWriter<'_> {
+    /// Escapes control characters if the output is a terminal, so that client data cannot control it. A pipe or a file gets the bytes unchanged.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.is_terminal {
-            self.out.write_all(
+            self.inner.write_all(
                 forms::text::harmless_lines(&String::from_utf8_lossy(bytes)).as_bytes(),
             )?;
         } else {
-            self.out.write_all(bytes)?;
+            self.inner.write_all(bytes)?;
         }
         Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.out.flush()
+        self.inner.flush()
     }
 }
 
-/// Prints text to standard output. JSON keeps its meaning.
+/// Prints text to standard output, with control characters escaped. JSON keeps its meaning.
 pub(crate) fn print(text: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
     out.write_all(forms::text::harmless_lines(text).as_bytes())?;
@@ -152,7 +155,7 @@ pub(crate) fn print(text: &str) -> io::Result<()> {
 
 /// Prints a line in a colour, given by its ANSI number.
 #[cfg(feature = "registry")]
-pub(crate) fn print_in(colour: Option<u8>, line: &str) -> io::Result<()> {
+pub(crate) fn print_coloured(colour: Option<u8>, line: &str) -> io::Result<()> {
     let line = forms::text::harmless_lines(line);
     writeln!(io::stdout(), "\x1b[{}m{line}\x1b[0m", colour.unwrap_or(0))
 }
@@ -163,7 +166,11 @@ pub(crate) fn clear_screen() -> io::Result<()> {
 }
 
 /// Prints `value` if the format is JSON, and `text` otherwise.
-pub(crate) fn report(format: OutputFormat, value: &Value, text: &str) -> io::Result<()> {
+pub(crate) fn print_json_or_text(
+    format: OutputFormat,
+    value: &Value,
+    text: &str,
+) -> io::Result<()> {
     match format {
         OutputFormat::Json => print_json(value),
         OutputFormat::Table => print(text),
@@ -175,14 +182,14 @@ pub(crate) fn print_json(value: &Value) -> io::Result<()> {
     print(&format!("{value:#}\n"))
 }
 
-/// A size in decimal units, such as `1.50 MB`.
-pub(crate) fn size(bytes: u64) -> String {
+/// Formats a size in decimal units, such as `1.50 MB`.
+pub(crate) fn format_size(bytes: u64) -> String {
     indicatif::DecimalBytes(bytes).to_string()
 }
 
-/// A bar on standard error that counts records. It appears only on a terminal, and goes when it is dropped.
-pub(crate) fn progress(total: Option<u64>) -> ProgressBar {
-    bar(
+/// Creates a progress bar that counts records, up to `total` if that is known. It appears on standard error, only on a terminal, and disappears when it is dropped.
+pub(crate) fn record_progress_bar(total: Option<u64>) -> ProgressBar {
+    progress_bar(
         total,
         [
             "{bar:30} {percent}% {human_pos} records, {per_sec:0}, {eta} left",
@@ -191,9 +198,9 @@ pub(crate) fn progress(total: Option<u64>) -> ProgressBar {
     )
 }
 
-/// A bar on standard error that counts bytes. It appears only on a terminal, and goes when it is dropped.
-pub(crate) fn progress_in_bytes(total: Option<u64>) -> ProgressBar {
-    bar(
+/// Creates a progress bar that counts bytes, up to `total` if that is known. It appears on standard error, only on a terminal, and disappears when it is dropped.
+pub(crate) fn byte_progress_bar(total: Option<u64>) -> ProgressBar {
+    progress_bar(
         total,
         [
             "{bar:30} {percent}% {bytes_per_sec} {eta} left",
@@ -202,18 +209,19 @@ pub(crate) fn progress_in_bytes(total: Option<u64>) -> ProgressBar {
     )
 }
 
-fn bar(total: Option<u64>, [with_total, without]: [&str; 2]) -> ProgressBar {
-    let style = ProgressStyle::with_template(if total.is_some() { with_total } else { without });
+fn progress_bar(total: Option<u64>, [bar_template, spinner_template]: [&str; 2]) -> ProgressBar {
+    let style =
+        ProgressStyle::with_template(if total.is_some() { bar_template } else { spinner_template });
     ProgressBar::with_draw_target(total, ProgressDrawTarget::stderr())
         .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
 }
 
-/// A number with commas between thousands.
-pub(crate) fn thousands(number: u64) -> String {
-    let digits = number.to_string();
+/// Formats a count with commas between thousands.
+pub(crate) fn format_count(count: u64) -> String {
+    let digits = count.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             text.push(',');
         }
         text.push(digit);
@@ -225,12 +233,12 @@ pub(crate) fn thousands(number: u64) -> String {
 mod tests {
     use serde_json::json;
 
-    use super::{Rows, thousands};
+    use super::{Rows, format_count};
 
     #[test]
     fn thousands_are_separated() {
         for (number, text) in [(0, "0"), (999, "999"), (1000, "1,000"), (1_234_567, "1,234,567")] {
-            assert_eq!(thousands(number), text);
+            assert_eq!(format_count(number), text);
         }
     }
 
@@ -239,9 +247,9 @@ mod tests {
         let mut rows = Rows::new(&["name", "in sync"]);
         rows.push([json!("a long name"), json!([1, 2])]);
         rows.push([json!("b"), json!(null)]);
-        assert_eq!(rows.table(), "NAME         IN SYNC\na long name  1,2\nb            -\n");
+        assert_eq!(rows.to_table(), "NAME         IN SYNC\na long name  1,2\nb            -\n");
         assert_eq!(
-            rows.json(),
+            rows.to_json(),
             json!([{"name": "a long name", "in_sync": [1, 2]}, {"name": "b", "in_sync": null}])
         );
     }

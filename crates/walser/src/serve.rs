@@ -32,7 +32,7 @@ use env::Env;
 use gateway::Gateway;
 
 use self::adapter::StopPhase;
-use self::failure::translate;
+use self::failure::convert_start_error;
 use self::kafka_listeners::KafkaListeners;
 use self::protocols::Protocols;
 
@@ -42,12 +42,15 @@ pub use self::runtime::runtime;
 pub use self::sockets::Listening;
 
 /// A running broker.
+#[deprecated = "RN:pub:2444118:Running:RunningNode"]
 pub struct Running {
-    /// The addresses that it listens on.
+    /// The addresses of its Kafka listeners.
+    #[deprecated = "RN:pub:6663842:addresses:kafka_addresses"]
     pub addresses: Vec<SocketAddr>,
-    /// The password of the first user, if this start made it up.
+    /// The password of the first admin user, if this start has generated it.
     pub admin_password: Option<Secret>,
-    /// Where the console is.
+    /// The URLs of the web console.
+    #[deprecated = "RN:pub:6479257:urls:console_urls"]
     pub urls: Vec<String>,
     /// Where RocketMQ clients connect.
     pub rocketmq: Vec<SocketAddr>,
@@ -81,30 +84,30 @@ pub async fn serve(
     serve_on(Env::system(), config, stop).await
 }
 
-/// Like [`serve`], on any machine, such as a simulated one.
+/// Like [`serve`], but with the clock, disk and network of `env`, which may be simulated.
 pub async fn serve_on(
     env: Env,
     config: BrokerConfig,
     stop: impl Future<Output = ()>,
 ) -> Result<Option<Running>, StartError> {
-    // Bind.
-    features::check_settings(&config)?;
+    // Bind before the data directory is opened, so that a port in use changes nothing.
+    features::check_configured_protocols(&config)?;
     let mut kafka_listeners = KafkaListeners::bind(&env, &config).await?;
     let mut protocols = Protocols::of_this_build();
-    let bound = protocols.bind(&env, &config).await?;
+    let bound_addresses = protocols.bind(&env, &config).await?;
 
     // Start.
     let started = start_broker(&env, config, &mut kafka_listeners, &mut protocols, stop).await?;
     let Some(broker) = started else { return Ok(None) };
-    if let Some(reason) = features::missing_driver(&broker) {
+    if let Some(reason) = features::missing_driver_error(&broker) {
         broker.stop().await;
         return Err(StartError::Settings(reason));
     }
 
     // A single node stores the admin's password before any client can log in. A member of a cluster has to serve first, because
     // the leader sends it the change through its listener.
-    let is_alone = broker.image().brokers().count() == 1;
-    let mut admin_password = if is_alone { ensure_admin(&broker).await } else { None };
+    let is_single_node = broker.image().brokers().count() == 1;
+    let mut admin_password = if is_single_node { ensure_admin(&broker).await } else { None };
 
     let kafka = kafka::Server::new(broker.clone());
     let gateway = Gateway::start(broker.clone(), client::Pipes(Arc::new(kafka.pipes())));
@@ -114,7 +117,7 @@ pub async fn serve_on(
 
     // Serve.
     let addresses = kafka_listeners.serve(&kafka);
-    if !is_alone {
+    if !is_single_node {
         admin_password = ensure_admin(&broker).await;
     }
     protocols.serve(&gateway);
@@ -122,16 +125,16 @@ pub async fn serve_on(
     Ok(Some(Running {
         addresses,
         admin_password,
-        rocketmq: bound.of(Protocol::ROCKETMQ),
-        rocketmq_remoting: bound.of(Protocol::ROCKETMQ_REMOTING),
-        mqtt: bound.of(Protocol::MQTT),
-        amqp: bound.of(Protocol::AMQP),
-        amqp_management: bound.of(Protocol::AMQP_MANAGEMENT),
-        stomp: bound.of(Protocol::STOMP),
-        nats: bound.of(Protocol::NATS),
-        nats_websocket: bound.of(Protocol::NATS_WEBSOCKET),
-        urls: bound.console_urls,
-        listeners: bound.listeners,
+        rocketmq: bound_addresses.of_protocol(Protocol::ROCKETMQ),
+        rocketmq_remoting: bound_addresses.of_protocol(Protocol::ROCKETMQ_REMOTING),
+        mqtt: bound_addresses.of_protocol(Protocol::MQTT),
+        amqp: bound_addresses.of_protocol(Protocol::AMQP),
+        amqp_management: bound_addresses.of_protocol(Protocol::AMQP_MANAGEMENT),
+        stomp: bound_addresses.of_protocol(Protocol::STOMP),
+        nats: bound_addresses.of_protocol(Protocol::NATS),
+        nats_websocket: bound_addresses.of_protocol(Protocol::NATS_WEBSOCKET),
+        urls: bound_addresses.console_urls,
+        listeners: bound_addresses.listeners,
         broker,
         kafka,
         gateway,
@@ -139,8 +142,7 @@ pub async fn serve_on(
     }))
 }
 
-/// Opens the data directory and starts the broker. While the broker waits for its cluster, the listeners answer other
-/// nodes and operators. Returns `None` if `stop` ends during that wait.
+/// Opens the data directory and starts the broker. If the start has to wait for other nodes of the cluster, the listeners serve those nodes and operators meanwhile. Returns `None` if `stop` resolves during that wait.
 async fn start_broker(
     env: &Env,
     config: BrokerConfig,
@@ -148,31 +150,32 @@ async fn start_broker(
     protocols: &mut Protocols,
     stop: impl Future<Output = ()>,
 ) -> Result<Option<Arc<Broker>>, StartError> {
-    let endpoints = kafka_listeners.endpoints(&config);
+    let endpoints = kafka_listeners.advertised_endpoints(&config);
     let directory = config.metadata_log_dir.clone();
-    let failed = |error| translate(directory.clone(), error);
-    let starting = Broker::open(env.clone(), config, endpoints).await.map_err(failed)?;
+    let to_start_error = |error| convert_start_error(directory.clone(), error);
+    let starting = Broker::open(env.clone(), config, endpoints).await.map_err(to_start_error)?;
 
-    let waiting = starting.waiting();
-    let mut start = starting.finish();
+    let waiting_node = starting.waiting();
+    let mut startup = starting.finish();
+    // A single node starts without waiting. The second branch fires once the start depends on other nodes.
     tokio::select! {
-        started = &mut start => return started.map(Some).map_err(failed),
-        () = waiting.begun() => {}
+        result = &mut startup => return result.map(Some).map_err(to_start_error),
+        () = waiting_node.begun() => {}
     }
 
-    let node_listener = kafka_listeners.open_node_listener(&waiting);
+    let startup_listener = kafka_listeners.open_startup_listener(&waiting_node);
     let broker = tokio::select! {
-        started = start => started.map_err(failed)?,
+        result = startup => result.map_err(to_start_error)?,
         () = stop => return Ok(None),
-        never = protocols.serve_waiting(&waiting) => match never {},
+        never = protocols.serve_during_startup(&waiting_node) => match never {},
     };
-    if let Some(listener) = node_listener {
-        kafka_listeners.close_node_listener(listener).await?;
+    if let Some(listener) = startup_listener {
+        kafka_listeners.close_startup_listener(listener).await?;
     }
     Ok(Some(broker))
 }
 
-/// Creates the first user if the cluster needs one. Returns its password if this start made it up.
+/// Creates the first admin user if the cluster needs one. Returns its password if this start has generated it.
 async fn ensure_admin(broker: &Broker) -> Option<Secret> {
     broker.accounts().ensure_admin().await.unwrap_or_else(|error| {
         tracing::error!(%error, "cannot store the password of the first user; start again with admin.password");
@@ -181,7 +184,8 @@ async fn ensure_admin(broker: &Broker) -> Option<Secret> {
 }
 
 impl Running {
-    /// Returns when the broker cannot go on, with the reason.
+    /// Waits until the broker cannot continue, and returns the reason: all log directories have failed, the node has halted, or a supervised task has failed.
+    #[deprecated = "RN:pub:1760025:failed:wait_for_failure"]
     pub async fn failed(&self) -> StartError {
         tokio::select! {
             () = self.broker.membership().disks_failed() => StartError::DataDir {
@@ -212,32 +216,42 @@ impl Running {
 
     /// Whether the cluster has no other node.
     #[must_use]
+    #[deprecated = "RN:pub:6736581:is_alone:is_single_node"]
     pub fn is_alone(&self) -> bool {
         self.broker.image().brokers().count() == 1
     }
 
-    /// What keeps records from being written or read.
+    /// The health problems that keep records from being written or read.
+    #[deprecated = "RN:pub:7635919:problems:critical_problems"]
     pub fn problems(&self) -> Vec<broker::Problem> {
-        self.broker.cluster().condition().problems.into_iter().filter(|it| it.is_critical).collect()
+        self.broker
+            .cluster()
+            .condition()
+            .problems
+            .into_iter()
+            .filter(|problem| problem.is_critical)
+            .collect()
     }
 
-    /// Returns when a person has removed this broker from its cluster.
+    /// Waits until an operator has removed this broker from its cluster.
+    #[deprecated = "RN:pub:8590790:removed:wait_for_removal"]
     pub async fn removed(&self) {
         self.broker.membership().removed().await;
     }
 
-    /// Stops cleanly: lets other nodes take over, ends the connections, then syncs and closes every log.
+    /// Performs a controlled shutdown: drains the clients of the protocols other than Kafka, hands partition leadership to other nodes, ends the remaining connections, then syncs and closes every log.
     pub async fn stop(self) -> Result<(), StartError> {
         let Running { broker, kafka, gateway, mut protocols, .. } = self;
 
         protocols.stop(StopPhase::FailReadiness, &gateway).await;
         protocols.stop(StopPhase::RedirectClients, &gateway).await;
         protocols.stop(StopPhase::StoreSessions, &gateway).await;
-        protocols.stop(StopPhase::RefuseConnections, &gateway).await;
+        protocols.stop(StopPhase::StopAccepting, &gateway).await;
 
         protocols.stop(StopPhase::DrainConnections, &gateway).await;
         protocols.stop(StopPhase::FinishWork, &gateway).await;
 
+        // Leadership moves only now, because the phases above still need this node's partitions.
         broker.membership().hand_over().await;
         protocols.stop(StopPhase::CloseHttp, &gateway).await;
         protocols.stop(StopPhase::CloseRemaining, &gateway).await;

@@ -5,14 +5,14 @@
 use jiff::{SignedDuration, Span, SpanRelativeTo};
 
 /// Parses a duration such as `90s`, `1h 30m`, `168 hours`, `7d`, `2 weeks` or `PT1H`.
-pub(crate) fn duration(text: &str) -> Option<SignedDuration> {
+pub(crate) fn parse_duration(text: &str) -> Option<SignedDuration> {
     let text = text.trim();
     // A number alone has no unit.
     if !text.chars().any(char::is_alphabetic) {
         return None;
     }
 
-    // A capital M may mean months.
+    // Retries in lower case, except with a capital M, which may mean months.
     let span = text.parse::<Span>().ok().or_else(|| {
         let lower = (!text.contains('M')).then(|| text.to_lowercase());
         lower?.parse::<Span>().ok()
@@ -22,21 +22,21 @@ pub(crate) fn duration(text: &str) -> Option<SignedDuration> {
 
 /// Parses a size such as `100 MB` (millions), `1GiB` (1024³) or `512 bytes`. `None` if the text is not a size, and an error if it is
 /// ambiguous or too large.
-pub(crate) fn bytes(text: &str) -> Option<Result<i64, String>> {
+pub(crate) fn parse_bytes(text: &str) -> Option<Result<i64, String>> {
     let text = text.trim();
-    let unit_at = text.find(|c: char| c.is_ascii_alphabetic())?;
-    let (number, unit) = text.split_at(unit_at);
+    let unit_start = text.find(|c: char| c.is_ascii_alphabetic())?;
+    let (number, unit) = text.split_at(unit_start);
     let number: i64 = number.trim().parse().ok()?;
     let unit = unit.to_ascii_lowercase();
-    let (prefix, base) = match unit.as_str() {
-        "b" | "byte" | "bytes" => ("", 1),
-        unit => match unit.strip_suffix("ib") {
-            Some(prefix) => (prefix, 1024),
-            None => match unit.strip_suffix('b') {
-                Some(prefix) => (prefix, 1000),
-                None => (unit, 0),
-            },
-        },
+    // A bare prefix such as `10M` has no base, because it may mean 1000 or 1024.
+    let (prefix, base) = if matches!(unit.as_str(), "b" | "byte" | "bytes") {
+        ("", Some(1))
+    } else if let Some(prefix) = unit.strip_suffix("ib") {
+        (prefix, Some(1024))
+    } else if let Some(prefix) = unit.strip_suffix('b') {
+        (prefix, Some(1000))
+    } else {
+        (unit.as_str(), None)
     };
 
     let power = match prefix {
@@ -48,26 +48,25 @@ pub(crate) fn bytes(text: &str) -> Option<Result<i64, String>> {
         _ => return None,
     };
 
-    if base == 0 {
+    let Some(base) = base else {
         let prefix = prefix.to_uppercase();
         return Some(Err(format!(
             "'{text}' is ambiguous: write {number}{prefix}B or {number}{prefix}iB"
         )));
-    }
+    };
 
     let bytes = i64::checked_pow(base, power).and_then(|unit| number.checked_mul(unit));
     Some(bytes.ok_or_else(|| format!("'{text}' is too large")))
 }
 
-/// The rate of `amount` within `time`, rounded to a whole number.
-pub(crate) fn per_second(amount: u64, time: std::time::Duration) -> u64 {
-    let micros = time.as_micros().max(1);
+/// The rate of `amount` within `elapsed`, rounded to a whole number.
+pub(crate) fn per_second(amount: u64, elapsed: std::time::Duration) -> u64 {
+    let micros = elapsed.as_micros().max(1);
     u64::try_from((u128::from(amount) * 1_000_000 + micros / 2) / micros).unwrap_or(u64::MAX)
 }
 
-/// Translates the names of other systems for log levels. Rejects a word that is no level, which would
-/// otherwise name a module and switch off all other messages.
-pub(crate) fn log_filter(text: &str) -> Result<String, String> {
+/// Normalizes a log filter: translates other systems' names for log levels, such as `warning` or `fatal`. Rejects a word that is no level, which would otherwise name a module and switch off all other messages.
+pub(crate) fn normalize_log_filter(text: &str) -> Result<String, String> {
     let level = |word: &str| match word.trim().to_lowercase().as_str() {
         level @ ("off" | "error" | "warn" | "info" | "debug" | "trace") => Some(level.to_owned()),
         "warning" => Some("warn".to_owned()),
@@ -84,7 +83,7 @@ pub(crate) fn log_filter(text: &str) -> Result<String, String> {
             let level = level(word).unwrap_or_else(|| word.to_owned());
             Ok(format!("{}={level}", target.trim()))
         }
-        // A module, all of whose messages are wanted.
+        // A bare module name enables all of its messages.
         None if part.contains(['_', ':']) => Ok(part.trim().to_owned()),
         None => level(part).ok_or_else(|| {
             format!(

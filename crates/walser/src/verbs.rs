@@ -1,6 +1,7 @@
 //! One module per family of commands. [`crate::cli`] defines their arguments, except those of [`protocols`].
 
 pub(crate) mod acl;
+mod backlogs;
 pub(crate) mod backup;
 mod balance;
 pub(crate) mod bench;
@@ -21,7 +22,7 @@ mod member_marker;
 pub(crate) mod message;
 #[cfg(feature = "mirror")]
 pub(crate) mod mirror;
-mod new_folder;
+mod new_data_dir;
 #[cfg(feature = "outbox")]
 pub(crate) mod outbox;
 pub(crate) mod produce;
@@ -34,14 +35,13 @@ mod recover;
 pub(crate) mod reference;
 #[cfg(feature = "registry")]
 pub(crate) mod schema;
-mod similar;
 pub(crate) mod start;
 mod stop_hook;
+mod suggestions;
 pub(crate) mod top;
 pub(crate) mod topic;
 mod topics;
 pub(crate) mod user;
-mod waiting;
 
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -51,20 +51,23 @@ use env::Env;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::cli::Consent;
-use crate::cli::remote::Remote;
-use crate::failure::{ExitMeaning, Failure};
+use crate::cli::connection::ConnectionArgs;
+use crate::failure::{Failure, FailureKind};
 
-/// Runs a command that talks to a broker. One thread is enough for it.
-pub(crate) fn on_client_runtime(
-    work: impl Future<Output = Result<(), Failure>>,
+/// Runs an async command that talks to a broker, on a single-threaded runtime. One thread is enough for it.
+pub(crate) fn block_on_command(
+    command: impl Future<Output = Result<(), Failure>>,
 ) -> Result<(), Failure> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work)
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(command)
 }
 
-/// Prepares a connection with the credentials in `remote`: returns the environment, with TLS if it is needed, and the client's options.
-/// It does not connect yet.
-fn dial(remote: &Remote, client_id: &'static str) -> Result<(Env, ClientOptions), Failure> {
-    let (env, login) = credentials::resolve(&remote.credentials, credentials::password())?;
+/// Builds what a client needs to connect with the credentials on the command line: an `Env` whose network uses TLS if needed, and the client options with the SASL login. It does not connect yet.
+fn client_settings(
+    connection: &ConnectionArgs,
+    client_id: &'static str,
+) -> Result<(Env, ClientOptions), Failure> {
+    let (env, login) =
+        credentials::resolve(&connection.credentials, credentials::password_from_env())?;
     Ok((
         env,
         ClientOptions {
@@ -76,7 +79,7 @@ fn dial(remote: &Remote, client_id: &'static str) -> Result<(Env, ClientOptions)
 }
 
 /// Asks a yes-or-no question on the terminal, and returns whether the answer is yes. `None` if there is no terminal.
-fn agrees(question: &str) -> std::io::Result<Option<bool>> {
+fn prompt_yes_no(question: &str) -> std::io::Result<Option<bool>> {
     if !std::io::stdin().is_terminal() {
         return Ok(None);
     }
@@ -86,43 +89,44 @@ fn agrees(question: &str) -> std::io::Result<Option<bool>> {
     Ok(Some(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")))
 }
 
-/// Decides whether a command may make its change. Returns true after `--yes` or a yes to `question`, and false for `--dry-run`. Fails if
-/// the user says no, or cannot be asked.
-fn has_consent(consent: &Consent, question: &str) -> Result<bool, Failure> {
+/// Asks the user to confirm a change. Returns true after `--yes` or a yes to `question`, and false for `--dry-run`. Fails if the user says no, or if there is no terminal to ask on.
+fn confirm_change(consent: &Consent, question: &str) -> Result<bool, Failure> {
     if consent.yes || consent.dry_run {
         return Ok(consent.yes);
     }
-    match agrees(question)? {
+    match prompt_yes_no(question)? {
         Some(true) => Ok(true),
         Some(false) => Err(Failure::failed("nothing was changed")),
         None => Err(Failure::usage("nothing was changed; give --yes to go on as shown")),
     }
 }
 
-/// Connects to the broker given with `--bootstrap-server`.
+/// Connects a Kafka client to the cluster given with `--bootstrap-server`.
 #[env::boxed]
-pub(crate) async fn connect(remote: &Remote) -> Result<Cluster, Failure> {
-    let (env, options) = dial(remote, "walser-cli")?;
+pub(crate) async fn connect(connection: &ConnectionArgs) -> Result<Cluster, Failure> {
+    let (env, options) = client_settings(connection, "walser-cli")?;
     let has_login = options.login.is_some();
-    Cluster::connect(&env, &remote.bootstrap_server, options).await.map_err(|error| match error {
+    Cluster::connect(&env, &connection.bootstrap_server, options).await.map_err(|error| match error
+    {
+        // A broker that requires authentication closes the connection of a client that does not log in.
         ClientError::ConnectionLost { .. } if !has_login => Failure::new(
-            ExitMeaning::Unreachable,
+            FailureKind::Unreachable,
             format!("{error}; if the broker has authentication, add --user"),
         ),
-        error => connection_failure(remote, error),
+        error => connection_failure(connection, error),
     })
 }
 
-/// Converts the error of a first connection. A user who gives credentials has a cluster, and needs no advice on the quickstart.
-fn connection_failure(remote: &Remote, error: ClientError) -> Failure {
-    let given = &remote.credentials;
-    let has_credentials = given.user.is_some()
-        || given.ca.is_some()
-        || given.cert.is_some()
-        || given.command_config.is_some();
+/// Converts the error of a first connection. The usual message suggests `walser quickstart`, but a user who gives credentials already has a cluster, and gets other advice.
+fn connection_failure(connection: &ConnectionArgs, error: ClientError) -> Failure {
+    let credentials = &connection.credentials;
+    let has_credentials = credentials.user.is_some()
+        || credentials.ca.is_some()
+        || credentials.cert.is_some()
+        || credentials.command_config.is_some();
     if has_credentials && matches!(error, ClientError::Connect { .. }) {
-        let line = format!("{error} Start it, or name another with --bootstrap-server");
-        return Failure::new(ExitMeaning::Unreachable, line);
+        let message = format!("{error} Start it, or name another with --bootstrap-server");
+        return Failure::new(FailureKind::Unreachable, message);
     }
     error.into()
 }
@@ -142,7 +146,7 @@ impl StopSignals {
     }
 
     /// Resolves when the process receives one of the signals.
-    pub(crate) async fn asked(&mut self) {
+    pub(crate) async fn recv(&mut self) {
         tokio::select! {
             _ = self.terminate.recv() => {}
             _ = self.interrupt.recv() => {}

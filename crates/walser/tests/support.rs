@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 /// A process that still runs after this time is stuck and is killed.
 const STUCK_AFTER: Duration = Duration::from_secs(60);
 
-/// The limit instead of [`STUCK_AFTER`] for a broker that has to outlast many waits.
+/// The limit instead of [`STALL_TIMEOUT`] for a broker that has to outlast many waits.
 const LONG_TEST: Duration = Duration::from_secs(300);
 
 /// A directory that is removed with the test.

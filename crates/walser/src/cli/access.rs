@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use broker::access::{APPS, Action, NAMES, ResourceKind, SCHEMAS, SUBJECTS, typed_principal};
 use clap::{ArgGroup, Args, Subcommand};
 
-use super::remote::Remote;
-use super::values::user;
+use super::connection::ConnectionArgs;
+use super::values::parse_user_name;
 use crate::units;
 
 #[derive(Debug, Subcommand)]
@@ -31,34 +31,34 @@ pub(crate) enum UserVerb {
         args: PasswordArgs,
     },
     /// List the users.
-    List(Remote),
+    List(ConnectionArgs),
     /// Delete a user with its ACLs, quotas and tokens, and close its connections. This also works
     /// for a user that logs in with a certificate or with OAuth.
-    Delete(super::preview::WithConsent<UserArgs>),
+    Delete(super::loss_consent::WithConsent<UserArgs>),
     /// Revoke the delegation tokens that a user owns, has requested or may renew, and close their connections. This also works for a user
     /// that logs in with a certificate or with OAuth.
     RevokeTokens {
         /// The user.
-        #[arg(value_parser = user, required_unless_present = "all")]
+        #[arg(value_parser = parse_user_name, required_unless_present = "all")]
         name: Option<String>,
         /// Revoke the tokens of all users.
         #[arg(long, conflicts_with = "name")]
         all: bool,
         #[command(flatten)]
-        remote: Remote,
+        connection: ConnectionArgs,
     },
     /// Print the secret key with which a user's RocketMQ clients sign requests. Requires the user's password.
-    #[command(mut_arg("password_stdin", |it| it.help("Read the user's password from standard input").long_help(None)))]
+    #[command(mut_arg("password_stdin", |arg| arg.help("Read the user's password from standard input").long_help(None)))]
     Key(PasswordArgs),
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct UserArgs {
     /// The user.
-    #[arg(value_parser = user)]
+    #[arg(value_parser = parse_user_name)]
     pub(crate) name: String,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -76,9 +76,9 @@ pub(crate) struct PasswordArgs {
 #[derive(Debug, Subcommand)]
 pub(crate) enum AclVerb {
     /// Allow actions for a user, or '*' for all users. Each resource receives the actions that apply to it.
-    Allow(RuleArgs),
+    Allow(AclArgs),
     /// Deny actions for a user. A deny ACL overrides every allow ACL.
-    Deny(RuleArgs),
+    Deny(AclArgs),
     /// Remove all ACLs of a user, or only the ACLs for some actions or resources.
     Remove(RemoveAclsArgs),
     /// List the ACLs.
@@ -90,10 +90,10 @@ pub(crate) enum AclVerb {
 #[derive(Args, Debug)]
 pub(crate) struct PrincipalArgs {
     /// The user.
-    #[arg(value_name = "NAME", value_parser = principal)]
+    #[arg(value_name = "NAME", value_parser = parse_principal)]
     pub(crate) principal: String,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -102,11 +102,11 @@ pub(crate) struct RemoveAclsArgs {
     #[arg(long)]
     pub(crate) ineffective: bool,
     #[command(flatten)]
-    pub(crate) rule: RuleArgs,
+    pub(crate) rule: AclArgs,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct RuleArgs {
+pub(crate) struct AclArgs {
     /// Consume from topics, and be a member of groups.
     #[arg(long)]
     pub(crate) read: bool,
@@ -120,7 +120,7 @@ pub(crate) struct RuleArgs {
     #[arg(long)]
     pub(crate) all: bool,
     /// Other actions: create, delete, alter, describe, describe-configs, alter-configs.
-    #[arg(long, value_name = "ACTION,...", value_delimiter = ',', value_parser = action)]
+    #[arg(long, value_name = "ACTION,...", value_delimiter = ',', value_parser = parse_action)]
     pub(crate) action: Vec<Action>,
     /// A topic, 'PREFIX*' or '*'. Can be repeated.
     #[arg(long, value_name = "NAME")]
@@ -166,10 +166,10 @@ pub(crate) struct RuleArgs {
 #[derive(Args, Debug)]
 pub(crate) struct ListAclsArgs {
     /// Only the ACLs that apply to this user.
-    #[arg(value_name = "NAME", value_parser = principal)]
+    #[arg(value_name = "NAME", value_parser = parse_principal)]
     pub(crate) principal: Option<String>,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -177,10 +177,10 @@ pub(crate) struct TestAclArgs {
     #[command(flatten)]
     pub(crate) of: PrincipalArgs,
     /// The action, such as read or write.
-    #[arg(value_parser = action)]
+    #[arg(value_parser = parse_action)]
     pub(crate) action: Action,
     /// A topic, group:NAME, transactional-id:NAME, amqp:VHOST/QUEUE, @VHOST/EXCHANGE, mqtt:NAME, nats:SUBJECT, notify:APP or schema:SUBJECT. Without it, the cluster.
-    #[arg(value_parser = resource)]
+    #[arg(value_parser = parse_resource)]
     pub(crate) resource: Option<(ResourceKind, String)>,
     /// The address of the client. Without it, only ACLs that apply to every address are considered.
     #[arg(long, value_name = "ADDRESS")]
@@ -195,7 +195,7 @@ pub(crate) enum QuotaVerb {
     /// Set quotas, which apply on each node. The value 'none' removes a quota.
     Set(SetQuotaArgs),
     /// List the quotas.
-    List(Remote),
+    List(ConnectionArgs),
 }
 
 #[derive(Args, Debug)]
@@ -212,67 +212,69 @@ pub(crate) struct SetQuotaArgs {
     #[arg(long, group = "whom", value_name = "ADDRESS")]
     pub(crate) ip: Option<String>,
     /// The produce rate in bytes, such as 10MB/s.
-    #[arg(long, group = "limit", value_name = "RATE", value_parser = limit)]
-    pub(crate) produce: Option<Limit>,
+    #[arg(long, group = "limit", value_name = "RATE", value_parser = parse_quota_limit)]
+    pub(crate) produce: Option<QuotaLimit>,
     /// The consume rate in bytes.
-    #[arg(long, group = "limit", value_name = "RATE", value_parser = limit)]
-    pub(crate) consume: Option<Limit>,
+    #[arg(long, group = "limit", value_name = "RATE", value_parser = parse_quota_limit)]
+    pub(crate) consume: Option<QuotaLimit>,
     /// The percentage of one thread's time that requests may use, such as 50%.
-    #[arg(long, group = "limit", value_name = "PERCENT", value_parser = limit)]
-    pub(crate) request_time: Option<Limit>,
+    #[arg(long, group = "limit", value_name = "PERCENT", value_parser = parse_quota_limit)]
+    pub(crate) request_time: Option<QuotaLimit>,
     /// Partitions created or deleted per second.
-    #[arg(long, group = "limit", value_name = "RATE", value_parser = limit)]
-    pub(crate) mutations: Option<Limit>,
+    #[arg(long, group = "limit", value_name = "RATE", value_parser = parse_quota_limit)]
+    pub(crate) mutations: Option<QuotaLimit>,
     /// New connections per second; only with --ip.
-    #[arg(long, group = "limit", value_name = "RATE", value_parser = limit)]
-    pub(crate) connections: Option<Limit>,
+    #[arg(long, group = "limit", value_name = "RATE", value_parser = parse_quota_limit)]
+    pub(crate) connections: Option<QuotaLimit>,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 /// A quota per second. `None` removes the limit.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Limit(pub(crate) Option<f64>);
+pub(crate) struct QuotaLimit(pub(crate) Option<f64>);
 
-/// Parses a quota such as `10MB/s`, `50%`, `20` or `none`.
-fn limit(text: &str) -> Result<Limit, String> {
+/// Parses a quota such as `10MB/s`, `50%` or `20` into a rate per second. The word `none` removes the quota.
+fn parse_quota_limit(text: &str) -> Result<QuotaLimit, String> {
     let text = text.trim();
     if text.eq_ignore_ascii_case("none") {
-        return Ok(Limit(None));
+        return Ok(QuotaLimit(None));
     }
 
-    let amount = ["/s", "/sec", "%"].iter().find_map(|end| text.strip_suffix(end)).unwrap_or(text);
+    let amount =
+        ["/s", "/sec", "%"].iter().find_map(|suffix| text.strip_suffix(suffix)).unwrap_or(text);
     let (number, unit) = amount.split_at(amount.find(char::is_alphabetic).unwrap_or(amount.len()));
-    let factor = if unit.is_empty() {
+    let unit_bytes = if unit.is_empty() {
         Some(1)
     } else {
-        units::bytes(&format!("1{unit}")).and_then(Result::ok)
+        units::parse_bytes(&format!("1{unit}")).and_then(Result::ok)
     };
     let rate = number
         .trim()
         .parse::<f64>()
         .ok()
-        .zip(factor)
-        .map(|(number, factor)| number * factor as f64);
+        .zip(unit_bytes)
+        .map(|(number, unit_bytes)| number * unit_bytes as f64);
 
     let rate = rate
         .filter(|rate| *rate > 0.0)
         .ok_or("write a rate above 0, such as 10MB/s, 1.5MiB/s, 50% or 20, or none")?;
-    Ok(Limit(Some(rate)))
+    Ok(QuotaLimit(Some(rate)))
 }
 
-fn principal(text: &str) -> Result<String, &'static str> {
-    user(text).map(|_| typed_principal(text))
+fn parse_principal(text: &str) -> Result<String, &'static str> {
+    parse_user_name(text).map(|_| typed_principal(text))
 }
 
-fn action(text: &str) -> Result<Action, String> {
-    let names: Vec<_> = Action::ALL.iter().map(|it| it.name()).collect();
+fn parse_action(text: &str) -> Result<Action, String> {
+    let names: Vec<_> = Action::ALL.iter().map(|action| action.name()).collect();
     Action::named(text.trim()).ok_or_else(|| format!("the actions are {}", names.join(", ")))
 }
 
-/// Parses the resource of an ACL, such as `orders`, `group:billing` or `mqtt:plant/#`. The resources of protocols and applications are
-/// topics with a prefix.
-fn resource(text: &str) -> Result<(ResourceKind, String), &'static str> {
+/// Parses the resource of an ACL, such as `orders`, `group:billing` or `mqtt:plant/#`, into its kind and name.
+///
+/// Kafka has no resource types for MQTT topics, NATS subjects, AMQP exchanges, notification apps or schema subjects. Walser models them as topics whose names have a reserved prefix.
+fn parse_resource(text: &str) -> Result<(ResourceKind, String), &'static str> {
     if let Some(app) = text.strip_prefix("notify:") {
         return Ok((ResourceKind::Topic, format!("{APPS}{app}")));
     }
@@ -280,8 +282,8 @@ fn resource(text: &str) -> Result<(ResourceKind, String), &'static str> {
         return Ok((ResourceKind::Topic, format!("{SCHEMAS}{subject}")));
     }
 
-    let is_prefixed_topic =
-        [broker::access::AMQP, NAMES, SUBJECTS, "@"].iter().any(|it| text.starts_with(it));
+    let reserved_prefixes = [broker::access::AMQP, NAMES, SUBJECTS, "@"];
+    let is_prefixed_topic = reserved_prefixes.iter().any(|prefix| text.starts_with(prefix));
     let (kind, name) = match text.split_once(':') {
         Some(parts) if !is_prefixed_topic => parts,
         _ => ("topic", text),
@@ -304,10 +306,10 @@ mod tests {
             ("50 %", 50.0),
             ("0.5", 0.5),
         ] {
-            assert_eq!(super::limit(text).unwrap().0, Some(rate), "{text}");
+            assert_eq!(super::parse_quota_limit(text).unwrap().0, Some(rate), "{text}");
         }
         for text in ["10M", "10Mbps", "1,5MB", "0", "-1", "10MB/min", "inf", ""] {
-            assert!(super::limit(text).is_err(), "{text}");
+            assert!(super::parse_quota_limit(text).is_err(), "{text}");
         }
     }
 }

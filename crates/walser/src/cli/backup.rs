@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::remote::Remote;
+use super::connection::ConnectionArgs;
 use super::values::{OutputFormat, Position};
 
 #[derive(Subcommand, Debug)]
@@ -18,7 +18,7 @@ pub(crate) enum BackupVerb {
     /// List the backups.
     List(ListArgs),
     /// Download a backup, and check all of it.
-    Verify(ChosenArgs),
+    Verify(VerifyArgs),
     /// Restore topics into a running cluster, or a whole cluster into a new data directory.
     ///
     /// The command first prints where each partition will end. It changes nothing in the backup location. After an interruption,
@@ -39,12 +39,12 @@ pub(crate) struct BucketArgs {
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) set: Vec<String>,
     /// How long to retry a failed request.
-    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = super::rates::duration)]
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = super::rates::parse_positive_duration)]
     pub(crate) retry_for: Duration,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct PlaceArgs {
+pub(crate) struct LocationArgs {
     /// The backup location: s3://BUCKET/PREFIX, or a directory.
     pub(crate) url: String,
     #[command(flatten)]
@@ -54,31 +54,31 @@ pub(crate) struct PlaceArgs {
 #[derive(Args, Debug)]
 pub(crate) struct CreateArgs {
     #[command(flatten)]
-    pub(crate) place: PlaceArgs,
+    pub(crate) place: LocationArgs,
     /// Upload all records again, for example after 'verify' has found damage.
     #[arg(long)]
     pub(crate) full: bool,
     /// Copy only the records of these topics. * stands for any text.
-    #[arg(long, value_name = "PATTERNS", value_delimiter = ',', value_parser = pattern)]
+    #[arg(long, value_name = "PATTERNS", value_delimiter = ',', value_parser = parse_topic_pattern)]
     pub(crate) topics: Vec<String>,
     /// Leave out the records of these topics.
-    #[arg(long, value_name = "PATTERNS", value_delimiter = ',', value_parser = pattern)]
+    #[arg(long, value_name = "PATTERNS", value_delimiter = ',', value_parser = parse_topic_pattern)]
     pub(crate) exclude: Vec<String>,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct ListArgs {
     #[command(flatten)]
-    pub(crate) place: PlaceArgs,
+    pub(crate) place: LocationArgs,
     /// The output format.
     #[arg(short, long, value_enum, default_value_t)]
     pub(crate) output: OutputFormat,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct ChosenArgs {
+pub(crate) struct VerifyArgs {
     #[command(flatten)]
     pub(crate) list: ListArgs,
     /// The backup, as 'walser backup list' shows it. The default is the newest backup.
@@ -89,15 +89,15 @@ pub(crate) struct ChosenArgs {
 #[derive(Args, Debug)]
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
-    pub(crate) place: PlaceArgs,
+    pub(crate) place: LocationArgs,
     /// The backup, as 'walser backup list' shows it. The default is the newest backup that contains the topics.
     #[arg(long, value_name = "ID")]
     pub(crate) id: Option<String>,
     /// Restore these topics into the running cluster. * stands for any text.
-    #[arg(long, value_name = "PATTERNS", value_delimiter = ',', value_parser = pattern, conflicts_with_all = ["data_dir", "node_id"])]
+    #[arg(long, value_name = "PATTERNS", value_delimiter = ',', value_parser = parse_topic_pattern, conflicts_with_all = ["data_dir", "node_id"])]
     pub(crate) topics: Vec<String>,
     /// Leave out these topics. When a whole cluster is restored, these topics are created empty.
-    #[arg(long, value_name = "PATTERNS", value_delimiter = ',', value_parser = pattern)]
+    #[arg(long, value_name = "PATTERNS", value_delimiter = ',', value_parser = parse_topic_pattern)]
     pub(crate) exclude: Vec<String>,
     /// Restore a single topic under this name.
     #[arg(long = "as", value_name = "NAME", requires = "topics", conflicts_with_all = ["data_dir", "node_id"])]
@@ -126,7 +126,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long)]
     pub(crate) dry_run: bool,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -150,13 +150,14 @@ pub(crate) struct PruneArgs {
     pub(crate) dry_run: bool,
 }
 
-/// Parses a pattern for topic names. Refuses characters that no topic name has, because the pattern would silently match nothing.
-fn pattern(text: &str) -> Result<String, &'static str> {
+/// Parses a pattern for topic names. Rejects characters that no topic name has, because the pattern would silently match nothing.
+fn parse_topic_pattern(text: &str) -> Result<String, &'static str> {
     let text = text.trim();
-    match !text.is_empty()
-        && text.chars().all(|it| it.is_ascii_alphanumeric() || "._-*".contains(it))
-    {
-        true => Ok(text.to_owned()),
-        false => Err("give names of topics, separated by commas, in which * stands for any text"),
+    let is_legal =
+        |character: char| character.is_ascii_alphanumeric() || "._-*".contains(character);
+    if !text.is_empty() && text.chars().all(is_legal) {
+        Ok(text.to_owned())
+    } else {
+        Err("give names of topics, separated by commas, in which * stands for any text")
     }
 }

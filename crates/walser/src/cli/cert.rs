@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::remote::Remote;
+use super::connection::ConnectionArgs;
 use super::values::OutputFormat;
 
 #[derive(Debug, Subcommand)]
@@ -21,10 +21,10 @@ pub(crate) enum CertVerb {
         #[arg(value_name = "FILE|KEY")]
         target: String,
         #[command(flatten)]
-        remote: Remote,
+        connection: ConnectionArgs,
     },
     /// List the revoked keys.
-    Revoked(Remote),
+    Revoked(ConnectionArgs),
     /// Show or replace the cluster's own certificate authority (CA).
     #[command(subcommand)]
     Authority(AuthorityVerb),
@@ -35,7 +35,7 @@ pub(crate) enum AuthorityVerb {
     /// Show the CA that signs a node's certificates, and the other CAs that the node trusts.
     Show {
         #[command(flatten)]
-        local: Local,
+        local: DataDirArgs,
         /// The output format.
         #[arg(short, long, value_enum, default_value_t)]
         output: OutputFormat,
@@ -61,12 +61,12 @@ pub(crate) struct ReplaceAuthorityArgs {
     #[arg(long)]
     pub(crate) force: bool,
     #[command(flatten)]
-    pub(crate) local: Local,
+    pub(crate) local: DataDirArgs,
 }
 
 /// Arguments of every command that works on the files of a node.
 #[derive(Args, Debug)]
-pub(crate) struct Local {
+pub(crate) struct DataDirArgs {
     /// The node's data directory; the first, if it has several.
     #[arg(long, value_name = "DIR", default_value = "./walser-data")]
     pub(crate) data_dir: PathBuf,
@@ -77,7 +77,7 @@ pub(crate) struct ShowCertArgs {
     /// A PEM or PKCS#12 file. If the file has a password, put it in WALSER_PASSWORD.
     pub(crate) file: Option<PathBuf>,
     #[command(flatten)]
-    pub(crate) local: Local,
+    pub(crate) local: DataDirArgs,
     /// The output format.
     #[arg(short, long, value_enum, default_value_t)]
     pub(crate) output: OutputFormat,
@@ -89,13 +89,13 @@ pub(crate) struct RenewCertArgs {
     #[arg(long)]
     pub(crate) host: Vec<String>,
     #[command(flatten)]
-    pub(crate) local: Local,
+    pub(crate) local: DataDirArgs,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct IssueCertArgs {
     /// The user.
-    #[arg(value_parser = super::values::user)]
+    #[arg(value_parser = super::values::parse_user_name)]
     pub(crate) name: String,
     /// The PEM file to create.
     pub(crate) file: PathBuf,
@@ -103,5 +103,5 @@ pub(crate) struct IssueCertArgs {
     #[arg(long, value_name = "N", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
     pub(crate) days: u32,
     #[command(flatten)]
-    pub(crate) local: Local,
+    pub(crate) local: DataDirArgs,
 }

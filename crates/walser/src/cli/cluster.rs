@@ -2,8 +2,8 @@
 
 use clap::{Args, Subcommand};
 
-use super::cert::Local;
-use super::remote::Remote;
+use super::cert::DataDirArgs;
+use super::connection::ConnectionArgs;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterVerb {
@@ -48,7 +48,7 @@ pub(crate) enum ClusterVerb {
 #[derive(Args, Debug)]
 pub(crate) struct ClusterStatusArgs {
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -70,7 +70,7 @@ pub(crate) struct CheckArgs {
     #[arg(long, value_name = "SECONDS", default_value_t = 0, hide_default_value = true)]
     pub(crate) wait: u64,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -78,7 +78,7 @@ pub(crate) struct NodeArgs {
     /// The node's id.
     pub(crate) node: i32,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -97,7 +97,7 @@ pub(crate) struct RebalanceArgs {
     #[arg(long)]
     pub(crate) no_wait: bool,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -114,7 +114,7 @@ pub(crate) struct RemoveNodeArgs {
     #[arg(long)]
     pub(crate) no_wait: bool,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -122,7 +122,7 @@ pub(crate) struct RecoverClusterArgs {
     #[command(flatten)]
     pub(crate) consent: Consent,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 /// How a person agrees to a step that may lose records.
@@ -142,7 +142,7 @@ pub(crate) struct TokenArgs {
     #[arg(long, value_name = "N", default_value_t = 60)]
     pub(crate) minutes: u32,
     #[command(flatten)]
-    pub(crate) local: Local,
+    pub(crate) local: DataDirArgs,
 }
 
 /// The arguments of `cluster adopt`.
@@ -151,5 +151,5 @@ pub(crate) struct AdoptArgs {
     #[command(flatten)]
     pub(crate) consent: Consent,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }

@@ -2,8 +2,8 @@
 
 use clap::{Args, Subcommand};
 
-use super::remote::Remote;
-use super::values::Assignment;
+use super::connection::ConnectionArgs;
+use super::values::ConfigAssignment;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigVerb {
@@ -41,7 +41,7 @@ pub(crate) struct ListKeysArgs {
     #[command(flatten)]
     pub(crate) resource: ResourceArgs,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -51,14 +51,14 @@ pub(crate) struct ExplainArgs {
     #[command(flatten)]
     pub(crate) resource: ResourceArgs,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct SetArgs {
     /// The settings, such as log.retention.ms=3d.
     #[arg(value_name = "KEY=VALUE", required_unless_present = "unset")]
-    pub(crate) settings: Vec<Assignment>,
+    pub(crate) settings: Vec<ConfigAssignment>,
     /// A setting to reset to its default. May be repeated.
     #[arg(long, value_name = "KEY")]
     pub(crate) unset: Vec<String>,
@@ -72,7 +72,7 @@ pub(crate) struct SetArgs {
     #[arg(long, value_name = "NODE", group = "whose")]
     pub(crate) broker: Option<i32>,
     #[command(flatten)]
-    pub(crate) consent: super::preview::LossConsent,
+    pub(crate) consent: super::loss_consent::LossConsent,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }

@@ -4,16 +4,16 @@ use std::num::NonZeroU32;
 
 use clap::{Args, Subcommand};
 
-use super::remote::Remote;
+use super::connection::ConnectionArgs;
 use super::values::{Position, TopicSelector};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DlqVerb {
     /// Count the open dead letters by dead-letter topic, group and source topic.
     #[command(visible_alias = "ls")]
-    List(ListLettersArgs),
+    List(ListDeadLettersArgs),
     /// Print open dead letters with the records that failed.
-    Show(ShowLettersArgs),
+    Show(ShowDeadLettersArgs),
     /// Send the records of open dead letters back to their source partitions.
     ///
     /// Every group that consumes the source topic receives the records again. To avoid that, send them to another topic with --to.
@@ -24,28 +24,28 @@ pub(crate) enum DlqVerb {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct ListLettersArgs {
+pub(crate) struct ListDeadLettersArgs {
     /// The dead-letter topics. The default is every topic with errors.deadletterqueue.group.enable=true, and the topics of queues
     /// that are bound to a dead-letter exchange.
     pub(crate) topics: Vec<String>,
     #[command(flatten)]
-    pub(crate) letters: LetterArgs,
+    pub(crate) letters: DeadLetterFilterArgs,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct ShowLettersArgs {
+pub(crate) struct ShowDeadLettersArgs {
     /// The dead-letter topic, or one partition of it.
     #[arg(value_name = "TOPIC[:PARTITION]")]
     pub(crate) target: TopicSelector,
     #[command(flatten)]
-    pub(crate) letters: LetterArgs,
+    pub(crate) letters: DeadLetterFilterArgs,
     /// Print at most this many dead letters.
     #[arg(long, value_name = "N", default_value_t = 100)]
     pub(crate) max: usize,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -63,7 +63,7 @@ pub(crate) struct SettleArgs {
     #[arg(value_name = "TOPIC[:PARTITION]")]
     pub(crate) target: TopicSelector,
     #[command(flatten)]
-    pub(crate) letters: LetterArgs,
+    pub(crate) letters: DeadLetterFilterArgs,
     /// Stop after this many dead letters.
     #[arg(long, value_name = "N")]
     pub(crate) max: Option<u64>,
@@ -74,12 +74,12 @@ pub(crate) struct SettleArgs {
     #[arg(long)]
     pub(crate) dry_run: bool,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 /// Selects letters.
 #[derive(Args, Debug)]
-pub(crate) struct LetterArgs {
+pub(crate) struct DeadLetterFilterArgs {
     /// Only dead letters of this group.
     #[arg(long, value_name = "NAME")]
     pub(crate) group: Option<String>,

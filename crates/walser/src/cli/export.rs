@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
-use super::rates::{duration, large_size};
+use super::connection::ConnectionArgs;
+use super::rates::{parse_large_size, parse_positive_duration};
 use super::registry::RegistryArgs;
-use super::remote::Remote;
 use super::values::Position;
 
 #[derive(Args, Debug)]
@@ -33,13 +33,13 @@ pub(crate) struct ExportArgs {
     #[arg(long, value_name = "PLACE", default_value = "start")]
     pub(crate) from: Position,
     /// Complete a file at this size before compression.
-    #[arg(long, value_name = "BYTES", default_value = "128MiB", value_parser = large_size)]
+    #[arg(long, value_name = "BYTES", default_value = "128MiB", value_parser = parse_large_size)]
     pub(crate) file_size: u64,
     /// Complete a file this long after its first record was read.
-    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = duration)]
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = parse_positive_duration)]
     pub(crate) file_age: Duration,
     /// Limit the average read rate to this many bytes per second, such as 50MiB.
-    #[arg(long, value_name = "BYTES", value_parser = large_size)]
+    #[arg(long, value_name = "BYTES", value_parser = parse_large_size)]
     pub(crate) rate: Option<u64>,
     /// Decode nothing: export the bytes of keys and values.
     #[arg(long)]
@@ -53,7 +53,7 @@ pub(crate) struct ExportArgs {
     #[command(flatten)]
     pub(crate) registry: RegistryArgs,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use super::remote::Remote;
+use super::connection::ConnectionArgs;
 use super::values::{SeekTarget, TopicSelector};
 
 #[derive(Debug, Subcommand)]
@@ -24,13 +24,13 @@ pub(crate) enum GroupVerb {
     ///
     /// The groups must have no members, so stop their consumers first.
     #[command(visible_alias = "rm")]
-    Delete(super::preview::WithConsent<DeleteGroupsArgs>),
+    Delete(super::loss_consent::WithConsent<DeleteGroupsArgs>),
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct ListGroupsArgs {
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -39,7 +39,7 @@ pub(crate) struct DescribeGroupsArgs {
     #[arg(required = true)]
     pub(crate) names: Vec<String>,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -55,9 +55,9 @@ pub(crate) struct SeekArgs {
     #[arg(long, value_name = "PLACE", allow_hyphen_values = true)]
     pub(crate) to: SeekTarget,
     #[command(flatten)]
-    pub(crate) consent: super::preview::LossConsent,
+    pub(crate) consent: super::loss_consent::LossConsent,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -66,7 +66,7 @@ pub(crate) struct DeleteGroupsArgs {
     #[arg(required = true)]
     pub(crate) names: Vec<String>,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -77,5 +77,5 @@ pub(crate) struct LagArgs {
     #[arg(short, long, value_name = "TOPIC")]
     pub(crate) topic: Option<String>,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use super::remote::Remote;
+use super::connection::ConnectionArgs;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConnectionVerb {
@@ -34,7 +34,7 @@ pub(crate) struct CloseArgs {
     /// The connection id, as 'walser connection list' shows it.
     pub(crate) id: String,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -81,13 +81,13 @@ pub(crate) struct RouteArgs {
     #[arg(long)]
     pub(crate) key: Option<String>,
     /// A header. Can be repeated.
-    #[arg(long, value_name = "NAME=VALUE", value_parser = super::values::text_header)]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = super::values::parse_text_header)]
     pub(crate) header: Vec<(String, String)>,
     /// The AMQP virtual host.
     #[arg(long, value_name = "NAME")]
     pub(crate) vhost: Option<String>,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 /// A page of a list.
@@ -100,5 +100,5 @@ pub(crate) struct PageArgs {
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     pub(crate) skip: usize,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }

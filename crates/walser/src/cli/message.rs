@@ -2,8 +2,8 @@
 
 use clap::{Args, Subcommand};
 
+use super::connection::ConnectionArgs;
 use super::registry::DecodeArgs;
-use super::remote::Remote;
 use super::values::{Position, TopicSelector};
 
 #[derive(Debug, Subcommand)]
@@ -42,7 +42,7 @@ pub(crate) struct FindMessagesArgs {
     #[command(flatten)]
     pub(crate) decode: DecodeArgs,
     #[command(flatten)]
-    pub(crate) span: SpanArgs,
+    pub(crate) span: SearchRangeArgs,
 }
 
 #[derive(Args, Debug)]
@@ -56,12 +56,12 @@ pub(crate) struct TraceMessageArgs {
     #[arg(long, conflicts_with_all = ["from", "until"])]
     pub(crate) now: bool,
     #[command(flatten)]
-    pub(crate) span: SpanArgs,
+    pub(crate) span: SearchRangeArgs,
 }
 
 /// Where to search.
 #[derive(Args, Debug)]
-pub(crate) struct SpanArgs {
+pub(crate) struct SearchRangeArgs {
     /// Start the search at this position: an offset, a time (2026-01-31T12:00:00Z) or an age (15m, 7d).
     #[arg(long, value_name = "PLACE")]
     pub(crate) from: Option<Position>,
@@ -69,5 +69,5 @@ pub(crate) struct SpanArgs {
     #[arg(long, value_name = "PLACE")]
     pub(crate) until: Option<Position>,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }

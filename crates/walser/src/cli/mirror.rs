@@ -6,9 +6,9 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use super::cluster::Consent;
-use super::rates::{duration, large_size};
-use super::remote::Remote;
-use super::values::codec;
+use super::connection::ConnectionArgs;
+use super::rates::{parse_large_size, parse_positive_duration};
+use super::values::parse_codec;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum MirrorVerb {
@@ -47,7 +47,7 @@ pub(crate) struct MirrorArgs {
     /// The name of the mirror.
     pub(crate) name: String,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -60,7 +60,7 @@ pub(crate) struct SourceArgs {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct ChoiceArgs {
+pub(crate) struct SelectionArgs {
     /// The topics to copy, separated by commas. * stands for any text.
     #[arg(long, value_name = "PATTERNS", value_delimiter = ',')]
     pub(crate) topics: Option<Vec<String>>,
@@ -80,22 +80,22 @@ pub(crate) struct ChoiceArgs {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) schemas: Option<bool>,
     /// The limit on the bytes that each node copies per second, such as 50MiB, or 'none' for no limit.
-    #[arg(long, value_name = "BYTES", value_parser = rate)]
+    #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
     pub(crate) rate: Option<u64>,
 }
 
 /// Parses a rate in bytes per second. `none` becomes `u64::MAX`, which removes the limit.
-fn rate(text: &str) -> Result<u64, String> {
-    if text.trim().eq_ignore_ascii_case("none") { Ok(u64::MAX) } else { large_size(text) }
+fn parse_rate(text: &str) -> Result<u64, String> {
+    if text.trim().eq_ignore_ascii_case("none") { Ok(u64::MAX) } else { parse_large_size(text) }
 }
 
 #[derive(Args, Debug)]
-#[command(mut_arg("topics", |it| it.required(true)))]
+#[command(mut_arg("topics", |arg| arg.required(true)))]
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     pub(crate) of: SourceArgs,
     #[command(flatten)]
-    pub(crate) choice: ChoiceArgs,
+    pub(crate) choice: SelectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -103,7 +103,7 @@ pub(crate) struct SetArgs {
     #[command(flatten)]
     pub(crate) mirror: MirrorArgs,
     #[command(flatten)]
-    pub(crate) choice: ChoiceArgs,
+    pub(crate) choice: SelectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -114,7 +114,7 @@ pub(crate) struct StatusArgs {
     #[arg(long)]
     pub(crate) partitions: bool,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -136,7 +136,7 @@ pub(crate) struct PromoteArgs {
     #[command(flatten)]
     pub(crate) consent: Consent,
     /// How long the command waits. The promotion continues after the command exits.
-    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = duration)]
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = parse_positive_duration)]
     pub(crate) wait: Duration,
 }
 
@@ -164,7 +164,7 @@ pub(crate) struct CopyBackArgs {
     #[arg(long, value_name = "PATTERNS", value_delimiter = ',')]
     pub(crate) exclude_groups: Vec<String>,
     /// Compression codec: none, gzip, snappy, lz4 or zstd.
-    #[arg(long, value_name = "CODEC", default_value = "none", value_parser = codec)]
+    #[arg(long, value_name = "CODEC", default_value = "none", value_parser = parse_codec)]
     pub(crate) compression: records::Codec,
     #[command(flatten)]
     pub(crate) consent: Consent,

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::rates::duration;
-use super::remote::Remote;
+use super::connection::ConnectionArgs;
+use super::rates::parse_positive_duration;
 use super::values::OutputFormat;
 
 #[derive(Subcommand, Debug)]
@@ -86,13 +86,13 @@ pub(crate) struct RelayArgs {
     #[arg(long, value_name = "TEXT", default_value = "outbox.event.")]
     pub(crate) topic_prefix: String,
     /// How long to wait after a poll that finds no rows.
-    #[arg(long, value_name = "TIME", default_value = "10ms", value_parser = duration)]
+    #[arg(long, value_name = "TIME", default_value = "10ms", value_parser = parse_positive_duration)]
     pub(crate) poll: Duration,
     /// Serve /metrics at this address, without authentication.
     #[arg(long, value_name = "IP:PORT")]
     pub(crate) metrics: Option<SocketAddr>,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]

@@ -41,10 +41,10 @@ pub(crate) struct DecodeArgs {
 #[derive(Args, Debug)]
 pub(crate) struct EncodeArgs {
     /// Parse each value as JSON, and encode it with this schema. The default is the latest version of the subject TOPIC-value.
-    #[arg(long, value_name = "SUBJECT[:VERSION]", num_args = 0..=1, default_missing_value = "", value_parser = subject_version)]
+    #[arg(long, value_name = "SUBJECT[:VERSION]", num_args = 0..=1, default_missing_value = "", value_parser = parse_subject_version)]
     pub(crate) value_schema: Option<SubjectVersion>,
     /// Encode each key with this schema. Keys come from --json or --key-separator. The default subject is TOPIC-key.
-    #[arg(long, value_name = "SUBJECT[:VERSION]", num_args = 0..=1, default_missing_value = "", value_parser = subject_version)]
+    #[arg(long, value_name = "SUBJECT[:VERSION]", num_args = 0..=1, default_missing_value = "", value_parser = parse_subject_version)]
     pub(crate) key_schema: Option<SubjectVersion>,
     /// The Protobuf message type of the values. The default is the first message type in the schema.
     #[arg(long, value_name = "NAME", requires = "value_schema")]
@@ -64,11 +64,12 @@ pub(crate) struct SubjectVersion {
 }
 
 /// Parses `SUBJECT[:VERSION]`. The text after the last colon is a version only if it is a number or `latest`.
-pub(super) fn subject_version(text: &str) -> Result<SubjectVersion, Refusal> {
-    let is_version = |it: &str| it.parse::<i64>().is_ok() || it.eq_ignore_ascii_case("latest");
-    Ok(match text.trim().rsplit_once(':').filter(|(_, end)| is_version(end)) {
-        Some((subject, end)) => {
-            SubjectVersion { subject: subject.to_owned(), version: Some(end.parse()?) }
+pub(super) fn parse_subject_version(text: &str) -> Result<SubjectVersion, Refusal> {
+    let is_version =
+        |suffix: &str| suffix.parse::<i64>().is_ok() || suffix.eq_ignore_ascii_case("latest");
+    Ok(match text.trim().rsplit_once(':').filter(|(_, suffix)| is_version(suffix)) {
+        Some((subject, suffix)) => {
+            SubjectVersion { subject: subject.to_owned(), version: Some(suffix.parse()?) }
         }
         None => SubjectVersion { subject: text.trim().to_owned(), version: None },
     })

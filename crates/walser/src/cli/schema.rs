@@ -6,8 +6,8 @@ use clap::{Args, Subcommand};
 use registry::{Format, Level, Mark, Mode, Reference, Which};
 
 use super::cluster::Consent;
-use super::registry::{RegistryArgs, SubjectVersion, subject_version};
-use super::remote::Remote;
+use super::connection::ConnectionArgs;
+use super::registry::{RegistryArgs, SubjectVersion, parse_subject_version};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SchemaVerb {
@@ -47,7 +47,7 @@ pub(crate) struct RegistryTarget {
     #[command(flatten)]
     pub(crate) registry: RegistryArgs,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -64,10 +64,10 @@ pub(crate) struct ListArgs {
 #[derive(Args, Debug)]
 pub(crate) struct ShowArgs {
     /// The subject. The default version is the latest.
-    #[arg(value_name = "SUBJECT[:VERSION]", value_parser = named, required_unless_present = "id")]
+    #[arg(value_name = "SUBJECT[:VERSION]", value_parser = parse_nonempty_subject, required_unless_present = "id")]
     pub(crate) place: Option<SubjectVersion>,
     /// The schema with this id or GUID.
-    #[arg(long, conflicts_with = "place", value_parser = mark)]
+    #[arg(long, conflicts_with = "place", value_parser = parse_schema_id)]
     pub(crate) id: Option<Mark>,
     #[command(flatten)]
     pub(crate) target: RegistryTarget,
@@ -88,10 +88,10 @@ pub(crate) struct VersionsArgs {
 #[derive(Args, Debug)]
 pub(crate) struct FileArgs {
     /// avro, protobuf or json. Without it, the file's extension or content decides.
-    #[arg(short = 't', long = "type", value_name = "TYPE", value_parser = format)]
+    #[arg(short = 't', long = "type", value_name = "TYPE", value_parser = parse_schema_type)]
     pub(crate) format: Option<Format>,
     /// A schema that this schema references. NAME is the name used in the reference: a type, a file or a URL. Can be repeated.
-    #[arg(short, long, value_name = "NAME=SUBJECT[:VERSION]", value_parser = reference)]
+    #[arg(short, long, value_name = "NAME=SUBJECT[:VERSION]", value_parser = parse_reference)]
     pub(crate) reference: Vec<Reference>,
     /// Normalize the schema first.
     #[arg(long)]
@@ -114,7 +114,7 @@ pub(crate) struct RegisterArgs {
 #[derive(Args, Debug)]
 pub(crate) struct CheckArgs {
     /// The subject. With a version, the schema is checked against that version only.
-    #[arg(value_name = "SUBJECT[:VERSION]", value_parser = named)]
+    #[arg(value_name = "SUBJECT[:VERSION]", value_parser = parse_nonempty_subject)]
     pub(crate) place: SubjectVersion,
     /// The file with the schema; - is standard input.
     #[arg(default_value = "-")]
@@ -145,7 +145,7 @@ pub(crate) struct DiffArgs {
 #[derive(Args, Debug)]
 pub(crate) struct DeleteArgs {
     /// The subject. Without a version, all its versions are deleted.
-    #[arg(value_name = "SUBJECT[:VERSION]", value_parser = named)]
+    #[arg(value_name = "SUBJECT[:VERSION]", value_parser = parse_nonempty_subject)]
     pub(crate) place: SubjectVersion,
     /// Delete the schemas permanently. Records with their schema ids become unreadable, unless another version has the same schema.
     #[arg(long)]
@@ -220,19 +220,23 @@ pub(crate) struct ImportArgs {
     pub(crate) target: RegistryTarget,
 }
 
-/// Parses `SUBJECT[:VERSION]`, and refuses an empty subject.
-fn named(text: &str) -> Result<SubjectVersion, String> {
-    let place = subject_version(text).map_err(|it| it.message)?;
-    if place.subject.is_empty() { Err("the subject needs a name".to_owned()) } else { Ok(place) }
+/// Parses `SUBJECT[:VERSION]`, and rejects an empty subject.
+fn parse_nonempty_subject(text: &str) -> Result<SubjectVersion, String> {
+    let subject_and_version = parse_subject_version(text).map_err(|error| error.message)?;
+    if subject_and_version.subject.is_empty() {
+        Err("the subject needs a name".to_owned())
+    } else {
+        Ok(subject_and_version)
+    }
 }
 
 /// Parses the id or the GUID of a schema.
-fn mark(text: &str) -> Result<Mark, &'static str> {
+fn parse_schema_id(text: &str) -> Result<Mark, &'static str> {
     let guid = || text.trim().parse().ok().map(Mark::Guid);
     text.trim().parse().ok().map(Mark::Id).or_else(guid).ok_or("write a number or a GUID")
 }
 
-fn format(text: &str) -> Result<Format, &'static str> {
+fn parse_schema_type(text: &str) -> Result<Format, &'static str> {
     match text.trim().to_lowercase().as_str() {
         "proto" => Ok(Format::Protobuf),
         "json-schema" | "jsonschema" => Ok(Format::Json),
@@ -241,10 +245,10 @@ fn format(text: &str) -> Result<Format, &'static str> {
 }
 
 /// Parses a schema reference, `NAME=SUBJECT[:VERSION]`. The version -1 in the result stands for the latest one.
-fn reference(text: &str) -> Result<Reference, String> {
-    let (name, place) =
+fn parse_reference(text: &str) -> Result<Reference, String> {
+    let (name, subject_text) =
         text.rsplit_once('=').ok_or("write NAME=SUBJECT or NAME=SUBJECT:VERSION")?;
-    let SubjectVersion { subject, version } = named(place)?;
+    let SubjectVersion { subject, version } = parse_nonempty_subject(subject_text)?;
     let version = if let Some(Which::Number(number)) = version { number } else { -1 };
     Ok(Reference { name: name.trim().to_owned(), subject, version })
 }

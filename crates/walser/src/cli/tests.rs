@@ -54,8 +54,8 @@ fn create_accepts_all_its_options() {
     let config: Vec<(&str, &str)> =
         args.config.iter().map(|c| (c.key.as_str(), c.value.as_str())).collect();
     assert_eq!(config, [("retention.ms", "5"), ("cleanup.policy", "compact")]);
-    assert_eq!(args.remote.bootstrap_server, "h:1");
-    assert_eq!(args.remote.output, OutputFormat::Json);
+    assert_eq!(args.connection.bootstrap_server, "h:1");
+    assert_eq!(args.connection.output, OutputFormat::Json);
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn positions_are_parsed() {
 
 #[test]
 fn settings_accept_units_and_separators_accept_escapes() {
-    let assigned = |text: &str| text.parse::<Assignment>().map(|assignment| assignment.value);
+    let assigned = |text: &str| text.parse::<ConfigAssignment>().map(|assignment| assignment.value);
     assert_eq!(assigned("retention.ms=7d"), Ok("604800000".to_owned()));
     assert_eq!(assigned("segment.bytes = 100 MB"), Ok("100000000".to_owned()));
     assert_eq!(
@@ -116,11 +116,11 @@ fn settings_accept_units_and_separators_accept_escapes() {
     for (text, expected) in
         [(":", ":"), ("\\t", "\t"), ("\\\\", "\\"), ("\\", "\\"), (" | ", " | ")]
     {
-        assert_eq!(values::separator_in_line(text).as_deref(), Ok(expected));
+        assert_eq!(values::parse_line_separator(text).as_deref(), Ok(expected));
     }
 
     for wrong in ["\\q", "a\\", "\\n"] {
-        assert!(values::separator_in_line(wrong).is_err(), "{wrong}");
+        assert!(values::parse_line_separator(wrong).is_err(), "{wrong}");
     }
 }
 
@@ -155,7 +155,7 @@ fn invalid_command_lines_are_refused() {
 #[test]
 fn help_lists_the_exit_codes() {
     let help = Cli::command().render_long_help().to_string();
-    for (code, meaning) in crate::failure::ExitMeaning::TABLE {
+    for (code, meaning) in crate::failure::FailureKind::EXIT_CODES {
         assert!(help.contains(&format!("{code}  {meaning}")), "{help}");
     }
 }

@@ -9,13 +9,13 @@ use super::{
     DumpArgs, GroupVerb, ImportArgs, ManArgs, MessageVerb, QuickstartArgs, QuotaVerb, StartArgs,
     TopArgs, TopicVerb, UserVerb,
 };
-use crate::failure::ExitMeaning;
+use crate::failure::FailureKind;
 use crate::verbs::protocols::ProtocolVerb;
 
 /// A distributed messaging system: replicated logs and queues for clients of Kafka, RocketMQ, MQTT,
 /// AMQP, STOMP, NATS and HTTP.
 #[derive(Debug, Parser)]
-#[command(name = "walser", version, after_help = ExitMeaning::help(), arg_required_else_help = true)]
+#[command(name = "walser", version, after_help = FailureKind::exit_codes_help(), arg_required_else_help = true)]
 pub(crate) struct Cli {
     /// What to log to standard error: error, warn, info, debug, trace, or a filter such as
     /// "info,log=debug".

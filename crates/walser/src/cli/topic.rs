@@ -7,10 +7,13 @@ use client::{Isolation, RecordHeader};
 use regex::Regex;
 
 use super::cluster::Consent;
+use super::connection::ConnectionArgs;
 use super::format::RecordFormat;
 use super::registry::DecodeArgs;
-use super::remote::Remote;
-use super::values::{Assignment, Position, codec, header, isolation, separator, separator_in_line};
+use super::values::{
+    ConfigAssignment, Position, parse_codec, parse_header, parse_isolation_level,
+    parse_line_separator, unescape,
+};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TopicVerb {
@@ -22,7 +25,7 @@ pub(crate) enum TopicVerb {
     /// Show a topic's settings, partitions and end offsets.
     Describe(DescribeTopicsArgs),
     /// Change a topic's settings or add partitions.
-    Alter(super::preview::WithConsent<AlterTopicArgs>),
+    Alter(super::loss_consent::WithConsent<AlterTopicArgs>),
     /// Delete topics and their records.
     #[command(visible_alias = "rm")]
     Delete(DeleteTopicsArgs),
@@ -71,7 +74,7 @@ pub(crate) struct RecoverTopicArgs {
     #[command(flatten)]
     pub(crate) consent: Consent,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -87,12 +90,12 @@ pub(crate) struct CreateTopicArgs {
     pub(crate) replication_factor: Option<i16>,
     /// A setting of the topic, such as retention.ms=7d. May be repeated.
     #[arg(short, long, value_name = "KEY=VALUE")]
-    pub(crate) config: Vec<Assignment>,
+    pub(crate) config: Vec<ConfigAssignment>,
     /// Succeed if the topic already exists.
     #[arg(long)]
     pub(crate) if_not_exists: bool,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -101,7 +104,7 @@ pub(crate) struct ListTopicsArgs {
     #[arg(long)]
     pub(crate) internal: bool,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -110,7 +113,7 @@ pub(crate) struct DescribeTopicsArgs {
     #[arg(required = true)]
     pub(crate) names: Vec<String>,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -129,12 +132,12 @@ pub(crate) struct AlterTopicArgs {
     pub(crate) no_wait: bool,
     /// A setting of the topic, such as retention.ms=7d. May be repeated.
     #[arg(short, long, value_name = "KEY=VALUE")]
-    pub(crate) config: Vec<Assignment>,
+    pub(crate) config: Vec<ConfigAssignment>,
     /// A setting to reset to its default. May be repeated.
     #[arg(long, value_name = "KEY")]
     pub(crate) unset: Vec<String>,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -152,7 +155,7 @@ pub(crate) struct DeleteTopicsArgs {
     #[arg(long)]
     pub(crate) dry_run: bool,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -171,7 +174,7 @@ pub(crate) struct TrimArgs {
     #[command(flatten)]
     pub(crate) consent: Consent,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 /// Which acknowledgement to wait for.
@@ -207,10 +210,10 @@ pub(crate) struct ProduceArgs {
     #[arg(long, conflicts_with = "key_separator")]
     pub(crate) json: bool,
     /// Text between key and value; \t stands for a tab. A line without it is a value without a key.
-    #[arg(short, long, value_name = "TEXT", value_parser = separator_in_line)]
+    #[arg(short, long, value_name = "TEXT", value_parser = parse_line_separator)]
     pub(crate) key_separator: Option<String>,
     /// A header for all records. May be repeated.
-    #[arg(short = 'H', long, value_name = "NAME=VALUE", value_parser = header)]
+    #[arg(short = 'H', long, value_name = "NAME=VALUE", value_parser = parse_header)]
     pub(crate) header: Vec<RecordHeader>,
     /// Send the lines of this file, and wait for more until interrupted. After a log rotation, continues with the new file. After a
     /// restart, continues after the last acknowledged line.
@@ -233,7 +236,7 @@ pub(crate) struct ProduceArgs {
     )]
     pub(crate) acks: AcksArg,
     /// Compression codec: none, gzip, snappy, lz4 or zstd.
-    #[arg(long, value_name = "CODEC", default_value = "none", value_parser = codec)]
+    #[arg(long, value_name = "CODEC", default_value = "none", value_parser = parse_codec)]
     pub(crate) compression: records::Codec,
     /// Never show progress.
     #[arg(short, long)]
@@ -242,7 +245,7 @@ pub(crate) struct ProduceArgs {
     #[command(flatten)]
     pub(crate) encode: super::registry::EncodeArgs,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -269,7 +272,7 @@ pub(crate) struct ConsumeArgs {
     pub(crate) from: Option<Position>,
     /// read_committed leaves out aborted and open transactions. The default is isolation.level of
     /// --command-config, or else read_uncommitted.
-    #[arg(long, value_name = "LEVEL", value_parser = isolation)]
+    #[arg(long, value_name = "LEVEL", value_parser = parse_isolation_level)]
     pub(crate) isolation_level: Option<Isolation>,
     /// Read only this partition.
     #[arg(short, long, value_name = "N", conflicts_with = "group", value_parser = clap::value_parser!(i32).range(0..))]
@@ -289,30 +292,30 @@ pub(crate) struct ConsumeArgs {
     #[arg(long, value_name = "FORMAT", allow_hyphen_values = true)]
     pub(crate) format: Option<RecordFormat>,
     /// Print the key and this text before each value; \t stands for a tab.
-    #[arg(short, long, value_name = "TEXT", value_parser = separator)]
+    #[arg(short, long, value_name = "TEXT", value_parser = unescape)]
     pub(crate) key_separator: Option<String>,
     #[command(flatten)]
     pub(crate) decode: DecodeArgs,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 impl ConsumeArgs {
-    /// Turns `-f FORMAT` into `--format FORMAT`. The parser takes it for `--follow` and a topic, but no
-    /// topic has a percent sign in its name.
-    pub(crate) fn with_short_format(mut self) -> Result<Self, String> {
-        if let Some(at) = self.topics.iter().position(|name| name.contains('%')) {
+    /// Turns kcat's `-f FORMAT` into `--format FORMAT`. clap parses it as `--follow` plus a topic name, but no topic has a percent sign in its name. Also rejects a format together with `--output json` or `--key-separator`.
+    pub(crate) fn resolve_short_format_flag(mut self) -> Result<Self, String> {
+        if let Some(format_index) = self.topics.iter().position(|name| name.contains('%')) {
             if self.follow == 0 || self.format.is_some() || self.topics.len() == 1 {
                 return Err(
                     r"give a topic and one format: walser topic consume orders -f '%k %v\n'"
                         .to_owned(),
                 );
             }
-            self.format = Some(self.topics.remove(at).parse()?);
+            self.format = Some(self.topics.remove(format_index).parse()?);
+            // `follow` counts the `-f` flags, and this one did not mean `--follow`.
             self.follow -= 1;
         }
 
-        let is_json = self.remote.output == super::values::OutputFormat::Json;
+        let is_json = self.connection.output == super::values::OutputFormat::Json;
         if self.format.is_some() && (is_json || self.key_separator.is_some()) {
             return Err("a format cannot be used with --output json or --key-separator".to_owned());
         }
@@ -346,11 +349,11 @@ pub(crate) struct CopyArgs {
     #[arg(long, value_name = "REGEX", value_parser = Regex::new)]
     pub(crate) grep: Option<Regex>,
     /// Compression codec: none, gzip, snappy, lz4 or zstd.
-    #[arg(long, value_name = "CODEC", default_value = "none", value_parser = codec)]
+    #[arg(long, value_name = "CODEC", default_value = "none", value_parser = parse_codec)]
     pub(crate) compression: records::Codec,
     /// Count the records without copying them.
     #[arg(long)]
     pub(crate) dry_run: bool,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }

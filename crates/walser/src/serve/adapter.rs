@@ -34,7 +34,7 @@ pub(super) struct RequiredDriver {
 }
 
 /// Creates an adapter that has bound nothing yet.
-pub(super) fn boxed<A: Adapter + Default + 'static>() -> Box<dyn Adapter> {
+pub(super) fn new_adapter<A: Adapter + Default + 'static>() -> Box<dyn Adapter> {
     Box::<A>::default()
 }
 
@@ -46,20 +46,23 @@ pub(super) trait Adapter: Send + Sync {
         Ok(())
     }
 
-    /// Answers clients while the node waits for its cluster. `None` leaves their connections waiting.
-    fn serve_waiting<'a>(&'a mut self, _waiting: &'a WaitingNode) -> Option<EndlessFuture<'a>> {
+    /// Serves clients while the node still waits for its cluster. `None` leaves their connections waiting.
+    fn serve_during_startup<'a>(
+        &'a mut self,
+        _waiting_node: &'a WaitingNode,
+    ) -> Option<EndlessFuture<'a>> {
         None
     }
 
-    /// Starts what every node runs, also without a listener. `plain` is the machine without the TLS between nodes.
-    fn attach(&mut self, _gateway: &Gateway, _plain: &Env) {}
+    /// Starts the protocol's background tasks, which every node runs even without a listener. `plain_env` connects without the TLS that nodes use among themselves.
+    fn attach(&mut self, _gateway: &Gateway, _plain_env: &Env) {}
 
     /// Adds the protocol's routes to the HTTP API.
     #[cfg(feature = "http")]
     fn add_routes(&self, _additions: &mut http::routes::Additions) {}
 
     /// Starts to accept connections on the listeners that [`Adapter::bind`] has bound.
-    fn serve(&mut self, _node: &Node<'_>) {}
+    fn serve(&mut self, _context: &ServeContext<'_>) {}
 
     /// Does the protocol's part of one phase of a clean stop. The node calls it once for each phase.
     #[env::boxed]
@@ -67,13 +70,13 @@ pub(super) trait Adapter: Send + Sync {
 }
 
 /// What a front end needs of the node that it serves.
-pub(super) struct Node<'a> {
+pub(super) struct ServeContext<'a> {
     pub(super) gateway: &'a Arc<Gateway>,
     /// How many files and sockets the process may have open. Front ends derive their limits on connections from it.
     pub(super) open_files_max: usize,
     /// What all protocols add to the HTTP API.
     #[cfg(feature = "http")]
-    pub(super) additions: http::routes::Additions,
+    pub(super) http_additions: http::routes::Additions,
 }
 
 /// The phases of a clean stop, in their order. The node leads its partitions until `FinishWork` is over.
@@ -86,7 +89,7 @@ pub(super) enum StopPhase {
     /// Front ends with sessions store them, and stop.
     StoreSessions,
     /// Front ends that drain their connections accept no new ones.
-    RefuseConnections,
+    StopAccepting,
     /// Those connections end. Their last messages and acknowledgements need this node's partitions.
     DrainConnections,
     /// Drivers finish the work that they have begun.
@@ -100,7 +103,7 @@ pub(super) enum StopPhase {
 /// Work that goes on until its future is dropped.
 pub(super) type EndlessFuture<'a> = Pin<Box<dyn Future<Output = Infallible> + Send + 'a>>;
 
-/// Polls all `futures` in their order, until the returned future is dropped.
+/// Polls all `futures` in their order. They never complete, so this runs until the returned future is dropped.
 pub(super) async fn run_all(mut futures: Vec<EndlessFuture<'_>>) -> Infallible {
     std::future::poll_fn(|context| {
         for future in &mut futures {

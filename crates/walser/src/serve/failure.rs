@@ -46,18 +46,17 @@ impl std::fmt::Display for StartError {
 
 impl std::error::Error for StartError {}
 
-pub(super) fn cannot_listen(listener: &Listener, error: &io::Error) -> StartError {
+pub(super) fn listen_error(listener: &Listener, error: &io::Error) -> StartError {
     match error.kind() {
         io::ErrorKind::AddrInUse => StartError::AddressTaken { address: listener.host_and_port() },
         _ => StartError::Settings(format!("cannot listen on {listener}: {error}")),
     }
 }
 
-/// Converts an error of the broker's start into one that tells the user what to do. `path` is the data directory to name if the error
-/// names none.
-pub(super) fn translate(path: PathBuf, error: broker::StartError) -> StartError {
+/// Converts the broker's startup error into one that tells the operator what to do. `path` is the data directory to name if the error names none.
+pub(super) fn convert_start_error(path: PathBuf, error: broker::StartError) -> StartError {
     match error {
-        broker::StartError::LogDir(error) => of_directory(path, error),
+        broker::StartError::LogDir(error) => convert_log_dir_error(path, error),
         broker::StartError::Quorum(QuorumError::Halted { reason }) => StartError::Halted(reason),
         broker::StartError::Quorum(error) => {
             StartError::DataDir { path, reason: error.to_string() }
@@ -89,8 +88,8 @@ pub(super) fn translate(path: PathBuf, error: broker::StartError) -> StartError 
     }
 }
 
-/// What is wrong with the directory, and what to do.
-fn of_directory(directory: PathBuf, error: LogDirError) -> StartError {
+/// Converts the error of opening a log directory into a message that says what is wrong and what to do. `directory` is the path to name if the error names none.
+fn convert_log_dir_error(directory: PathBuf, error: LogDirError) -> StartError {
     let (path, reason) = match error {
         LogDirError::Locked { path } => {
             let reason = "another process uses this data directory; stop it, or name another one with \

@@ -9,7 +9,7 @@ use env::net::Listener as Socket;
 use kafka::StartupServer;
 use metadata::Endpoint;
 
-use super::failure::{StartError, cannot_listen};
+use super::failure::{StartError, listen_error};
 
 /// Listeners that are bound but not served yet. The lists have the order of the setting `listeners`.
 pub(super) struct KafkaListeners {
@@ -17,40 +17,42 @@ pub(super) struct KafkaListeners {
     sockets: Vec<Socket>,
     addresses: Vec<SocketAddr>,
     /// The index of the listener that other nodes connect to.
-    node_listener: Option<usize>,
+    inter_broker_index: Option<usize>,
 }
 
-/// The listener for other nodes, while it answers them for a node that waits for its cluster.
-pub(super) struct NodeListener {
+/// The inter-broker listener, while it serves other nodes for a node that still waits for its cluster.
+pub(super) struct StartupListener {
     index: usize,
     server: StartupServer,
 }
 
 impl KafkaListeners {
-    /// Binds a socket for each configured Kafka listener, and notes which one is for traffic between nodes.
+    /// Binds a socket for each configured Kafka listener, and records which one is the inter-broker listener.
     pub(super) async fn bind(env: &Env, config: &BrokerConfig) -> Result<Self, StartError> {
         let mut sockets = Vec::new();
         let mut addresses = Vec::new();
         for listener in &config.listeners {
-            let failed = |error| cannot_listen(listener, &error);
+            let to_start_error = |error| listen_error(listener, &error);
             let may_move_port = false;
             let bound = listeners::bind::bind(env, &listener.host_and_port(), may_move_port).await;
-            let (mut socket, _) = bound.map_err(failed)?;
+            let (mut socket, _) = bound.map_err(to_start_error)?;
             if has_default_host(config) {
                 socket = listeners::bind::on_both_loopbacks(env, socket).await;
             }
 
-            addresses.push(socket.local_address().map_err(failed)?);
+            addresses.push(socket.local_address().map_err(to_start_error)?);
+            // Marks the socket if the settings put a load balancer in front of it.
             sockets.push(listeners::proxy::behind(socket, &config.security));
         }
 
-        let names: Vec<String> = config.listeners.iter().map(|it| it.name.clone()).collect();
-        let node_listener = names.iter().position(|name| *name == config.node_listener);
-        Ok(KafkaListeners { names, sockets, addresses, node_listener })
+        let names: Vec<String> =
+            config.listeners.iter().map(|listener| listener.name.clone()).collect();
+        let inter_broker_index = names.iter().position(|name| *name == config.node_listener);
+        Ok(KafkaListeners { names, sockets, addresses, inter_broker_index })
     }
 
-    /// The address that clients of each listener connect to. Port 0 becomes the port that the system chose.
-    pub(super) fn endpoints(&self, config: &BrokerConfig) -> Vec<Endpoint> {
+    /// Returns the advertised endpoint of each listener. An advertised port of 0 becomes the port that the system has assigned.
+    pub(super) fn advertised_endpoints(&self, config: &BrokerConfig) -> Vec<Endpoint> {
         let advertised = config.advertised_listeners.iter().zip(&self.addresses);
         advertised
             .zip(&config.security.listeners)
@@ -63,19 +65,22 @@ impl KafkaListeners {
             .collect()
     }
 
-    /// Answers other nodes until [`Self::close_node_listener`]. `None` if no listener is meant for them.
-    pub(super) fn open_node_listener(&mut self, waiting: &WaitingNode) -> Option<NodeListener> {
-        let index = self.node_listener?;
-        Some(NodeListener {
+    /// Serves other nodes on the inter-broker listener while this node still waits for its cluster, until [`Self::close_startup_listener`]. Returns `None` if there is no such listener.
+    pub(super) fn open_startup_listener(
+        &mut self,
+        waiting_node: &WaitingNode,
+    ) -> Option<StartupListener> {
+        let index = self.inter_broker_index?;
+        Some(StartupListener {
             index,
-            server: StartupServer::open(waiting, self.sockets.remove(index)),
+            server: StartupServer::open(waiting_node, self.sockets.remove(index)),
         })
     }
 
-    /// Ends the connections of other nodes, and takes the socket back.
-    pub(super) async fn close_node_listener(
+    /// Stops the temporary server that has served other nodes during startup, and takes its socket back for the real Kafka server.
+    pub(super) async fn close_startup_listener(
         &mut self,
-        listener: NodeListener,
+        listener: StartupListener,
     ) -> Result<(), StartError> {
         let Some(socket) = listener.server.close().await else {
             return Err(StartError::System("the listener for other nodes stopped".to_owned()));

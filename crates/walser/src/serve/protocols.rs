@@ -1,4 +1,4 @@
-//! The only list of the protocols and applications. Each has a file in this folder, with its [`Entry`] and [`Adapter`].
+//! The only list of the protocols and applications. Each has a file in this directory, with its [`Entry`] and [`Adapter`].
 
 mod amqp;
 mod amqp_driver;
@@ -21,31 +21,31 @@ use broker::config::BrokerConfig;
 use env::Env;
 use gateway::Gateway;
 
-use super::adapter::{Adapter, Entry, Node, StopPhase, run_all};
+use super::adapter::{Adapter, Entry, ServeContext, StopPhase, run_all};
 use super::failure::StartError;
-use super::sockets::{Addresses, Binder};
+use super::sockets::{Binder, BoundAddresses};
 
 /// A node binds, adds routes, serves and runs each phase of its stop in this order. It attaches by `attach_rank`.
-const LIST: &[Row] = &[
-    Row { entry: insight::ENTRY, attach_rank: 0 },
-    Row { entry: http::ENTRY, attach_rank: LAST },
-    Row { entry: amqp_driver::ENTRY, attach_rank: 1 },
-    Row { entry: rocketmq::ENTRY, attach_rank: 4 },
-    Row { entry: mirror::ENTRY, attach_rank: 7 },
-    Row { entry: mqtt::ENTRY, attach_rank: 2 },
-    Row { entry: amqp::ENTRY, attach_rank: LAST },
-    Row { entry: amqp_management::ENTRY, attach_rank: LAST },
-    Row { entry: amqp_management::METRICS_ENTRY, attach_rank: LAST },
-    Row { entry: stomp::ENTRY, attach_rank: LAST },
-    Row { entry: nats::ENTRY, attach_rank: 3 },
-    Row { entry: registry::ENTRY, attach_rank: 5 },
-    Row { entry: notify::ENTRY, attach_rank: 6 },
+const PROTOCOLS: &[ProtocolRow] = &[
+    ProtocolRow { entry: insight::ENTRY, attach_rank: 0 },
+    ProtocolRow { entry: http::ENTRY, attach_rank: LAST_RANK },
+    ProtocolRow { entry: amqp_driver::ENTRY, attach_rank: 1 },
+    ProtocolRow { entry: rocketmq::ENTRY, attach_rank: 4 },
+    ProtocolRow { entry: mirror::ENTRY, attach_rank: 7 },
+    ProtocolRow { entry: mqtt::ENTRY, attach_rank: 2 },
+    ProtocolRow { entry: amqp::ENTRY, attach_rank: LAST_RANK },
+    ProtocolRow { entry: amqp_management::ENTRY, attach_rank: LAST_RANK },
+    ProtocolRow { entry: amqp_management::METRICS_ENTRY, attach_rank: LAST_RANK },
+    ProtocolRow { entry: stomp::ENTRY, attach_rank: LAST_RANK },
+    ProtocolRow { entry: nats::ENTRY, attach_rank: 3 },
+    ProtocolRow { entry: registry::ENTRY, attach_rank: 5 },
+    ProtocolRow { entry: notify::ENTRY, attach_rank: 6 },
 ];
 
 /// The rank of a protocol that attaches nothing, or for which the order does not matter.
-const LAST: u8 = u8::MAX;
+const LAST_RANK: u8 = u8::MAX;
 
-struct Row {
+struct ProtocolRow {
     entry: Entry,
     /// Lower ranks attach first. Attaching starts tasks, so another order changes what a seed of the simulation does.
     attach_rank: u8,
@@ -53,12 +53,12 @@ struct Row {
 
 /// All protocols, also those that this build lacks.
 pub(super) fn entries() -> impl Iterator<Item = &'static Entry> {
-    LIST.iter().map(|row| &row.entry)
+    PROTOCOLS.iter().map(|row| &row.entry)
 }
 
 /// The adapters of this build, in the order of the list. Each method runs one step for all of them.
 pub(super) struct Protocols {
-    built: Vec<BuiltAdapter>,
+    adapters: Vec<BuiltAdapter>,
 }
 
 struct BuiltAdapter {
@@ -67,67 +67,73 @@ struct BuiltAdapter {
 }
 
 impl Protocols {
+    /// Creates an adapter for each protocol that is compiled into this build.
     pub(super) fn of_this_build() -> Protocols {
-        let mut built = Vec::new();
-        for row in LIST {
+        let mut adapters = Vec::new();
+        for row in PROTOCOLS {
             if let Some(new_adapter) = row.entry.adapter {
-                built.push(BuiltAdapter { adapter: new_adapter(), attach_rank: row.attach_rank });
+                adapters
+                    .push(BuiltAdapter { adapter: new_adapter(), attach_rank: row.attach_rank });
             }
         }
-        Protocols { built }
+        Protocols { adapters }
     }
 
+    /// Binds the listeners of every protocol other than Kafka, and returns their addresses.
     pub(super) async fn bind(
         &mut self,
         env: &Env,
         config: &BrokerConfig,
-    ) -> Result<Addresses, StartError> {
-        let mut binder = Binder { env, config, addresses: Addresses::default() };
-        for BuiltAdapter { adapter, .. } in &mut self.built {
+    ) -> Result<BoundAddresses, StartError> {
+        let mut binder = Binder { env, config, addresses: BoundAddresses::default() };
+        for BuiltAdapter { adapter, .. } in &mut self.adapters {
             adapter.bind(&mut binder).await?;
         }
         Ok(binder.addresses)
     }
 
-    /// Answers clients while the node waits for its cluster, until the future is dropped.
-    pub(super) async fn serve_waiting(&mut self, waiting: &WaitingNode) -> Infallible {
-        let serving = self.built.iter_mut().filter_map(|it| it.adapter.serve_waiting(waiting));
+    /// Serves clients while the node still waits for its cluster, until the future is dropped.
+    pub(super) async fn serve_during_startup(&mut self, waiting_node: &WaitingNode) -> Infallible {
+        let serving = self
+            .adapters
+            .iter_mut()
+            .filter_map(|built| built.adapter.serve_during_startup(waiting_node));
         run_all(serving.collect()).await
     }
 
-    /// Starts the drivers. `plain` is the machine without the TLS between nodes.
-    pub(super) fn attach(&mut self, gateway: &Gateway, plain: &Env) {
-        let mut ranked = Vec::from_iter(&mut self.built);
-        ranked.sort_by_key(|it| it.attach_rank);
+    /// Starts each protocol's background tasks, in the order of `attach_rank`. `plain_env` connects without the TLS that nodes use among themselves.
+    pub(super) fn attach(&mut self, gateway: &Gateway, plain_env: &Env) {
+        let mut ranked = Vec::from_iter(&mut self.adapters);
+        ranked.sort_by_key(|built| built.attach_rank);
         for BuiltAdapter { adapter, .. } in ranked {
-            adapter.attach(gateway, plain);
+            adapter.attach(gateway, plain_env);
         }
     }
 
-    /// Starts to accept connections.
+    /// Lets every protocol accept connections on its bound listeners. The protocols reach the broker through `gateway`.
     pub(super) fn serve(&mut self, gateway: &Arc<Gateway>) {
-        let node = Node {
+        let context = ServeContext {
             gateway,
             open_files_max: open_files_max(),
             #[cfg(feature = "http")]
-            additions: self.additions(),
+            http_additions: self.collect_http_additions(),
         };
-        for BuiltAdapter { adapter, .. } in &mut self.built {
-            adapter.serve(&node);
+        for BuiltAdapter { adapter, .. } in &mut self.adapters {
+            adapter.serve(&context);
         }
     }
 
     pub(super) async fn stop(&mut self, phase: StopPhase, gateway: &Gateway) {
-        for BuiltAdapter { adapter, .. } in &mut self.built {
+        for BuiltAdapter { adapter, .. } in &mut self.adapters {
             adapter.stop(phase, gateway).await;
         }
     }
 
-    /// What the protocols add to the HTTP API.
+    /// Collects the routes that the protocols add to the HTTP API.
     #[cfg(feature = "http")]
-    fn additions(&self) -> ::http::routes::Additions {
+    fn collect_http_additions(&self) -> ::http::routes::Additions {
         let mut additions = ::http::routes::Additions::default();
-        for BuiltAdapter { adapter, .. } in &self.built {
+        for BuiltAdapter { adapter, .. } in &self.adapters {
             adapter.add_routes(&mut additions);
         }
         additions
@@ -136,7 +142,7 @@ impl Protocols {
 
 fn open_files_max() -> usize {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-    limit.and_then(|it| it.try_into().ok()).unwrap_or(usize::MAX)
+    limit.and_then(|limit| limit.try_into().ok()).unwrap_or(usize::MAX)
 }
 
 #[cfg(all(
@@ -152,7 +158,7 @@ mod tests {
     fn the_committed_openapi_document_is_current() {
         let committed: serde_json::Value =
             serde_json::from_str(include_str!("../../../http/openapi.json")).unwrap();
-        let routes = super::Protocols::of_this_build().additions().routes;
+        let routes = super::Protocols::of_this_build().collect_http_additions().routes;
         assert!(
             committed == http::openapi::document(&routes),
             "save a broker's /api/v1/openapi.json as crates/http/openapi.json"

@@ -17,19 +17,20 @@ pub(super) struct ListenerSetting {
     /// The Cargo feature that a build needs for these listeners.
     pub(super) feature: &'static str,
     /// Reads the setting.
-    pub(super) addresses: fn(&BrokerConfig) -> Vec<String>,
+    pub(super) read_addresses: fn(&BrokerConfig) -> Vec<String>,
 }
 
 impl ListenerSetting {
     /// Whether the settings ask for such a listener. A default does not count.
     pub(super) fn is_requested(&self, config: &BrokerConfig) -> bool {
         config.beside_kafka(self.protocol).is_some()
-            || (config.has_listeners_of(self.protocol) && !(self.addresses)(config).is_empty())
+            || (config.has_listeners_of(self.protocol) && !(self.read_addresses)(config).is_empty())
     }
 }
 
-/// A bound listener beside those of Kafka and the console.
+/// A bound listener of a protocol other than Kafka and HTTP.
 #[derive(Clone, Copy, Debug)]
+#[deprecated = "RN:pub:8783528:Listening:BoundListener"]
 pub struct Listening {
     /// What it serves.
     pub protocol: Protocol,
@@ -41,15 +42,15 @@ pub struct Listening {
 
 /// Where the protocols of a node listen, in the order of binding.
 #[derive(Default)]
-pub(super) struct Addresses {
+pub(super) struct BoundAddresses {
     pub(super) listeners: Vec<Listening>,
     pub(super) console_urls: Vec<String>,
 }
 
-impl Addresses {
-    pub(super) fn of(&self, protocol: Protocol) -> Vec<SocketAddr> {
-        let own = self.listeners.iter().filter(|it| it.protocol == protocol);
-        own.map(|it| it.address).collect()
+impl BoundAddresses {
+    pub(super) fn of_protocol(&self, protocol: Protocol) -> Vec<SocketAddr> {
+        let listeners = self.listeners.iter().filter(|listener| listener.protocol == protocol);
+        listeners.map(|listener| listener.address).collect()
     }
 }
 
@@ -57,39 +58,46 @@ impl Addresses {
 pub(super) struct Binder<'a> {
     pub(super) env: &'a Env,
     pub(super) config: &'a BrokerConfig,
-    pub(super) addresses: Addresses,
+    pub(super) addresses: BoundAddresses,
 }
 
 impl Binder<'_> {
-    /// Binds listeners that take clients with and without TLS. A default listener that cannot be bound is left out.
+    /// Binds the listeners of one protocol other than Kafka. Their addresses come from the protocol's own `listeners` setting, or from the host of the Kafka listener if the setting `protocols` enables it.
+    ///
+    /// One port accepts clients with and without TLS, unless TLS is required. A listener that other machines can reach needs authentication. A default listener that cannot be bound is left out with a warning.
     pub(super) async fn bind(&mut self, setting: &ListenerSetting) -> Result<Sockets, StartError> {
         let config = self.config;
         let protocol = setting.protocol;
-        let name = protocol.setting();
+        let setting_name = protocol.setting();
         let is_default = !config.has_listeners_of(protocol);
-        let beside_kafka = config.beside_kafka(protocol);
-        let (texts, demands_tls) = match &beside_kafka {
+        let derived_listener = config.beside_kafka(protocol);
+        let (configured_addresses, requires_tls) = match &derived_listener {
             Some((listener, has_tls)) => (vec![listener.host_and_port()], *has_tls),
-            None => ((setting.addresses)(config), own_listeners_demand_tls(config, protocol)),
+            None => (
+                (setting.read_addresses)(config),
+                configured_listeners_require_tls(config, protocol),
+            ),
         };
 
         let mut sockets = Vec::new();
-        for text in texts {
-            if text.contains("://") {
+        for configured_address in configured_addresses {
+            if configured_address.contains("://") {
                 return Err(StartError::Settings(format!(
-                    "{name} cannot have '{text}': write HOST:PORT, which takes TLS too"
+                    "{setting_name} cannot have '{configured_address}': write HOST:PORT, which takes TLS too"
                 )));
             }
 
-            let (socket, address) = match bind::bind(self.env, &text, is_default).await {
+            let (socket, address) = match bind::bind(self.env, &configured_address, is_default)
+                .await
+            {
                 Ok(bound) => bound,
-                Err(error) if is_default && beside_kafka.is_none() => {
+                Err(error) if is_default && derived_listener.is_none() => {
                     tracing::warn!(%error, protocol = protocol.name, "a protocol is not served");
                     continue;
                 }
                 Err(error) => {
                     return Err(StartError::Settings(format!(
-                        "cannot listen on {text}: {error}; set {name} to a free HOST:PORT"
+                        "cannot listen on {configured_address}: {error}; set {setting_name} to a free HOST:PORT"
                     )));
                 }
             };
@@ -97,13 +105,13 @@ impl Binder<'_> {
             let needs_protection = !address.ip().is_loopback() && !config.security.allows_insecure;
             if needs_protection && !config.security.is_enforced {
                 return Err(StartError::Settings(format!(
-                    "{name}={text} lets other machines in without authentication; start with --secure, \
+                    "{setting_name}={configured_address} lets other machines in without authentication; start with --secure, \
                      or with --insecure on a network that you trust"
                 )));
             }
 
             let socket = listeners::proxy::behind(socket, &config.security);
-            let tls = if demands_tls || needs_protection { Tls::Required } else { Tls::Optional };
+            let tls = if requires_tls || needs_protection { Tls::Required } else { Tls::Optional };
             sockets.push(BoundSocket { socket, address, tls });
             self.addresses.listeners.push(Listening { protocol, label: setting.label, address });
         }
@@ -111,11 +119,12 @@ impl Binder<'_> {
     }
 }
 
-/// Whether the listeners in a protocol's own setting refuse plain text even on loopback.
-fn own_listeners_demand_tls(config: &BrokerConfig, protocol: Protocol) -> bool {
+/// Whether the listeners in a protocol's own `listeners` setting reject plaintext even on loopback. They do if all Kafka listeners have TLS.
+fn configured_listeners_require_tls(config: &BrokerConfig, protocol: Protocol) -> bool {
     // RocketMQ's classic client for Go has no TLS.
     let is_rocketmq = [Protocol::ROCKETMQ, Protocol::ROCKETMQ_REMOTING].contains(&protocol);
-    let kafka_has_tls = config.security.listeners.iter().all(|it| it.protocol.has_tls());
+    let kafka_has_tls =
+        config.security.listeners.iter().all(|listener| listener.protocol.has_tls());
     kafka_has_tls && !config.security.allows_insecure && !is_rocketmq
 }
 
@@ -129,17 +138,17 @@ pub(super) struct BoundSocket {
     pub(super) tls: Tls,
 }
 
-/// Creates a server and hands it all `sockets`. Returns `None` without a server if there is no socket.
+/// Creates a server and passes each of `sockets` to `listen`. Without sockets, creates no server and returns `None`.
 pub(super) fn start_server<S>(
     sockets: &mut Sockets,
-    new: impl FnOnce() -> S,
+    new_server: impl FnOnce() -> S,
     listen: impl Fn(&S, Socket, Tls),
 ) -> Option<S> {
     if sockets.is_empty() {
         return None;
     }
 
-    let server = new();
+    let server = new_server();
     for BoundSocket { socket, tls, .. } in sockets.drain(..) {
         listen(&server, socket, tls);
     }

@@ -21,7 +21,7 @@ fn durations_have_units() {
         ("soon", None),
         ("", None),
     ] {
-        assert_eq!(duration(text).map(|found| found.as_secs()), expected, "{text}");
+        assert_eq!(parse_duration(text).map(|found| found.as_secs()), expected, "{text}");
     }
 }
 
@@ -35,15 +35,15 @@ fn sizes_count_in_thousands_or_in_1024s() {
         ("512 bytes", 512),
         ("5B", 5),
     ] {
-        assert_eq!(bytes(text), Some(Ok(expected)), "{text}");
+        assert_eq!(parse_bytes(text), Some(Ok(expected)), "{text}");
     }
 
     for text in ["5", "big", "1.5GB", "5 parsecs", ""] {
-        assert_eq!(bytes(text), None, "{text}");
+        assert_eq!(parse_bytes(text), None, "{text}");
     }
 
-    assert!(bytes("1G").unwrap().unwrap_err().contains("write 1GB or 1GiB"));
-    assert!(bytes("99999999TB").unwrap().unwrap_err().contains("too large"));
+    assert!(parse_bytes("1G").unwrap().unwrap_err().contains("write 1GB or 1GiB"));
+    assert!(parse_bytes("99999999TB").unwrap().unwrap_err().contains("too large"));
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn log_levels_have_several_names() {
         ("3,walser_log::journal", "3,walser_log::journal"),
         ("", ""),
     ] {
-        assert_eq!(log_filter(text).as_deref(), Ok(expected), "{text}");
+        assert_eq!(normalize_log_filter(text).as_deref(), Ok(expected), "{text}");
     }
-    assert!(log_filter("wrning").unwrap_err().contains("'wrning' is not a level"));
+    assert!(normalize_log_filter("wrning").unwrap_err().contains("'wrning' is not a level"));
 }

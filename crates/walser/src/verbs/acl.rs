@@ -13,41 +13,68 @@ use serde_json::json;
 use wire::ErrorCode;
 
 use super::connect;
-use super::recover::Node;
-use super::user::report;
-use crate::cli::remote::Remote;
-use crate::cli::{AclVerb, ListAclsArgs, RemoveAclsArgs, RuleArgs, TestAclArgs};
-use crate::failure::{ExitMeaning, Failure};
+use super::recover::NodeClient;
+use super::user::print_result;
+use crate::cli::connection::ConnectionArgs;
+use crate::cli::{AclArgs, AclVerb, ListAclsArgs, RemoveAclsArgs, TestAclArgs};
+use crate::failure::{Failure, FailureKind};
 use crate::output::Rows;
 
+/// Runs a `walser acl` subcommand.
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: AclVerb) -> Result<(), Failure> {
     match verb {
-        AclVerb::Allow(args) => {
-            let allows = true;
-            add(&args, allows).await
-        }
-        AclVerb::Deny(args) => {
-            let allows = false;
-            add(&args, allows).await
-        }
-        AclVerb::Remove(args) => remove(&args).await,
-        AclVerb::List(args) => list(&args).await,
-        AclVerb::Test(args) => test(&args).await,
+        AclVerb::Allow(args) => add_acls(&args, Permission::Allow).await,
+        AclVerb::Deny(args) => add_acls(&args, Permission::Deny).await,
+        AclVerb::Remove(args) => remove_acls(&args).await,
+        AclVerb::List(args) => list_acls(&args).await,
+        AclVerb::Test(args) => test_permission(&args).await,
     }
 }
 
-/// Creates an ACL for each resource and each action that applies to it, and prints them. They allow the actions if `allows` is true, and
-/// deny them otherwise.
-async fn add(args: &RuleArgs, allows: bool) -> Result<(), Failure> {
-    let actions = actions(args);
+/// Whether an ACL allows or denies its action.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Permission {
+    Allow,
+    Deny,
+}
+
+/// The resources that an ACL applies to, like Kafka's `ResourcePattern`.
+struct ResourcePattern {
+    kind: ResourceKind,
+    name: String,
+    /// Whether `name` is a prefix of the resources' names, and not a literal name.
+    is_prefix: bool,
+}
+
+impl ResourcePattern {
+    fn topic(name: String) -> ResourcePattern {
+        ResourcePattern { kind: ResourceKind::Topic, name, is_prefix: false }
+    }
+
+    fn of_acl(acl: &Acl) -> ResourcePattern {
+        ResourcePattern { kind: acl.kind, name: acl.name.clone(), is_prefix: acl.is_prefix }
+    }
+
+    /// The name as lists show it. A literal `a*` looks like the prefix `a`.
+    fn display_name(&self) -> String {
+        let name = &self.name;
+        format!("{name}{}", if self.is_prefix { "*" } else { "" })
+    }
+}
+
+/// Creates an ACL with `permission` for each resource and each action that applies to it, and prints the ACLs. Rejects an ACL that the broker's authorizer could never apply.
+///
+/// With `--no-purge`, it also denies purging each queue, which read permission would otherwise include.
+async fn add_acls(args: &AclArgs, permission: Permission) -> Result<(), Failure> {
+    let actions = selected_actions(args);
     let mut acls = Vec::new();
-    for (kind, name, is_prefix) in patterns(args)? {
-        let name = name.as_str();
+    let principal = &args.of.principal;
+    for pattern in resource_patterns(args)? {
         if args.no_purge
-            && let Some((kind, name, is_prefix)) = purge_pattern(kind, name, is_prefix)
+            && let Some(ResourcePattern { kind, name, is_prefix }) = purge_pattern(&pattern)
         {
-            let principal = args.of.principal.clone();
+            let principal = principal.clone();
             let host = args.host.as_deref().unwrap_or(WILDCARD).to_owned();
             acls.push(Acl {
                 kind,
@@ -60,28 +87,30 @@ async fn add(args: &RuleArgs, allows: bool) -> Result<(), Failure> {
             });
         }
 
+        let ResourcePattern { kind, ref name, is_prefix } = pattern;
         let resource = Resource { kind, name };
         // Kafka needs some actions on its other resources that Walser does not.
-        let checked =
+        let valid_actions =
             if kind == ResourceKind::Topic { resource.checked_actions() } else { kind.actions() };
-        let applying =
-            actions.iter().filter(|action| **action == Action::All || checked.contains(action));
-        if applying.clone().next().is_none() {
-            let names: Vec<_> = checked.iter().map(|it| it.name()).collect();
+        let applicable_actions = actions
+            .iter()
+            .filter(|action| **action == Action::All || valid_actions.contains(action));
+        if applicable_actions.clone().next().is_none() {
+            let names: Vec<_> = valid_actions.iter().map(|action| action.name()).collect();
             return Err(Failure::usage(format!(
                 "name an action for {resource} with --action: all, {}",
                 names.join(", ")
             )));
         }
 
-        acls.extend(applying.map(|action| Acl {
+        acls.extend(applicable_actions.map(|action| Acl {
             kind,
             name: name.to_owned(),
             is_prefix,
-            principal: args.of.principal.clone(),
+            principal: principal.clone(),
             host: args.host.as_deref().unwrap_or(WILDCARD).to_owned(),
             action: *action,
-            allows,
+            allows: permission == Permission::Allow,
         }));
     }
 
@@ -91,42 +120,44 @@ async fn add(args: &RuleArgs, allows: bool) -> Result<(), Failure> {
         ));
     }
 
-    let cluster = connect(&args.of.remote).await?;
-    let authorizer = Authorizer::of(&cluster, &acls).await?;
+    let cluster = connect(&args.of.connection).await?;
+    let authorizer = Authorizer::detect(&cluster, &acls).await?;
     for acl in &acls {
-        if let Some(refusal) = authorizer.defect(acl).and_then(|defect| defect.refusal_of(acl)) {
-            return Err(Failure::usage(refusal));
+        if let Some(reason) = authorizer.find_defect(acl).and_then(|defect| defect.refusal_of(acl))
+        {
+            return Err(Failure::usage(reason));
         }
     }
 
-    Admin::new(&cluster).add_acls(&acls).await.map_err(advise)?;
-    print(&acls, &authorizer, &args.of.remote, "added\n")
+    Admin::new(&cluster).add_acls(&acls).await.map_err(explain_security_disabled)?;
+    print_acls(&acls, &authorizer, &args.of.connection, "added\n")
 }
 
-/// What decides whether an ACL works on the broker, which may be Kafka.
+/// The authorizer of the connected broker, which may be Kafka. It decides which ACLs can have an effect.
 enum Authorizer {
     Walser { super_users: Vec<String> },
     Kafka,
 }
 
 impl Authorizer {
-    /// Asks for the super users only if one of `acls` is a denial, which would not apply to them.
-    async fn of(cluster: &Cluster, acls: &[Acl]) -> Result<Authorizer, Failure> {
-        let connection = cluster.any().await?;
-        if connection.versions().feature(wire::WALSER).is_none() {
+    /// Finds out whether the broker is Walser or Kafka. Fetches Walser's super users only if one of `acls` is a denial, which would not apply to them.
+    async fn detect(cluster: &Cluster, acls: &[Acl]) -> Result<Authorizer, Failure> {
+        let broker = cluster.any().await?;
+        if broker.versions().feature(wire::WALSER).is_none() {
             return Ok(Authorizer::Kafka);
         }
 
         let mut super_users = Vec::new();
         if acls.iter().any(|acl| !acl.allows) {
             // Without the permission to ask, the request for the ACLs gives the better error.
-            let answer = Node::from(connection).administer(InsightRequest::SuperUsers).await;
-            super_users = answer.unwrap_or_default();
+            let response = NodeClient::from(broker).call_admin(InsightRequest::SuperUsers).await;
+            super_users = response.unwrap_or_default();
         }
         Ok(Authorizer::Walser { super_users })
     }
 
-    fn defect(&self, acl: &Acl) -> Option<Defect> {
+    /// Returns why `acl` can have no effect on this broker, or `None` if it works.
+    fn find_defect(&self, acl: &Acl) -> Option<Defect> {
         match self {
             Authorizer::Walser { super_users } => acl.defect(super_users),
             // Kafka has more actions, and its authorizers may know groups of users.
@@ -137,76 +168,70 @@ impl Authorizer {
     }
 }
 
-/// Whether a person who types the user `typed` means the principal of a stored ACL. Earlier
-/// releases stored blanks, and `Group:x` as `User:Group:x`.
-fn is_of(acl: &Acl, typed: &str) -> bool {
+/// Whether a stored ACL belongs to `principal` as the user has typed it. Earlier releases stored blanks, and `Group:x` as `User:Group:x`.
+fn matches_principal(acl: &Acl, principal: &str) -> bool {
     let name = acl.principal.strip_prefix("User:").unwrap_or(&acl.principal);
-    acl.principal == typed || typed_principal(name) == typed
+    acl.principal == principal || typed_principal(name) == principal
 }
 
-/// The name of a resource pattern as lists show it. A literal `a*` looks like the prefix `a`.
-fn shown_name(name: &str, is_prefix: bool) -> String {
-    format!("{name}{}", if is_prefix { "*" } else { "" })
-}
-
-/// Converts the pattern of some topics to the resource pattern that controls purging their queues. `None` for other resources.
-fn purge_pattern(
-    kind: ResourceKind,
-    name: &str,
-    is_prefix: bool,
-) -> Option<(ResourceKind, String, bool)> {
-    let (name, is_prefix) = if name == WILDCARD { ("", true) } else { (name, is_prefix) };
-    (kind == ResourceKind::Topic && !name.contains(['@', ':']))
-        .then(|| (kind, format!("{}{name}", broker::access::PURGES), is_prefix))
+/// Converts a pattern for topics to the pattern for their pseudo-topics `@purge:TOPIC`. Denying reads there forbids purging the queues in those topics. Returns `None` for other resources, and for pseudo-topics.
+fn purge_pattern(pattern: &ResourcePattern) -> Option<ResourcePattern> {
+    let ResourcePattern { kind, ref name, is_prefix } = *pattern;
+    let (name, is_prefix) = if name == WILDCARD { ("", true) } else { (name.as_str(), is_prefix) };
+    let is_real_topic = kind == ResourceKind::Topic && !name.contains(['@', ':']);
+    is_real_topic.then(|| ResourcePattern {
+        kind,
+        name: format!("{}{name}", broker::access::PURGES),
+        is_prefix,
+    })
 }
 
 /// Deletes the user's ACLs that match the arguments, and prints them. Without an action or a resource, all match.
-async fn remove(removal: &RemoveAclsArgs) -> Result<(), Failure> {
+async fn remove_acls(removal: &RemoveAclsArgs) -> Result<(), Failure> {
     let args = &removal.rule;
-    let actions = actions(args);
-    let mut patterns = patterns(args)?;
+    let actions = selected_actions(args);
+    let mut patterns = resource_patterns(args)?;
     if args.no_purge {
-        let purges = Vec::from_iter(
-            patterns
-                .iter()
-                .filter_map(|(kind, name, is_prefix)| purge_pattern(*kind, name, *is_prefix)),
-        );
-        if purges.is_empty() {
+        let purge_patterns = Vec::from_iter(patterns.iter().filter_map(purge_pattern));
+        if purge_patterns.is_empty() {
             return Err(Failure::usage("--no-purge needs --queue or --topic"));
         }
         // Without an action, only the ACLs about purging are removed.
-        patterns.retain(|_| !actions.is_empty());
-        patterns.extend(purges);
+        if actions.is_empty() {
+            patterns.clear();
+        }
+        patterns.extend(purge_patterns);
     }
-    let cluster = connect(&args.of.remote).await?;
+    let cluster = connect(&args.of.connection).await?;
     let admin = Admin::new(&cluster);
-    let mut acls = admin.acls().await.map_err(advise)?;
-    let authorizer = Authorizer::of(&cluster, &acls).await?;
-    let everybody = principal_of(WILDCARD);
-    let everybody_has_rights = args.of.principal != everybody
-        && acls.iter().any(|acl| acl.allows && acl.principal == everybody);
-    let is_named = |acl: &Acl| {
-        let stored = shown_name(&acl.name, acl.is_prefix);
-        patterns.iter().any(|(kind, name, is_prefix)| {
-            *kind == acl.kind && shown_name(name, *is_prefix) == stored
-        })
+    let mut acls = admin.acls().await.map_err(explain_security_disabled)?;
+    let authorizer = Authorizer::detect(&cluster, &acls).await?;
+    let wildcard_principal = principal_of(WILDCARD);
+    let wildcard_has_permissions = args.of.principal != wildcard_principal
+        && acls.iter().any(|acl| acl.allows && acl.principal == wildcard_principal);
+    let matches_pattern = |acl: &Acl| {
+        let acl_name = ResourcePattern::of_acl(acl).display_name();
+        patterns
+            .iter()
+            .any(|pattern| pattern.kind == acl.kind && pattern.display_name() == acl_name)
     };
     acls.retain(|acl| {
-        is_of(acl, &args.of.principal)
-            && (!removal.ineffective || authorizer.defect(acl).is_some())
+        matches_principal(acl, &args.of.principal)
+            && (!removal.ineffective || authorizer.find_defect(acl).is_some())
             && (actions.is_empty() || args.all || actions.contains(&acl.action))
-            && (patterns.is_empty() || is_named(acl))
+            && (patterns.is_empty() || matches_pattern(acl))
             && args.host.as_ref().is_none_or(|host| *host == acl.host)
-            && (!patterns.is_empty() || args.vhost.as_ref().is_none_or(|it| is_pattern_in(it, acl)))
+            && (!patterns.is_empty()
+                || args.vhost.as_ref().is_none_or(|vhost| is_amqp_pattern_in(vhost, acl)))
     });
     if acls.is_empty() {
         return Err(Failure::not_found("there is no such ACL; 'walser acl list' shows the ACLs"));
     }
 
     // Removing all ACLs of a user leaves its denials, or it would gain the permissions that all users have.
-    if patterns.is_empty() && everybody_has_rights && !removal.ineffective {
+    if patterns.is_empty() && wildcard_has_permissions && !removal.ineffective {
         let denials = acls.extract_if(.., |acl| !acl.allows).map(|acl| acl.to_string()).collect();
-        super::waiting::warn(
+        super::backlogs::warn_with_list(
             "these denials stay, because ACLs for all users exist; name a resource to remove its denial",
             denials,
         );
@@ -215,20 +240,23 @@ async fn remove(removal: &RemoveAclsArgs) -> Result<(), Failure> {
         return Err(Failure::not_found("nothing was removed"));
     }
     admin.remove_acls(&acls).await?;
-    print(&acls, &authorizer, &args.of.remote, "removed\n")
+    print_acls(&acls, &authorizer, &args.of.connection, "removed\n")
 }
 
-async fn list(args: &ListAclsArgs) -> Result<(), Failure> {
-    let cluster = connect(&args.remote).await?;
-    let mut acls = Admin::new(&cluster).acls().await.map_err(advise)?;
+/// Prints all ACLs, or those that apply to one user, which include the ACLs for all users.
+async fn list_acls(args: &ListAclsArgs) -> Result<(), Failure> {
+    let cluster = connect(&args.connection).await?;
+    let mut acls = Admin::new(&cluster).acls().await.map_err(explain_security_disabled)?;
     if let Some(principal) = &args.principal {
-        acls.retain(|acl| is_of(acl, principal) || acl.principal == principal_of(WILDCARD));
+        acls.retain(|acl| {
+            matches_principal(acl, principal) || acl.principal == principal_of(WILDCARD)
+        });
     }
-    print(&acls, &Authorizer::of(&cluster, &acls).await?, &args.remote, "")
+    print_acls(&acls, &Authorizer::detect(&cluster, &acls).await?, &args.connection, "")
 }
 
-/// Prints whether a user may perform an action, and fails with `Denied` if not.
-async fn test(args: &TestAclArgs) -> Result<(), Failure> {
+/// Asks the controller whether a user may perform an action on a resource, and prints the verdict with its reason. Fails with the exit code for a denial if not.
+async fn test_permission(args: &TestAclArgs) -> Result<(), Failure> {
     let cluster_resource = || (Resource::CLUSTER.kind, Resource::CLUSTER.name.to_owned());
     let (kind, name) = args.resource.clone().unwrap_or_else(cluster_resource);
     let query = PermissionQuery {
@@ -240,21 +268,28 @@ async fn test(args: &TestAclArgs) -> Result<(), Failure> {
         name,
     };
 
-    // Changes of ACLs go to the controller too, so its answer reflects those made before.
-    let cluster = connect(&args.of.remote).await?;
-    let node = Node::from(cluster.controller().await?);
-    let verdict: Verdict = node.administer(InsightRequest::TestPermission(query)).await?;
+    // Changes of ACLs go to the controller too, so its response reflects those made before.
+    let cluster = connect(&args.of.connection).await?;
+    let controller_client = NodeClient::from(cluster.controller().await?);
+    let verdict: Verdict =
+        controller_client.call_admin(InsightRequest::TestPermission(query)).await?;
 
-    let answer = if verdict.allowed { "yes" } else { "no" };
-    report(&args.of.remote, &json!(verdict), &format!("{answer}: {}\n", verdict.reason))?;
+    let yes_or_no = if verdict.allowed { "yes" } else { "no" };
+    print_result(
+        &args.of.connection,
+        &json!(verdict),
+        &format!("{yes_or_no}: {}\n", verdict.reason),
+    )?;
     if verdict.allowed {
         Ok(())
     } else {
-        Err(Failure { meaning: ExitMeaning::Denied, lines: Vec::new() })
+        // The reason is already printed, so the failure only sets the exit code.
+        Err(Failure { kind: FailureKind::Denied, messages: Vec::new() })
     }
 }
 
-fn actions(args: &RuleArgs) -> Vec<Action> {
+/// Collects the ACL actions from `--read`, `--write`, `--all` and `--action`.
+fn selected_actions(args: &AclArgs) -> Vec<Action> {
     let flags = [(args.read, Action::Read), (args.write, Action::Write), (args.all, Action::All)];
     flags
         .into_iter()
@@ -263,40 +298,57 @@ fn actions(args: &RuleArgs) -> Vec<Action> {
         .collect()
 }
 
-/// The kind and name of each resource, and whether the name is a prefix.
-fn patterns(args: &RuleArgs) -> Result<Vec<(ResourceKind, String, bool)>, Failure> {
+/// Collects the resource patterns from the options of `walser acl`. A name that ends in `*` becomes a prefix pattern.
+///
+/// Kafka has no resource types for MQTT topics, NATS subjects, notification apps or schema subjects. Walser models them as topics whose names have a reserved prefix.
+fn resource_patterns(args: &AclArgs) -> Result<Vec<ResourcePattern>, Failure> {
     let topics = args
         .topic
         .iter()
+        // An AMQP permission is a regular expression, so its commas separate nothing.
         .flat_map(|list| list.splitn(if list.starts_with(AMQP) { 1 } else { usize::MAX }, ','))
-        .map(|it| (ResourceKind::Topic, it.trim()));
-    let groups = args.group.iter().map(|it| (ResourceKind::Group, it.as_str()));
-    let ids = args.transactional_id.iter().map(|it| (ResourceKind::TransactionalId, it.as_str()));
+        .map(|topic| (ResourceKind::Topic, topic.trim()));
+    let groups = args.group.iter().map(|group| (ResourceKind::Group, group.as_str()));
+    let transactional_ids =
+        args.transactional_id.iter().map(|id| (ResourceKind::TransactionalId, id.as_str()));
     let cluster = args.cluster.then_some((ResourceKind::Cluster, Resource::CLUSTER.name));
-    let patterns = topics.chain(groups).chain(ids).chain(cluster).map(|(kind, text)| {
-        // Regular expressions and filters have wildcards of their own.
-        let has_own_syntax = [AMQP, NAMES, SUBJECTS].iter().any(|family| text.starts_with(family));
-        let prefix = text.strip_suffix('*').filter(|_| text != WILDCARD && !has_own_syntax);
-        Ok((kind, prefix.unwrap_or(text).to_owned(), prefix.is_some()))
-    });
 
-    let names = args.mqtt.iter().map(|it| Ok((ResourceKind::Topic, format!("{NAMES}{it}"), false)));
-    let routed = of_queues(args);
-    let subjects =
-        args.subject.iter().map(|it| Ok((ResourceKind::Topic, format!("{SUBJECTS}{it}"), false)));
-    let apps = args.notify.iter().map(|it| (APPS, it));
-    let owned = apps.chain(args.schema.iter().map(|it| (SCHEMAS, it))).map(|(family, it)| {
-        let prefix = it.strip_suffix('*');
-        Ok((ResourceKind::Topic, format!("{family}{}", prefix.unwrap_or(it)), prefix.is_some()))
-    });
-    patterns.chain(names).chain(subjects).chain(owned).chain(routed).collect()
+    let mut patterns = Vec::new();
+    for (kind, text) in topics.chain(groups).chain(transactional_ids).chain(cluster) {
+        // Regular expressions and filters have wildcards of their own.
+        let has_own_syntax =
+            [AMQP, NAMES, SUBJECTS].iter().any(|reserved| text.starts_with(reserved));
+        let prefix = text.strip_suffix('*').filter(|_| text != WILDCARD && !has_own_syntax);
+        let name = prefix.unwrap_or(text).to_owned();
+        patterns.push(ResourcePattern { kind, name, is_prefix: prefix.is_some() });
+    }
+    for filter in &args.mqtt {
+        patterns.push(ResourcePattern::topic(format!("{NAMES}{filter}")));
+    }
+    for filter in &args.subject {
+        patterns.push(ResourcePattern::topic(format!("{SUBJECTS}{filter}")));
+    }
+
+    let apps = args.notify.iter().map(|app| (APPS, app));
+    let schema_subjects = args.schema.iter().map(|subject| (SCHEMAS, subject));
+    for (reserved, text) in apps.chain(schema_subjects) {
+        let prefix = text.strip_suffix('*');
+        let name = format!("{reserved}{}", prefix.unwrap_or(text));
+        patterns.push(ResourcePattern {
+            kind: ResourceKind::Topic,
+            name,
+            is_prefix: prefix.is_some(),
+        });
+    }
+    patterns.extend(amqp_patterns(args)?);
+    Ok(patterns)
 }
 
-/// Prints ACLs as JSON, or as a table below `title`.
-fn print(
+/// Prints ACLs as JSON, or as a table below `title`. The last column says why an ACL can have no effect, and appears only if there is such an ACL.
+fn print_acls(
     acls: &[Acl],
     authorizer: &Authorizer,
-    remote: &Remote,
+    connection: &ConnectionArgs,
     title: &str,
 ) -> Result<(), Failure> {
     let mut rows = Rows::new(&["effect", "principal", "action", "kind", "name", "host", "problem"]);
@@ -306,17 +358,17 @@ fn print(
             json!(acl.principal),
             json!(acl.action.name()),
             json!(acl.kind.name()),
-            json!(shown_name(&acl.name, acl.is_prefix)),
+            json!(ResourcePattern::of_acl(acl).display_name()),
             json!(acl.host),
-            json!(authorizer.defect(acl).map(|defect| defect.to_string())),
+            json!(authorizer.find_defect(acl).map(|defect| defect.to_string())),
         ]);
     }
     rows.drop_last_column_if_empty();
-    report(remote, &rows.json(), &format!("{title}{}", rows.table()))
+    print_result(connection, &rows.to_json(), &format!("{title}{}", rows.to_table()))
 }
 
 /// Converts a client error, and explains the case of a broker without authentication.
-fn advise(error: ClientError) -> Failure {
+fn explain_security_disabled(error: ClientError) -> Failure {
     match error.code() {
         Some(ErrorCode::SecurityDisabled) => Failure::failed(
             "the broker has no authentication, so it has no ACLs; start it with --secure or --listen",
@@ -325,36 +377,50 @@ fn advise(error: ClientError) -> Failure {
     }
 }
 
-/// The resource patterns for `--queue` and `--exchange`. Refuses a prefix that would also cover other topics.
+/// Builds the resource patterns for `--queue` and `--exchange`. A queue's ACL is set on the topic that stores it, and an exchange's on a pseudo-topic that begins with `@`. Rejects a prefix that would also cover other topics.
 #[cfg(any(feature = "amqp", feature = "stomp"))]
-fn of_queues(args: &RuleArgs) -> Vec<Result<(ResourceKind, String, bool), Failure>> {
+fn amqp_patterns(args: &AclArgs) -> Result<Vec<ResourcePattern>, Failure> {
     use amqp::naming::{exchange_resource, topic_of};
-    let host = args.vhost.as_deref().unwrap_or("/");
-    let routed =
+    let vhost = args.vhost.as_deref().unwrap_or("/");
+    let options =
         [(&args.queue, topic_of as fn(&str, &str) -> String), (&args.exchange, exchange_resource)];
-    routed.into_iter().flat_map(|(names, resource)| {
-        names.iter().map(move |it| match it.strip_suffix('*') {
-            Some(prefix) if host == "/" && !resource("/", "").starts_with('@') && topic_of("/", "").starts_with(prefix) => {
-                Err(Failure::usage(format!("'{it}' would also cover other topics and virtual hosts; name a longer prefix, or use --topic")))
+
+    let mut amqp_patterns = Vec::new();
+    for (names, resource_name) in options {
+        let is_real_topic = !resource_name("/", "").starts_with('@');
+        for name in names {
+            let prefix = name.strip_suffix('*');
+            let is_too_short = prefix.is_some_and(|prefix| topic_of("/", "").starts_with(prefix));
+            if vhost == "/" && is_real_topic && is_too_short {
+                return Err(Failure::usage(format!(
+                    "'{name}' would also cover other topics and virtual hosts; name a longer prefix, or use --topic"
+                )));
             }
-            prefix => Ok((ResourceKind::Topic, resource(host, prefix.unwrap_or(it)), prefix.is_some())),
-        })
-    }).collect()
+            amqp_patterns.push(ResourcePattern {
+                kind: ResourceKind::Topic,
+                name: resource_name(vhost, prefix.unwrap_or(name)),
+                is_prefix: prefix.is_some(),
+            });
+        }
+    }
+    Ok(amqp_patterns)
 }
 
 #[cfg(not(any(feature = "amqp", feature = "stomp")))]
-fn of_queues(args: &RuleArgs) -> Vec<Result<(ResourceKind, String, bool), Failure>> {
-    let lacks = |_| Err(Failure::usage("this build lacks AMQP; name the topic with --topic"));
-    args.queue.iter().chain(&args.exchange).map(lacks).collect()
+fn amqp_patterns(args: &AclArgs) -> Result<Vec<ResourcePattern>, Failure> {
+    if args.queue.is_empty() && args.exchange.is_empty() {
+        return Ok(Vec::new());
+    }
+    Err(Failure::usage("this build lacks AMQP; name the topic with --topic"))
 }
 
-/// Whether `acl` is an AMQP permission pattern of the virtual host `host`.
+/// Whether `acl` is an AMQP permission pattern of the virtual host `vhost`.
 #[cfg(any(feature = "amqp", feature = "stomp"))]
-fn is_pattern_in(host: &str, acl: &Acl) -> bool {
-    acl.amqp().is_some_and(|it| it.0 == amqp::naming::escaped_host(host))
+fn is_amqp_pattern_in(vhost: &str, acl: &Acl) -> bool {
+    acl.amqp().is_some_and(|(acl_vhost, ..)| acl_vhost == amqp::naming::escaped_host(vhost))
 }
 
 #[cfg(not(any(feature = "amqp", feature = "stomp")))]
-fn is_pattern_in(_: &str, _: &Acl) -> bool {
+fn is_amqp_pattern_in(_: &str, _: &Acl) -> bool {
     false
 }

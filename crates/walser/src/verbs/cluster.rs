@@ -22,59 +22,62 @@ use crate::cli::{ClusterStatusArgs, ClusterVerb, OutputFormat};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
 
-const FINDINGS_WITHIN: Duration = Duration::from_secs(5);
+const FINDINGS_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Runs a `walser cluster` subcommand.
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: ClusterVerb) -> Result<(), Failure> {
     match verb {
         ClusterVerb::Status(args) => status(&args).await,
         ClusterVerb::Check(args) => check::run(&args).await,
-        ClusterVerb::Drain(args) => super::balance::serve(&args, Service::Drained).await,
-        ClusterVerb::Undrain(args) => super::balance::serve(&args, Service::Serving).await,
+        ClusterVerb::Drain(args) => super::balance::set_drain_state(&args, Service::Drained).await,
+        ClusterVerb::Undrain(args) => {
+            super::balance::set_drain_state(&args, Service::Serving).await
+        }
         ClusterVerb::Rebalance(args) => super::balance::rebalance(&args).await,
         ClusterVerb::Adopt(args) => adopt::run(&args).await,
         ClusterVerb::Remove(args) => remove::run(&args).await,
         ClusterVerb::Recover(args) => recover::cluster::run(&args).await,
-        ClusterVerb::Token(args) => super::cert::token(&args),
+        ClusterVerb::Token(args) => super::cert::print_join_token(&args),
     }
 }
 
-/// Prints the nodes, the under-replicated partitions and the problems. Fails if the node waits for its cluster or reaches no majority.
+/// Prints the nodes, the under-replicated partitions and the health findings. Fails if the contacted node still waits for its cluster or reaches no majority of the metadata quorum.
 async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
-    let node = recover::Node::reach(&args.remote).await;
-    let mut condition = match &node {
-        Ok(node) => node.condition().await,
-        // A failure with several lines has the hint about a waiting node. For any other, the usual connection below gives a better
-        // message.
-        Err(failure) if failure.lines.len() > 1 => return node.map(drop),
+    let node = recover::NodeClient::connect(&args.connection).await;
+    let mut health = match &node {
+        Ok(node) => node.fetch_health().await,
+        // A failure with several messages has the hint about a node that waits for its cluster. For any other, the usual connection below gives a better message.
+        Err(failure) if failure.messages.len() > 1 => return node.map(drop),
         Err(_) => None,
     };
 
-    let is_json = args.remote.output == OutputFormat::Json;
+    let is_json = args.connection.output == OutputFormat::Json;
     let node = node.as_ref().ok();
-    let mut status = collect(args, node, condition.as_ref()).await;
-    // A node that has just frozen keeps the questions waiting until the cluster notices it.
-    if let (Some(node), Some(before)) = (node, &condition)
-        && let Some(now) = node.condition().await
-        && (now.has_majority, &now.down) != (before.has_majority, &before.down)
+    let mut status = collect_status(args, node, health.as_ref()).await;
+    // A node that has just frozen keeps the requests waiting until the cluster notices it. The status is then out of date, and is collected again.
+    if let (Some(node), Some(earlier_health)) = (node, &health)
+        && let Some(latest_health) = node.fetch_health().await
+        && (latest_health.has_majority, &latest_health.down)
+            != (earlier_health.has_majority, &earlier_health.down)
     {
-        status = collect(args, Some(node), Some(&now)).await;
-        condition = Some(now);
+        status = collect_status(args, Some(node), Some(&latest_health)).await;
+        health = Some(latest_health);
     }
-    let (Description { text, mut report }, findings) = status?;
+    let (ClusterDescription { text, mut report }, findings) = status?;
     if !is_json {
         output::print(&text)?;
     }
 
-    let Some(condition) = condition else {
+    let Some(health) = health else {
         // The broker is not Walser.
         return Ok(if is_json { output::print_json(&report) } else { Ok(()) }?);
     };
 
     if is_json {
-        report["majority"] = json!(condition.has_majority);
-        report["upgraded"] = json!(condition.version >= Some(broker::Level::NEWEST.0));
-        if let Some(version) = condition.version {
+        report["majority"] = json!(health.has_majority);
+        report["upgraded"] = json!(health.version >= Some(broker::Level::NEWEST.0));
+        if let Some(version) = health.version {
             report["version"] = json!(version);
         }
         let (notes, problems): (Vec<_>, Vec<_>) =
@@ -86,17 +89,17 @@ async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
         output::print_json(&report)?;
     } else {
         for finding in &findings {
-            let text = output::harmless(&finding.to_string());
-            output::print(&format!("{}: {text}\n", findings::label(finding)))?;
+            let text = output::escape_control_chars(&finding.to_string());
+            output::print(&format!("{}: {text}\n", findings::severity_label(finding)))?;
         }
     }
 
-    match condition {
+    match health {
         Condition { is_waiting: true, .. } => {
             Err(Failure::failed("the node waits for its cluster"))
         }
         Condition { has_majority: false, problems, .. }
-            if problems.iter().all(|it| it.id != "no_majority") =>
+            if problems.iter().all(|problem| problem.id != "no_majority") =>
         {
             Err(Failure::failed("the node serves no clients"))
         }
@@ -107,25 +110,29 @@ async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
     }
 }
 
-/// Asks for the state of the cluster and for its findings, at the same time.
-async fn collect(
+/// Fetches the description of the cluster and its health findings, at the same time. `node` and its `health` are `None` for a broker that is not Walser, which has no findings.
+async fn collect_status(
     args: &ClusterStatusArgs,
-    node: Option<&recover::Node>,
-    condition: Option<&Condition>,
-) -> Result<(Description, Vec<Finding>), Failure> {
-    let describing = async {
-        if condition.is_some_and(|condition| condition.is_waiting) {
-            return Ok(Description { text: String::new(), report: json!({ "waiting": true }) });
+    node: Option<&recover::NodeClient>,
+    health: Option<&Condition>,
+) -> Result<(ClusterDescription, Vec<Finding>), Failure> {
+    let fetch_description = async {
+        if health.is_some_and(|health| health.is_waiting) {
+            return Ok(ClusterDescription {
+                text: String::new(),
+                report: json!({ "waiting": true }),
+            });
         }
-        describe(args, node, condition).await
+        describe_cluster(args, node, health).await
     };
-    let asking = async {
-        // The status has to appear even if a sick node cannot look further.
-        let asked = findings::ask(node?, Some(condition?), InsightRequest::Findings);
-        let all = env::clock::timeout(FINDINGS_WITHIN, asked).await.and_then(Result::ok);
-        all.or_else(|| condition.map(findings::of))
+    let fetch_findings = async {
+        // The status has to appear even if an unhealthy node cannot respond. The findings in its health report then have to do.
+        let request = findings::fetch_findings(node?, Some(health?), InsightRequest::Findings);
+        let all_findings =
+            env::clock::timeout(FINDINGS_TIMEOUT, request).await.and_then(Result::ok);
+        all_findings.or_else(|| health.map(findings::from_health))
     };
-    let (description, findings) = tokio::join!(describing, asking);
+    let (description, findings) = tokio::join!(fetch_description, fetch_findings);
     Ok((description?, findings.unwrap_or_default()))
 }
 
@@ -136,59 +143,60 @@ fn problem_json(finding: &Finding) -> Value {
 }
 
 /// The state of the nodes and partitions.
-struct Description {
+struct ClusterDescription {
     /// As tables. Empty if the output format is JSON.
     text: String,
     report: Value,
 }
 
-/// Collects the state of the nodes and partitions.
-async fn describe(
+/// Fetches the nodes, the quorum, the topics and the log directories, and describes them as text and as JSON. `node` and its `health` are `None` for a broker that is not Walser.
+async fn describe_cluster(
     args: &ClusterStatusArgs,
-    node: Option<&recover::Node>,
-    condition: Option<&Condition>,
-) -> Result<Description, Failure> {
-    let cluster = connect(&args.remote).await?;
+    node: Option<&recover::NodeClient>,
+    health: Option<&Condition>,
+) -> Result<ClusterDescription, Failure> {
+    let cluster = connect(&args.connection).await?;
     let admin = Admin::new(&cluster);
     let nodes = admin.nodes().await?;
     let mut quorum = admin.quorum().await?;
     let topics = admin.list_topics().await?;
-    let cut_off = condition.filter(|it| !it.has_majority);
+    let lacks_majority = health.is_some_and(|health| !health.has_majority);
 
     // Without a majority, dead nodes still count as alive, and asking them would keep the command waiting.
-    let log_dirs = if cut_off.is_some() { Vec::new() } else { admin.log_dirs().await? };
-    if cut_off.is_some() {
+    let log_dirs = if lacks_majority { Vec::new() } else { admin.log_dirs().await? };
+    if lacks_majority {
         quorum.leader = None;
     }
     let versions = setting_by_node(&admin, &log_dirs, "walser.version").await;
-    // Walser has a finding for these.
-    let offline = log_dirs.iter().filter(|dir| condition.is_none() && dir.error.is_some());
-    let warnings = Vec::from_iter(offline.map(|dir| {
-        let path = output::harmless(&dir.path);
+    // Only another broker needs these warnings. Walser reports an offline directory among its health findings.
+    let offline_dirs = log_dirs.iter().filter(|dir| health.is_none() && dir.error.is_some());
+    let warnings = Vec::from_iter(offline_dirs.map(|dir| {
+        let path = output::escape_control_chars(&dir.path);
         format!(
             "the log directory {path} of node {} is offline; that node's log says why",
             dir.broker
         )
     }));
 
-    let rows = node_rows(&nodes, condition, &quorum, &topics, &log_dirs, &versions);
-    let under_replicated = under_replicated::rows(&topics);
-    let silent = silent_nodes(&nodes, &log_dirs);
+    let rows = node_rows(&nodes, health, &quorum, &topics, &log_dirs, &versions);
+    let under_replicated = under_replicated::partition_rows(&topics);
+    let unresponsive_nodes = find_unresponsive_nodes(&nodes, &log_dirs);
     let mut text = String::new();
-    if args.remote.output == OutputFormat::Table {
+    if args.connection.output == OutputFormat::Table {
         let controller = quorum.leader.map_or("none".to_owned(), |id| format!("node {id}"));
         let heading = format!("cluster     {}\ncontroller  {controller}\n\n", nodes.cluster_id);
         let mut partitions = topics.iter().flat_map(|topic| &topic.partitions);
-        let partitions = match cut_off {
-            Some(_) => {
-                "without a majority, this node cannot tell which replicas are in sync\n".to_owned()
-            }
-            None if under_replicated.is_empty() && partitions.any(|it| it.leader.is_none()) => {
-                String::new()
-            }
-            None => under_replicated::text(&under_replicated, &silent, node).await,
+        let partitions = if lacks_majority {
+            "without a majority, this node cannot tell which replicas are in sync\n".to_owned()
+        } else if under_replicated.is_empty()
+            && partitions.any(|partition| partition.leader.is_none())
+        {
+            // With a leaderless partition, "all in sync" would mislead.
+            String::new()
+        } else {
+            under_replicated::format_summary(&under_replicated, &unresponsive_nodes, node).await
         };
-        text = format!("{heading}{}\n{partitions}", rows.table());
+        text = format!("{heading}{}\n{partitions}", rows.to_table());
         text.extend(warnings.iter().map(|warning| format!("warning: {warning}\n")));
     }
 
@@ -196,17 +204,16 @@ async fn describe(
         "cluster_id": nodes.cluster_id,
         "controller": quorum.leader,
         "voters": quorum.voters,
-        "nodes": rows.json(),
-        "under_replicated_partitions": under_replicated.json(),
-        "silent_nodes": silent,
+        "nodes": rows.to_json(),
+        "under_replicated_partitions": under_replicated.to_json(),
+        "silent_nodes": unresponsive_nodes,
         "warnings": warnings,
     });
-    Ok(Description { text, report })
+    Ok(ClusterDescription { text, report })
 }
 
-/// The nodes that count as alive, but have not described their log directories. Empty if no node has, because the caller may lack the
-/// permission.
-fn silent_nodes(nodes: &ClusterNodes, log_dirs: &[LogDir]) -> Vec<i32> {
+/// Returns the nodes that count as alive, but have not described their log directories. Empty if no node has, because the caller may lack the permission.
+fn find_unresponsive_nodes(nodes: &ClusterNodes, log_dirs: &[LogDir]) -> Vec<i32> {
     if log_dirs.is_empty() {
         return Vec::new();
     }
@@ -215,23 +222,23 @@ fn silent_nodes(nodes: &ClusterNodes, log_dirs: &[LogDir]) -> Vec<i32> {
     alive.filter(|id| log_dirs.iter().all(|dir| dir.broker != *id)).collect()
 }
 
-/// The value of the setting `name` on each node that appears in `log_dirs`. The other nodes have just failed to answer, so asking them
-/// would only cost time.
+/// Fetches the value of the setting `name` from each node that appears in `log_dirs`. The other nodes have just failed to respond, so asking them would only cost time.
 async fn setting_by_node(admin: &Admin, log_dirs: &[LogDir], name: &str) -> BTreeMap<i32, String> {
     let mut values = BTreeMap::new();
     for node in log_dirs.iter().map(|dir| dir.broker).collect::<BTreeSet<_>>() {
         let broker = ConfigResource::broker(node);
-        let described = admin.describe_configs(&broker, Some(&[name]), false).await;
-        let value = described.into_iter().flatten().find_map(|entry| entry.value);
+        let entries =
+            admin.describe_configs(&broker, Some(&[name]), /* with_documentation */ false).await;
+        let value = entries.into_iter().flatten().find_map(|entry| entry.value);
         values.extend(value.map(|value| (node, value)));
     }
     values
 }
 
-/// Builds the table of nodes: the state, the role in the quorum, the partition counts and the disk usage of each.
+/// Builds the table of nodes: the state, the role in the metadata quorum, the partition counts and the disk usage of each. `health` is the contacted node's view, and `None` for a broker that is not Walser.
 fn node_rows(
     nodes: &ClusterNodes,
-    condition: Option<&Condition>,
+    health: Option<&Condition>,
     quorum: &QuorumMembers,
     topics: &[Arc<Topic>],
     log_dirs: &[LogDir],
@@ -248,8 +255,9 @@ fn node_rows(
         }
     }
 
-    let cut_off = condition.filter(|it| !it.has_majority);
-    let count = |of: &BTreeMap<i32, u64>, id: i32| json!(of.get(&id).copied().unwrap_or(0));
+    // Without a majority, the metadata is out of date, so only the contacted node's own observations count.
+    let minority_view = health.filter(|health| !health.has_majority);
+    let count = |counts: &BTreeMap<i32, u64>, id: i32| json!(counts.get(&id).copied().unwrap_or(0));
     let mut rows = Rows::new(&[
         "node",
         "address",
@@ -266,9 +274,10 @@ fn node_rows(
     for (broker, is_alive) in &nodes.brokers {
         let id = broker.id;
         let dirs = || log_dirs.iter().filter(move |dir| dir.broker == id);
-        let has_answered = dirs().next().is_some();
-        let used: i64 = dirs().flat_map(|dir| &dir.replicas).map(|replica| replica.bytes).sum();
-        let free = dirs().filter_map(|dir| dir.usable_bytes).reduce(i64::saturating_add);
+        let has_responded = dirs().next().is_some();
+        let used_bytes: i64 =
+            dirs().flat_map(|dir| &dir.replicas).map(|replica| replica.bytes).sum();
+        let free_bytes = dirs().filter_map(|dir| dir.usable_bytes).reduce(i64::saturating_add);
         let role = match id {
             id if quorum.leader == Some(id) => "leader",
             id if quorum.voters.contains(&id) => "voter",
@@ -279,10 +288,10 @@ fn node_rows(
             json!(broker.address()),
             json!(broker.rack),
             json!(versions.get(&id)),
-            json!(match cut_off {
-                Some(condition) if condition.silent.contains(&id) => "no answer",
+            json!(match minority_view {
+                Some(health) if health.silent.contains(&id) => "no answer",
                 Some(_) => "no majority",
-                None if *is_alive => match condition.and_then(|it| it.services.get(&id)) {
+                None if *is_alive => match health.and_then(|health| health.services.get(&id)) {
                     Some(Service::Drained) => "drained",
                     Some(Service::Leaving) => "leaving",
                     Some(Service::Serving) | None => "alive",
@@ -292,8 +301,8 @@ fn node_rows(
             json!(role),
             count(&leaders, id),
             count(&replicas, id),
-            json!((*is_alive && has_answered).then_some(used)),
-            json!(free),
+            json!((*is_alive && has_responded).then_some(used_bytes)),
+            json!(free_bytes),
         ]);
     }
     rows

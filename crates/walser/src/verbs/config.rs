@@ -15,17 +15,18 @@ use wire::{ErrorCode, Str};
 
 use super::connect;
 use crate::cli::{ConfigVerb, ExplainArgs, ListKeysArgs, OutputFormat, ResourceArgs};
-use crate::failure::{ExitMeaning, Failure};
+use crate::failure::{Failure, FailureKind};
 use crate::output::{self, Rows};
 
-const TOPIC: i8 = 2;
-const BROKER: i8 = 4;
+const TOPIC_RESOURCE: i8 = 2;
+const BROKER_RESOURCE: i8 = 4;
 /// The source of a value that nothing set.
-const DEFAULT: i8 = 5;
+const DEFAULT_SOURCE: i8 = 5;
 
 /// The topic settings that together decide what an acknowledgement guarantees.
-const ACKNOWLEDGING: [&str; 3] = ["durability", "flush.messages", "flush.ms"];
+const DURABILITY_KEYS: [&str; 3] = ["durability", "flush.messages", "flush.ms"];
 
+/// Runs a `walser config` subcommand.
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: ConfigVerb) -> Result<(), Failure> {
     match verb {
@@ -37,50 +38,52 @@ pub(crate) async fn run(verb: ConfigVerb) -> Result<(), Failure> {
 
 /// Prints the current settings of the resource that `args` name. Without a resource, prints all known settings with their defaults.
 async fn list(args: &ListKeysArgs) -> Result<(), Failure> {
-    let Some((kind, name)) = resource(&args.resource) else {
+    let Some((resource_type, name)) = selected_resource(&args.resource) else {
         let mut rows = Rows::new(&["setting", "scope", "type", "default", "change"]);
         for key in Scope::ALL.into_iter().flat_map(Scope::keys) {
             rows.push([
                 json!(key.name),
                 json!(key.scope.name()),
                 json!(key.value_type.name()),
-                json!(default_text(key)),
-                json!(update_text(key)),
+                json!(describe_default(key)),
+                json!(describe_update_mode(key)),
             ]);
         }
-        return Ok(rows.print(args.remote.output)?);
+        return Ok(rows.print(args.connection.output)?);
     };
 
-    let cluster = connect(&args.remote).await?;
-    let found = ask(&cluster, kind, &[&name], None).await?;
+    let cluster = connect(&args.connection).await?;
+    let results = describe_configs(&cluster, resource_type, &[&name], None).await?;
     let mut rows = Rows::new(&["setting", "value", "from"]);
-    for entry in found.into_iter().flat_map(|(_, entries)| entries) {
+    for entry in results.into_iter().flat_map(|(_, entries)| entries) {
         rows.push([
             json!(*entry.name),
             json!(entry.value.as_deref()),
-            json!(source_text(entry.config_source)),
+            json!(describe_source(entry.config_source)),
         ]);
     }
-    Ok(rows.print(args.remote.output)?)
+    Ok(rows.print(args.connection.output)?)
 }
 
-/// Prints the documentation of a setting, and its value on the running broker or on the given topic or broker.
+/// Prints the documentation of a setting, and its current value: on the topic or broker that `args` name, or else on any running broker.
 async fn explain(args: &ExplainArgs) -> Result<(), Failure> {
-    let rows = config::rows(&args.key).map_err(|error| Failure::not_found(error.to_string()))?;
-    let mut acknowledged = None;
-    let mut in_force = None;
-    let live = match resource(&args.resource) {
+    let definitions =
+        config::rows(&args.key).map_err(|error| Failure::not_found(error.to_string()))?;
+    let mut ack_description = None;
+    let mut broker_values = None;
+    let resource_entry = match selected_resource(&args.resource) {
         None => {
-            in_force = Some(LiveValues::ask(args, &rows).await);
+            broker_values = Some(LiveValues::fetch(args, &definitions).await);
             None
         }
-        Some((kind, name)) => {
-            let cluster = connect(&args.remote).await?;
-            if kind == TOPIC && ACKNOWLEDGING.contains(&args.key.as_str()) {
-                acknowledged = acknowledged_text(&cluster, &name).await?;
+        Some((resource_type, name)) => {
+            let cluster = connect(&args.connection).await?;
+            if resource_type == TOPIC_RESOURCE && DURABILITY_KEYS.contains(&args.key.as_str()) {
+                ack_description = describe_acknowledgement(&cluster, &name).await?;
             }
-            let found = ask(&cluster, kind, &[&name], Some(&args.key)).await?;
-            let entry = found.into_iter().flat_map(|(_, entries)| entries).next();
+            let results =
+                describe_configs(&cluster, resource_type, &[&name], Some(&args.key)).await?;
+            let entry = results.into_iter().flat_map(|(_, entries)| entries).next();
             let entry = entry.ok_or_else(|| {
                 Failure::not_found(format!("the broker has no setting '{}' there", args.key))
             })?;
@@ -88,35 +91,41 @@ async fn explain(args: &ExplainArgs) -> Result<(), Failure> {
         }
     };
 
-    match args.remote.output {
+    match args.connection.output {
         OutputFormat::Json => {
-            let mut documents: Vec<Value> = rows.iter().map(|key| key_json(key)).collect();
+            let mut documents: Vec<Value> =
+                definitions.iter().map(|key| definition_json(key)).collect();
             // Some settings have the same name for a broker and for a topic.
             let scope = if args.resource.topic.is_some() { Scope::Topic } else { Scope::Broker };
-            let asked_row = rows.iter().position(|key| key.scope == scope).unwrap_or(0);
-            if let (Some(entry), Some(document)) = (&live, documents.get_mut(asked_row)) {
+            let scope_index = definitions.iter().position(|key| key.scope == scope).unwrap_or(0);
+            if let (Some(entry), Some(document)) = (&resource_entry, documents.get_mut(scope_index))
+            {
                 document["value"] = json!(entry.value.as_deref());
-                document["from"] = json!(source_text(entry.config_source));
-                if let Some(acknowledged) = &acknowledged {
-                    document["acknowledged"] = json!(acknowledged);
+                document["from"] = json!(describe_source(entry.config_source));
+                if let Some(ack_description) = &ack_description {
+                    document["acknowledged"] = json!(ack_description);
                 }
             }
 
-            if let Some(LiveValues::Known { values, .. }) = &in_force {
-                for (document, found) in documents.iter_mut().zip(values) {
-                    document["value"] = json!(found.value);
-                    document["from"] = json!(found.from);
+            if let Some(LiveValues::Known { values, .. }) = &broker_values {
+                for (document, live_value) in documents.iter_mut().zip(values) {
+                    document["value"] = json!(live_value.value);
+                    document["from"] = json!(live_value.source);
                 }
             }
             Ok(output::print_json(&Value::Array(documents))?)
         }
         OutputFormat::Table => {
-            let mut text: Vec<String> = rows.iter().map(|key| key_text(key)).collect();
-            if let Some(in_force) = &in_force {
-                in_force.add_to(&mut text);
+            let mut text: Vec<String> =
+                definitions.iter().map(|key| format_definition(key)).collect();
+            if let Some(broker_values) = &broker_values {
+                broker_values.append_to(&mut text);
             }
-            text.extend(live.as_ref().map(live_text));
-            text.extend(acknowledged.map(|how| format!("records are acknowledged {how}\n")));
+            text.extend(resource_entry.as_ref().map(format_config_entry));
+            text.extend(
+                ack_description
+                    .map(|description| format!("records are acknowledged {description}\n")),
+            );
             Ok(output::print(&text.join("\n"))?)
         }
     }
@@ -124,83 +133,88 @@ async fn explain(args: &ExplainArgs) -> Result<(), Failure> {
 
 /// What a running broker reports for the setting that is being explained.
 enum LiveValues {
-    /// One value for each row that is explained.
+    /// One value for each definition of the setting. A name can be defined for brokers and for topics.
     Known { broker: String, values: Vec<LiveValue> },
-    /// No broker has answered, for this reason.
+    /// No broker has responded, for this reason.
     Unknown(String),
 }
 
 /// A value and where it comes from.
 struct LiveValue {
     value: Option<String>,
-    from: String,
+    source: String,
 }
 
 impl LiveValues {
-    async fn ask(args: &ExplainArgs, rows: &[&'static ConfigKey]) -> LiveValues {
-        match LiveValues::try_ask(args, rows).await {
-            Ok(known) => known,
-            Err(failure) if failure.meaning == ExitMeaning::Unreachable => {
+    /// Fetches the current values of `definitions` from a broker. A failure becomes a note, because the documentation is useful without a broker.
+    async fn fetch(args: &ExplainArgs, definitions: &[&'static ConfigKey]) -> LiveValues {
+        match LiveValues::try_fetch(args, definitions).await {
+            Ok(values) => values,
+            Err(failure) if failure.kind == FailureKind::Unreachable => {
                 LiveValues::Unknown(format!(
                     "no broker answers at {}, which would say what is in force",
-                    args.remote.bootstrap_server
+                    args.connection.bootstrap_server
                 ))
             }
-            Err(failure) => LiveValues::Unknown(failure.lines.join("; ")),
+            Err(failure) => LiveValues::Unknown(failure.messages.join("; ")),
         }
     }
 
-    /// Asks the cluster's first broker for its current values of the settings in `rows`.
-    async fn try_ask(
+    /// Fetches the current values of the settings in `definitions` from the cluster's first broker.
+    async fn try_fetch(
         args: &ExplainArgs,
-        rows: &[&'static ConfigKey],
+        definitions: &[&'static ConfigKey],
     ) -> Result<LiveValues, Failure> {
-        let cluster = connect(&args.remote).await?;
+        let cluster = connect(&args.connection).await?;
         let info = cluster.info();
         let node =
             info.brokers.first().ok_or_else(|| Failure::failed("the cluster has no broker"))?;
-        let found = ask(&cluster, BROKER, &[&node.id.to_string()], None).await?;
-        let entries: Vec<_> = found.into_iter().flat_map(|(_, entries)| entries).collect();
+        let results =
+            describe_configs(&cluster, BROKER_RESOURCE, &[&node.id.to_string()], None).await?;
+        let entries: Vec<_> = results.into_iter().flat_map(|(_, entries)| entries).collect();
         Ok(LiveValues::Known {
             broker: format!("broker {} at {}:{}", node.id, node.host, node.port),
-            values: rows.iter().map(|key| LiveValue::of(key, &entries)).collect(),
+            values: definitions.iter().map(|key| LiveValue::resolve(key, &entries)).collect(),
         })
     }
 
-    /// Appends each value to the explanation of its row. Without values, adds the reason as a paragraph.
-    fn add_to(&self, rows: &mut Vec<String>) {
+    /// Appends each setting's current value to its paragraph of documentation. If no broker has responded, adds the reason as another paragraph.
+    fn append_to(&self, paragraphs: &mut Vec<String>) {
         match self {
             LiveValues::Known { broker, values } => {
-                for (row, found) in rows.iter_mut().zip(values) {
-                    let value = found.value.as_deref().unwrap_or("not set");
-                    row.push_str(&format!("  in force     {value} ({}; {broker})\n", found.from));
+                for (paragraph, live_value) in paragraphs.iter_mut().zip(values) {
+                    let value = live_value.value.as_deref().unwrap_or("not set");
+                    paragraph.push_str(&format!(
+                        "  in force     {value} ({}; {broker})\n",
+                        live_value.source
+                    ));
                 }
             }
-            LiveValues::Unknown(why) => rows.push(format!("{why}\n")),
+            LiveValues::Unknown(reason) => paragraphs.push(format!("{reason}\n")),
         }
     }
 }
 
 impl LiveValue {
-    /// Finds the value of `key` among a broker's `entries`. A topic or group setting has the value of the strongest broker setting that
-    /// gives its default.
-    fn of(key: &ConfigKey, entries: &[DescribeConfigsResourceResult]) -> LiveValue {
+    /// Finds the effective value of `key` among a broker's config `entries`. A topic or group setting takes its value from its synonyms, the broker settings that give its default: the first one that is set explicitly wins.
+    fn resolve(key: &ConfigKey, entries: &[DescribeConfigsResourceResult]) -> LiveValue {
         let entry = |name: &str| entries.iter().find(|entry| *entry.name == *name);
         if key.scope == Scope::Broker {
             let entry = entry(key.name);
             // An unset key such as log.retention.ms takes its value from a synonym such as log.retention.hours.
-            let is_first_default =
-                |it: &&ConfigKey| it.synonyms.len() > 1 && it.synonyms[0].name == key.name;
-            if entry.is_some_and(|it| it.value.is_none())
-                && let Some(of_topics) = Scope::Topic.keys().iter().find(is_first_default)
+            let has_key_as_first_synonym = |topic_key: &&ConfigKey| {
+                topic_key.synonyms.len() > 1 && topic_key.synonyms[0].name == key.name
+            };
+            if entry.is_some_and(|entry| entry.value.is_none())
+                && let Some(topic_key) = Scope::Topic.keys().iter().find(has_key_as_first_synonym)
             {
-                return LiveValue::of(of_topics, entries);
+                return LiveValue::resolve(topic_key, entries);
             }
 
-            let from = entry.map_or("unknown", |entry| source_text(entry.config_source));
+            let source = entry.map_or("unknown", |entry| describe_source(entry.config_source));
             return LiveValue {
                 value: entry.and_then(|entry| entry.value.as_deref().map(str::to_owned)),
-                from: from.to_owned(),
+                source: source.to_owned(),
             };
         }
 
@@ -211,60 +225,68 @@ impl LiveValue {
             })
         };
 
-        let set = candidates().find(|(_, entry, _)| entry.config_source != DEFAULT);
-        match set.or_else(|| candidates().next()) {
+        let explicit = candidates().find(|(_, entry, _)| entry.config_source != DEFAULT_SOURCE);
+        match explicit.or_else(|| candidates().next()) {
             Some((synonym, entry, value)) => LiveValue {
                 value: Some(synonym.scaled(value)),
-                from: format!("{}={value}, {}", synonym.name, source_text(entry.config_source)),
+                source: format!(
+                    "{}={value}, {}",
+                    synonym.name,
+                    describe_source(entry.config_source)
+                ),
             },
             None => LiveValue {
                 value: key.default.map(str::to_owned),
-                from: source_text(DEFAULT).to_owned(),
+                source: describe_source(DEFAULT_SOURCE).to_owned(),
             },
         }
     }
 }
 
-/// Describes in words when a record of `topic` is acknowledged. `None` if the broker reports no known durability.
-async fn acknowledged_text(cluster: &Cluster, topic: &str) -> Result<Option<String>, Failure> {
+/// Describes in words when the broker acknowledges a record of `topic`, from its durability and flush settings. `None` if the broker reports no known durability.
+async fn describe_acknowledgement(
+    cluster: &Cluster,
+    topic: &str,
+) -> Result<Option<String>, Failure> {
     let mut values = Vec::new();
-    for key in ACKNOWLEDGING {
-        let found = topic_values(cluster, &[topic], key).await?;
-        values.push(found.into_values().next().unwrap_or_default());
+    for key in DURABILITY_KEYS {
+        let values_by_topic = fetch_topic_setting(cluster, &[topic], key).await?;
+        values.push(values_by_topic.into_values().next().unwrap_or_default());
     }
     Ok(match values.as_slice() {
-        [durability, messages, ms] => config::acknowledgement(durability, messages, ms),
+        [durability, flush_messages, flush_ms] => {
+            config::acknowledgement(durability, flush_messages, flush_ms)
+        }
         _ => None,
     })
 }
 
 /// The resource type and name that `--topic` or `--broker` selects, for `DescribeConfigs`.
-fn resource(args: &ResourceArgs) -> Option<(i8, String)> {
+fn selected_resource(args: &ResourceArgs) -> Option<(i8, String)> {
     match (&args.topic, args.broker) {
-        (Some(topic), _) => Some((TOPIC, topic.clone())),
-        (None, Some(id)) => Some((BROKER, id.to_string())),
+        (Some(topic), _) => Some((TOPIC_RESOURCE, topic.clone())),
+        (None, Some(id)) => Some((BROKER_RESOURCE, id.to_string())),
         (None, None) => None,
     }
 }
 
-/// The value of one setting of many topics in one request; topics that have none are left out.
-pub(super) async fn topic_values(
+/// Fetches the value of the setting `key` for many topics in one request. Topics without a value are left out.
+pub(super) async fn fetch_topic_setting(
     cluster: &Cluster,
     topics: &[&str],
     key: &str,
 ) -> Result<BTreeMap<String, String>, Failure> {
-    let found = ask(cluster, TOPIC, topics, Some(key)).await?;
+    let results = describe_configs(cluster, TOPIC_RESOURCE, topics, Some(key)).await?;
     let value = |entries: Vec<DescribeConfigsResourceResult>| {
         entries.into_iter().next().and_then(|entry| entry.value).map(String::from)
     };
-    Ok(found.into_iter().filter_map(|(name, entries)| Some((name, value(entries)?))).collect())
+    Ok(results.into_iter().filter_map(|(name, entries)| Some((name, value(entries)?))).collect())
 }
 
-/// Describes the resources `names` of the type `kind`: the setting `key` or all settings, with their synonyms.
-/// With one name, a refusal is an error. With several, the refused ones are left out.
-async fn ask(
+/// Sends DescribeConfigs for the resources `names`, and returns each name with its entries: the setting `key` or all settings, with their synonyms. With one name, an error for it fails the call. With several, the failed ones are left out.
+async fn describe_configs(
     cluster: &Cluster,
-    kind: i8,
+    resource_type: i8,
     names: &[&str],
     key: Option<&str>,
 ) -> Result<Vec<(String, Vec<DescribeConfigsResourceResult>)>, Failure> {
@@ -273,7 +295,7 @@ async fn ask(
     }
 
     let resource = |name: &&str| DescribeConfigsResource {
-        resource_type: kind,
+        resource_type,
         resource_name: Str::from(*name),
         configuration_keys: key.map(|key| vec![Str::from(key)]),
     };
@@ -284,9 +306,12 @@ async fn ask(
     };
 
     // Only a broker itself can describe its settings.
-    let broker_id =
-        if kind == BROKER { names.first().and_then(|id| id.parse().ok()) } else { None };
-    let connection = match broker_id {
+    let broker_id = if resource_type == BROKER_RESOURCE {
+        names.first().and_then(|id| id.parse().ok())
+    } else {
+        None
+    };
+    let broker = match broker_id {
         Some(id) => cluster.node(id).await.map_err(|error| match error {
             ClientError::UnknownNode { .. } => Failure::not_found(format!(
                 "there is no broker with the number {id}; leave out --broker for all settings"
@@ -296,11 +321,11 @@ async fn ask(
         None => cluster.any().await?,
     };
 
-    let response = connection.send(&request).await?;
-    let mut found = Vec::new();
+    let response = broker.send(&request).await?;
+    let mut configs = Vec::new();
     for result in response.results {
         match ErrorCode::from_wire(result.error_code) {
-            ErrorCode::None => found.push((result.resource_name.to_string(), result.configs)),
+            ErrorCode::None => configs.push((result.resource_name.to_string(), result.configs)),
             // One of several topics may have been deleted meanwhile.
             _ if names.len() > 1 => {}
             ErrorCode::UnknownTopicOrPartition => {
@@ -318,22 +343,23 @@ async fn ask(
             }
         }
     }
-    Ok(found)
+    Ok(configs)
 }
 
-/// Where a value comes from, by the protocol's numbers.
-fn source_text(source: i8) -> &'static str {
+/// Describes a `ConfigSource` code of Kafka's DescribeConfigs response.
+fn describe_source(source: i8) -> &'static str {
     match source {
         1 => "topic",
         2 => "this broker, at run time",
         3 => "all brokers, at run time",
         4 => "file, environment or flag",
-        DEFAULT => "default",
+        DEFAULT_SOURCE => "default",
         _ => "unknown",
     }
 }
 
-fn default_text(key: &ConfigKey) -> Option<String> {
+/// Describes the default of a setting. A topic or group setting without its own default names the broker settings that it inherits.
+fn describe_default(key: &ConfigKey) -> Option<String> {
     match key.scope {
         Scope::Broker => key.default.map(str::to_owned),
         _ if key.default.is_some() => key.default.map(str::to_owned),
@@ -344,14 +370,15 @@ fn default_text(key: &ConfigKey) -> Option<String> {
     }
 }
 
-fn update_text(key: &ConfigKey) -> &'static str {
+fn describe_update_mode(key: &ConfigKey) -> &'static str {
     match key.update {
         Update::Live => "live",
         Update::Restart => "at start",
     }
 }
 
-fn key_json(key: &ConfigKey) -> Value {
+/// Converts the definition of a setting to JSON, for `walser config explain`.
+fn definition_json(key: &ConfigKey) -> Value {
     json!({
         "setting": key.name,
         "scope": key.scope.name(),
@@ -359,7 +386,7 @@ fn key_json(key: &ConfigKey) -> Value {
         "default": key.default,
         "default_from": key.synonyms.iter().map(|synonym| synonym.name).collect::<Vec<_>>(),
         "values": key.valid_words(),
-        "change": update_text(key),
+        "change": describe_update_mode(key),
         "importance": key.importance.name(),
         "environment": key.variable(),
         "differs_from_kafka": key.differs,
@@ -368,35 +395,35 @@ fn key_json(key: &ConfigKey) -> Value {
 }
 
 /// Describes a setting for a person: its documentation, type, default, and how it can be changed.
-fn key_text(key: &ConfigKey) -> String {
+fn format_definition(key: &ConfigKey) -> String {
     let mut lines = vec![
         format!("{} ({} setting)", key.name, key.scope.name()),
         format!("  {}", key.doc),
         format!("  type         {}: {}", key.value_type.name(), key.valid_words()),
-        format!("  default      {}", default_text(key).as_deref().unwrap_or("none")),
-        format!("  change       {}", update_text(key)),
+        format!("  default      {}", describe_default(key).as_deref().unwrap_or("none")),
+        format!("  change       {}", describe_update_mode(key)),
         format!("  importance   {}", key.importance.name()),
     ];
 
     lines.extend(key.variable().map(|variable| format!("  environment  {variable}")));
-    lines.extend(key.differs.map(|how| format!("  differs      {how}")));
+    lines.extend(key.differs.map(|difference| format!("  differs      {difference}")));
     lines.push(String::new());
     lines.join("\n")
 }
 
 /// Formats the current value of a setting and its source, followed by a line for each synonym.
-fn live_text(entry: &DescribeConfigsResourceResult) -> String {
+fn format_config_entry(entry: &DescribeConfigsResourceResult) -> String {
     let mut text = format!(
         "is {} ({})\n",
         entry.value.as_deref().unwrap_or("not shown"),
-        source_text(entry.config_source)
+        describe_source(entry.config_source)
     );
     for synonym in &entry.synonyms {
         text.push_str(&format!(
             "  {}={} ({})\n",
             synonym.name,
             synonym.value.as_deref().unwrap_or("not shown"),
-            source_text(synonym.source)
+            describe_source(synonym.source)
         ));
     }
     text

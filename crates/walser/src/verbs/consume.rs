@@ -20,9 +20,9 @@ use records::{Offset, Timestamp};
 use serde_json::{Map, json};
 
 use super::decoded::Decoder;
-use super::decoded::parts::{Decoded, Document};
+use super::decoded::parts::{DecodedRecord, RecordDocument};
 use super::ranges::{self, RangeReader};
-use super::topics::offsets;
+use super::topics::list_offsets;
 use super::{StopSignals, connect, credentials, record_json};
 use crate::cli::{self, ConsumeArgs, OutputFormat, Position};
 use crate::failure::Failure;
@@ -31,7 +31,7 @@ use crate::failure::Failure;
 const TRANSACTION_WAIT: Duration = Duration::from_secs(5);
 
 /// How long one fetch may wait for records.
-const WAIT: Duration = Duration::from_millis(500);
+const POLL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Prints the records of the selected topics: as a member of `--group`, from the `--last` records on, or from a start position.
 #[env::boxed(?Send)]
@@ -48,92 +48,104 @@ pub(crate) async fn run(args: &ConsumeArgs) -> Result<(), Failure> {
         }
     };
 
-    let isolation = isolation(args)?;
-    let decoder = Decoder::new(&args.remote, &args.decode)?;
-    let cluster = connect(&args.remote).await?;
-    let consumer = ConsumerOptions { reset, isolation, ..ConsumerOptions::default() };
-    let topics = select::topics(&cluster, args).await?;
+    let isolation = isolation_level(args)?;
+    let decoder = Decoder::new(&args.connection, &args.decode)?;
+    let cluster = connect(&args.connection).await?;
+    let consumer_options = ConsumerOptions { reset, isolation, ..ConsumerOptions::default() };
+    let topics = select::resolve_topics(&cluster, args).await?;
 
-    // The shape of the output depends on the command line, and not on what a pattern happens to match.
-    let names_topics = !matches!(topics.as_slice(), [only] if args.topics == [&*only.name]);
-    let mut printer = Printer::new(args, decoder, names_topics);
+    let mut printer = RecordPrinter::new(args, decoder, &topics);
     let mut reader = match (&args.group, args.last) {
         (Some(group), _) => {
-            let options =
-                GroupOptions { auto_commit: false, consumer, ..GroupOptions::new(group.as_str()) };
+            let options = GroupOptions {
+                auto_commit: false,
+                consumer: consumer_options,
+                ..GroupOptions::new(group.as_str())
+            };
             let names: Vec<_> = topics.iter().map(|topic| &*topic.name).collect();
-            Reader::Member(Box::new(GroupConsumer::new(&cluster, &names, options)))
+            AnyConsumer::GroupMember(Box::new(GroupConsumer::new(&cluster, &names, options)))
         }
         (None, Some(count)) => {
-            let topic_partitions = select::partitions(&topics, args.partition)?;
-            let whole = Position::Start..Position::End;
-            let extents =
-                ranges::between(&cluster, consumer.isolation, &topic_partitions, whole).await?;
-            let reader = RangeReader::new(&cluster, consumer.clone());
+            let topic_partitions = select::select_partitions(&topics, args.partition)?;
+            let entire_log = Position::Start..Position::End;
+            let offset_ranges = ranges::resolve_ranges(
+                &cluster,
+                consumer_options.isolation,
+                &topic_partitions,
+                entire_log,
+            )
+            .await?;
+            let reader = RangeReader::new(&cluster, consumer_options.clone());
             let grep = args.grep.as_ref();
-            let newest = last::newest(reader, &extents, count, grep, &mut printer.decoder).await?;
+            let newest =
+                last::read_newest(reader, &offset_ranges, count, grep, &mut printer.decoder)
+                    .await?;
             printer.print(&newest).await?;
             if args.follow == 0 {
                 return Ok(());
             }
 
-            let mut consumer = Consumer::new(&cluster, consumer);
-            let ends = extents
+            let mut consumer = Consumer::new(&cluster, consumer_options);
+            let ends = offset_ranges
                 .into_iter()
-                .map(|(topic_partition, it)| (topic_partition, OffsetSpec::Exact(it.end)));
+                .map(|(topic_partition, range)| (topic_partition, OffsetSpec::Exact(range.end)));
             consumer.assign(ends).await?;
-            Reader::Alone(consumer)
+            AnyConsumer::Standalone(consumer)
         }
-        (None, None) => Reader::Alone(assigned_consumer(args, &cluster, &topics, consumer).await?),
+        (None, None) => AnyConsumer::Standalone(
+            assigned_consumer(args, &cluster, &topics, consumer_options).await?,
+        ),
     };
 
-    let printing = print_all(printer, &mut reader).await;
+    let print_result = print_all(printer, &mut reader).await;
     // Leave even after a failure, so that other members get the partitions at once.
-    let leaving = match reader {
-        Reader::Alone(_) => Ok(()),
-        Reader::Member(member) => member.close().await,
+    let leave_result = match reader {
+        AnyConsumer::Standalone(_) => Ok(()),
+        AnyConsumer::GroupMember(member) => member.close().await,
     };
-    printing?;
-    Ok(leaving?)
+    print_result?;
+    Ok(leave_result?)
 }
 
 /// The isolation level from `--isolation-level`, or else from `--command-config`. The default is `read_uncommitted`.
-fn isolation(args: &ConsumeArgs) -> Result<Isolation, Failure> {
+fn isolation_level(args: &ConsumeArgs) -> Result<Isolation, Failure> {
     match (
         args.isolation_level,
-        credentials::file(&args.remote.credentials)?.get("isolation.level"),
+        credentials::read_command_config(&args.connection.credentials)?.get("isolation.level"),
     ) {
         (Some(level), _) => Ok(level),
-        (None, Some(name)) => cli::isolation(name).map_err(|reason| {
+        (None, Some(name)) => cli::parse_isolation_level(name).map_err(|reason| {
             Failure::usage(format!("isolation.level={name} is unknown; {reason}"))
         }),
         (None, None) => Ok(Isolation::ReadUncommitted),
     }
 }
 
-/// Prints and commits records until `--max`, a signal, or the end of the partitions unless it follows them. At the end, it waits up to
-/// [`TRANSACTION_WAIT`] for open transactions.
-async fn print_all(mut printer: Printer<'_>, reader: &mut Reader) -> Result<(), Failure> {
+/// Prints and commits records until `--max`, a signal, or the end of the partitions unless it follows them. At the end, it waits up to [`TRANSACTION_WAIT`] for open transactions that hide further records.
+async fn print_all(
+    mut printer: RecordPrinter<'_>,
+    reader: &mut AnyConsumer,
+) -> Result<(), Failure> {
     let follow = printer.args.follow > 0 || printer.args.from == Some(Position::End);
     let mut signals = StopSignals::listen()?;
     let mut transaction_deadline = None;
-    while printer.left > 0 {
+    while printer.remaining > 0 {
         let records = tokio::select! {
             records = reader.poll() => records?,
-            () = signals.asked() => break,
+            () = signals.recv() => break,
         };
-        let printed = printer.print(&records).await?;
-        reader.commit(printed).await?;
+        let next_offsets = printer.print(&records).await?;
+        reader.commit(next_offsets).await?;
 
-        if !follow && let Some(topic_partitions) = reader.held_up() {
-            if !topic_partitions.is_empty()
-                && !transaction_deadline
-                    .get_or_insert_with(|| env::clock::Deadline::after(TRANSACTION_WAIT))
-                    .has_passed()
-            {
-                continue;
+        if !follow && let Some(blocked_partitions) = reader.blocked_partitions() {
+            if !blocked_partitions.is_empty() {
+                let deadline = transaction_deadline
+                    .get_or_insert_with(|| env::clock::Deadline::after(TRANSACTION_WAIT));
+                if !deadline.has_passed() {
+                    continue;
+                }
             }
-            for (topic_partition, offset) in topic_partitions {
+            for (topic_partition, offset) in blocked_partitions {
                 eprintln!(
                     "warning: {topic_partition} has more records behind an open transaction at offset {offset}"
                 );
@@ -145,38 +157,37 @@ async fn print_all(mut printer: Printer<'_>, reader: &mut Reader) -> Result<(), 
 }
 
 /// Reads partitions directly, or as a member of a group.
-enum Reader {
-    Alone(Consumer),
-    Member(Box<GroupConsumer>),
+enum AnyConsumer {
+    Standalone(Consumer),
+    GroupMember(Box<GroupConsumer>),
 }
 
-impl Reader {
+impl AnyConsumer {
     async fn poll(&mut self) -> Result<Vec<ConsumedRecord>, ClientError> {
         match self {
-            Reader::Alone(consumer) => consumer.poll(WAIT).await,
-            Reader::Member(member) => member.poll(WAIT).await,
+            AnyConsumer::Standalone(consumer) => consumer.poll(POLL_TIMEOUT).await,
+            AnyConsumer::GroupMember(member) => member.poll(POLL_TIMEOUT).await,
         }
     }
 
-    /// Commits the group's offsets. `printed` has the next offset to print for those partitions where that may be before the consumer's
-    /// position. Does nothing without a group.
+    /// Commits the group's offsets. First seeks back to `next_offsets`, so that records which were fetched but not printed are not committed. Does nothing without a group.
     async fn commit(
         &mut self,
-        printed: BTreeMap<TopicPartition, Offset>,
+        next_offsets: BTreeMap<TopicPartition, Offset>,
     ) -> Result<(), ClientError> {
-        let Reader::Member(member) = self else { return Ok(()) };
-        for (topic_partition, next) in printed {
-            member.seek(&topic_partition, next);
+        let AnyConsumer::GroupMember(member) = self else { return Ok(()) };
+        for (topic_partition, offset) in next_offsets {
+            member.seek(&topic_partition, offset);
         }
         member.commit().await
     }
 
     /// Once all partitions are read as far as possible, returns those that an open transaction blocks, each with its offset. `None`
     /// while there is more to read.
-    fn held_up(&self) -> Option<Vec<(&TopicPartition, Offset)>> {
+    fn blocked_partitions(&self) -> Option<Vec<(&TopicPartition, Offset)>> {
         match self {
-            Reader::Alone(consumer) => consumer.held_up(),
-            Reader::Member(member) => member.held_up(),
+            AnyConsumer::Standalone(consumer) => consumer.held_up(),
+            AnyConsumer::GroupMember(member) => member.held_up(),
         }
     }
 }
@@ -188,75 +199,78 @@ async fn assigned_consumer(
     topics: &[Arc<Topic>],
     options: ConsumerOptions,
 ) -> Result<Consumer, Failure> {
-    let topic_partitions = select::partitions(topics, args.partition)?;
-    let from = match args.from.unwrap_or(Position::Start) {
+    let topic_partitions = select::select_partitions(topics, args.partition)?;
+    let start = match args.from.unwrap_or(Position::Start) {
         Position::Start => OffsetSpec::Earliest,
         Position::End => OffsetSpec::Latest,
         Position::Offset(offset) => {
-            return at_offset(cluster, options, &topic_partitions, offset).await;
+            return consumer_at_offset(cluster, options, &topic_partitions, offset).await;
         }
         time => {
-            let now = Env::system().clock.wall_ms();
-            OffsetSpec::At(Timestamp(time.timestamp_ms(now).unwrap_or_default()))
+            let now_ms = Env::system().clock.wall_ms();
+            OffsetSpec::At(Timestamp(time.timestamp_ms(now_ms).unwrap_or_default()))
         }
     };
     let mut consumer = Consumer::new(cluster, options);
     consumer
-        .assign(topic_partitions.into_iter().map(|topic_partition| (topic_partition, from)))
+        .assign(topic_partitions.into_iter().map(|topic_partition| (topic_partition, start)))
         .await?;
     Ok(consumer)
 }
 
 /// Offsets this large are rare, and times in seconds since 1970 exceed it.
-const LOOKS_LIKE_TIME: i64 = 1_000_000_000;
+const TIMESTAMP_LIKE_OFFSET: i64 = 1_000_000_000;
 
-/// Starts each partition at `offset`, or at the nearest offset that it has.
-async fn at_offset(
+/// Creates a consumer that starts each partition at `offset`, clamped to the partition's log start and end. Prints a hint if the offset looks like a Unix time.
+async fn consumer_at_offset(
     cluster: &Cluster,
     options: ConsumerOptions,
     topic_partitions: &[TopicPartition],
     offset: i64,
 ) -> Result<Consumer, Failure> {
     let admin = Admin::new(cluster);
-    let starts = offsets(&admin, topic_partitions, OffsetSpec::Earliest).await?;
-    let ends = offsets(&admin, topic_partitions, OffsetSpec::Latest).await?;
-    if offset >= LOOKS_LIKE_TIME && ends.iter().flatten().all(|end| *end < offset) {
+    let starts = list_offsets(&admin, topic_partitions, OffsetSpec::Earliest).await?;
+    let ends = list_offsets(&admin, topic_partitions, OffsetSpec::Latest).await?;
+    if offset >= TIMESTAMP_LIKE_OFFSET && ends.iter().flatten().all(|end| *end < offset) {
         eprintln!("offset {offset} is past the last record; for a time, use --from @{offset}");
     }
 
-    let inside = topic_partitions.iter().zip(starts.into_iter().zip(ends)).map(
+    let assignment = topic_partitions.iter().zip(starts.into_iter().zip(ends)).map(
         |(topic_partition, (start, end))| {
-            let inside = offset.min(end.unwrap_or(i64::MAX)).max(start.unwrap_or(0));
-            (topic_partition.clone(), OffsetSpec::Exact(Offset(inside)))
+            let clamped = offset.min(end.unwrap_or(i64::MAX)).max(start.unwrap_or(0));
+            (topic_partition.clone(), OffsetSpec::Exact(Offset(clamped)))
         },
     );
     let mut consumer = Consumer::new(cluster, options);
-    consumer.assign(inside).await?;
+    consumer.assign(assignment).await?;
     Ok(consumer)
 }
 
-struct Printer<'a> {
+struct RecordPrinter<'a> {
     args: &'a ConsumeArgs,
     decoder: Decoder,
     out: BufWriter<StdoutLock<'static>>,
     is_terminal: bool,
     /// How many more records may be printed.
-    left: u64,
+    remaining: u64,
     /// Whether JSON names the topic of each record.
-    names_topics: bool,
+    prints_topic_names: bool,
 }
 
-impl<'a> Printer<'a> {
-    fn new(args: &'a ConsumeArgs, decoder: Decoder, names_topics: bool) -> Printer<'a> {
+impl<'a> RecordPrinter<'a> {
+    /// Creates a buffered printer to standard output for the records of `topics`. Its JSON names each record's topic, unless the command line names exactly one topic.
+    fn new(args: &'a ConsumeArgs, decoder: Decoder, topics: &[Arc<Topic>]) -> RecordPrinter<'a> {
+        // The shape of the output depends on the command line, and not on what a pattern happens to match.
+        let prints_topic_names = !matches!(topics, [only] if args.topics == [&*only.name]);
         let out = BufWriter::with_capacity(1 << 16, std::io::stdout().lock());
         let is_terminal = out.get_ref().is_terminal();
-        Printer {
+        RecordPrinter {
             args,
             decoder,
             out,
             is_terminal,
-            left: args.max.unwrap_or(u64::MAX),
-            names_topics,
+            remaining: args.max.unwrap_or(u64::MAX),
+            prints_topic_names,
         }
     }
 
@@ -266,68 +280,77 @@ impl<'a> Printer<'a> {
         &mut self,
         records: &[ConsumedRecord],
     ) -> Result<BTreeMap<TopicPartition, Offset>, Failure> {
-        let mut next = BTreeMap::new();
-        for run in records.chunk_by(|a, b| a.partition == b.partition && a.topic == b.topic) {
-            let mut rest = run.iter();
-            let mut last = None;
-            while self.left > 0
-                && let Some(record) = rest.next()
+        let mut next_offsets = BTreeMap::new();
+        for partition_records in
+            records.chunk_by(|a, b| a.partition == b.partition && a.topic == b.topic)
+        {
+            let mut unread = partition_records.iter();
+            let mut last_read = None;
+            while self.remaining > 0
+                && let Some(record) = unread.next()
             {
                 let decoded = self.decoder.decode(record).await?;
                 if select::matches_decoded(self.args.grep.as_ref(), record, &decoded) {
-                    self.left -= 1;
+                    self.remaining -= 1;
                     self.print_one(record, decoded)?;
                 }
-                last = Some(record);
+                last_read = Some(record);
             }
 
-            let topic_partition =
-                |it: &ConsumedRecord| TopicPartition::new(it.topic.clone(), it.partition);
-            next.extend(last.map(|it| (topic_partition(it), it.offset.next())));
-            if let Some(unprinted) = rest.next() {
-                next.entry(topic_partition(unprinted)).or_insert(unprinted.offset);
+            let topic_partition = |record: &ConsumedRecord| {
+                TopicPartition::new(record.topic.clone(), record.partition)
+            };
+            next_offsets
+                .extend(last_read.map(|record| (topic_partition(record), record.offset.next())));
+            if let Some(unprinted) = unread.next() {
+                next_offsets.entry(topic_partition(unprinted)).or_insert(unprinted.offset);
             }
         }
 
         self.out.flush()?;
-        // If everything was printed, the reader's own position counts: it may have passed a gap.
-        if self.left > 0 {
-            next.clear();
+        // If everything was printed, the consumer's own position counts: it may have passed a gap.
+        if self.remaining > 0 {
+            next_offsets.clear();
         }
-        Ok(next)
+        Ok(next_offsets)
     }
 
     /// Writes one record: with the `--format` template, as a line of JSON, or as its value after an optional key.
-    fn print_one(&mut self, record: &ConsumedRecord, decoded: Decoded) -> std::io::Result<()> {
+    fn print_one(
+        &mut self,
+        record: &ConsumedRecord,
+        decoded: DecodedRecord,
+    ) -> std::io::Result<()> {
         let mut out =
-            crate::output::EscapingWriter { out: &mut self.out, is_terminal: self.is_terminal };
+            crate::output::EscapingWriter { inner: &mut self.out, is_terminal: self.is_terminal };
         if let Some(format) = &self.args.format {
-            return format.write(record, &decoded.readable(record), &mut out);
+            return format.write(record, &decoded.apply_to(record), &mut out);
         }
-        match self.args.remote.output {
+        match self.args.connection.output {
             OutputFormat::Json => {
                 let mut object = Map::new();
-                if self.names_topics {
+                if self.prints_topic_names {
                     object.insert("topic".to_owned(), json!(*record.topic));
                 }
 
                 object.insert("partition".to_owned(), json!(record.partition));
                 object.insert("offset".to_owned(), json!(record.offset.0));
                 object.insert("timestamp".to_owned(), json!(record.timestamp.0));
-                record_json::put_bytes(&mut object, "key", record.key.as_deref());
-                record_json::put_bytes(&mut object, "value", record.value.as_deref());
+                record_json::insert_bytes(&mut object, "key", record.key.as_deref());
+                record_json::insert_bytes(&mut object, "value", record.value.as_deref());
 
                 let headers = record.headers.iter();
-                let headers = headers.map(|h| (h.name.as_str(), h.value.as_deref()));
-                object.insert("headers".to_owned(), record_json::headers(headers));
-                serde_json::to_writer(&mut out, &Document(object, decoded))?;
+                let headers = headers.map(|header| (header.name.as_str(), header.value.as_deref()));
+                object.insert("headers".to_owned(), record_json::headers_json(headers));
+                serde_json::to_writer(&mut out, &RecordDocument(object, decoded))?;
                 out.write_all(b"\n")
             }
             OutputFormat::Table => {
-                let record = decoded.readable(record);
+                let record = decoded.apply_to(record);
                 if let Some(separator) = &self.args.key_separator {
                     out.write_all(record.key.as_deref().unwrap_or_default())?;
-                    out.out.write_all(separator.as_bytes())?;
+                    // The user has typed the separator, so its control characters are not escaped.
+                    out.inner.write_all(separator.as_bytes())?;
                 }
                 out.write_all(record.value.as_deref().unwrap_or_default())?;
                 out.write_all(b"\n")

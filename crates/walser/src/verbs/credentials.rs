@@ -12,21 +12,22 @@ use gateway::dialing::{self, ClientFile, ClientOverrides, ClientSettingsError};
 use crate::cli::Credentials;
 use crate::failure::Failure;
 
-/// Returns the environment to connect with, which has TLS if it is needed, and the SASL login if there is one.
+/// Resolves the authentication options and `--command-config`. Returns the `Env` to connect with, whose network uses TLS if needed, and the SASL login if there is one.
 pub(crate) fn resolve(
-    given: &Credentials,
+    credentials: &Credentials,
     password: Option<Secret>,
 ) -> Result<(Env, Option<Login>), Failure> {
-    let options = ClientOverrides {
-        user: given.user.as_deref(),
+    let overrides = ClientOverrides {
+        user: credentials.user.as_deref(),
         password,
-        ca: given.ca.as_deref(),
-        cert: given.cert.as_deref(),
+        ca: credentials.ca.as_deref(),
+        cert: credentials.cert.as_deref(),
     };
-    Ok(dialing::resolve(&Env::system(), &file(given)?, options)?)
+    Ok(dialing::resolve(&Env::system(), &read_command_config(credentials)?, overrides)?)
 }
 
 impl From<ClientSettingsError> for Failure {
+    /// Converts an error in the client's TLS or SASL settings to a usage error.
     fn from(error: ClientSettingsError) -> Failure {
         match error {
             ClientSettingsError::File(reason) => Failure::usage(reason),
@@ -38,26 +39,25 @@ impl From<ClientSettingsError> for Failure {
     }
 }
 
-/// An environment that presents `--cert` as the certificate of a node. Without `--ca`, it trusts the `ca.pem` beside that file. `None`
-/// without `--cert`, or with `--user`.
-pub(crate) fn as_node(given: &Credentials) -> Result<Option<Env>, Failure> {
-    let (Some(cert), None) = (&given.cert, &given.user) else { return Ok(None) };
+/// Returns an `Env` whose connections authenticate as a cluster node, with the certificate `--cert`. Without `--ca`, it trusts the `ca.pem` beside that file. Returns `None` without `--cert`, or with `--user`.
+pub(crate) fn node_certificate_env(credentials: &Credentials) -> Result<Option<Env>, Failure> {
+    let (Some(cert), None) = (&credentials.cert, &credentials.user) else { return Ok(None) };
     let env = Env::system();
-    let beside = Some(cert.with_file_name("ca.pem")).filter(|path| env.disk.exists(path));
+    let sibling_ca = Some(cert.with_file_name("ca.pem")).filter(|path| env.disk.exists(path));
     let store = |path: PathBuf| Store::File(path, Secret::default());
-    let trust = given.ca.clone().or(beside).map(store);
+    let trust = credentials.ca.clone().or(sibling_ca).map(store);
     let tls = TlsSettings { trust, keys: Some(store(cert.clone())), ..TlsSettings::default() };
     Ok(Some(dial_as_node(&env, &tls)?))
 }
 
 /// The password in the environment. There is no option for it, because other users can see a command line.
-pub(crate) fn password() -> Option<Secret> {
-    std::env::var("WALSER_PASSWORD").ok().filter(|it| !it.is_empty()).map(Secret::new)
+pub(crate) fn password_from_env() -> Option<Secret> {
+    std::env::var("WALSER_PASSWORD").ok().filter(|password| !password.is_empty()).map(Secret::new)
 }
 
 /// The settings in `--command-config`.
-pub(crate) fn file(given: &Credentials) -> Result<ClientFile, Failure> {
-    match &given.command_config {
+pub(crate) fn read_command_config(credentials: &Credentials) -> Result<ClientFile, Failure> {
+    match &credentials.command_config {
         Some(path) => Ok(ClientFile::read(&Env::system(), path)?),
         None => Ok(ClientFile::default()),
     }

@@ -7,7 +7,7 @@ pub(super) use super::schema::decoder::Decoder;
 #[cfg(not(feature = "registry"))]
 use crate::cli::DecodeArgs;
 #[cfg(not(feature = "registry"))]
-use crate::cli::remote::Remote;
+use crate::cli::connection::ConnectionArgs;
 #[cfg(not(feature = "registry"))]
 use crate::failure::Failure;
 
@@ -16,14 +16,14 @@ pub(super) struct Decoder;
 
 #[cfg(not(feature = "registry"))]
 impl Decoder {
-    pub(super) fn new(_: &Remote, _: &DecodeArgs) -> Result<Decoder, Failure> {
+    pub(super) fn new(_: &ConnectionArgs, _: &DecodeArgs) -> Result<Decoder, Failure> {
         Ok(Decoder)
     }
 
     pub(super) async fn decode(
         &mut self,
         _: &client::ConsumedRecord,
-    ) -> Result<parts::Decoded, Failure> {
-        Ok(parts::Decoded::default())
+    ) -> Result<parts::DecodedRecord, Failure> {
+        Ok(parts::DecodedRecord::default())
     }
 }

@@ -24,18 +24,18 @@ const DECOMPRESSED_BYTES_MAX: usize = 1 << 30;
 /// is damaged.
 pub(crate) fn run(args: &DumpArgs) -> Result<(), Failure> {
     let disk = Env::system().disk;
-    let entries = log::dump::open(&*disk, &args.file).map_err(|error| refused(&error))?;
+    let entries = log::dump::open(&*disk, &args.file).map_err(|error| open_failure(&error))?;
     let file = disk.open(&args.file, OpenMode::Read)?;
     let mut buffer = BufWriter::new(std::io::stdout().lock());
     let is_terminal = std::io::IsTerminal::is_terminal(buffer.get_ref());
 
-    let mut out = crate::output::EscapingWriter { out: &mut buffer, is_terminal };
-    let mut damaged = 0;
+    let mut out = crate::output::EscapingWriter { inner: &mut buffer, is_terminal };
+    let mut damaged_count = 0;
     for entry in entries {
-        damaged += usize::from(entry.is_damage());
+        damaged_count += usize::from(entry.is_damage());
         match args.output {
             OutputFormat::Table => writeln!(out, "{entry}")?,
-            OutputFormat::Json => writeln!(out, "{}", as_json(&entry))?,
+            OutputFormat::Json => writeln!(out, "{}", entry_json(&entry))?,
         }
         if let Entry::Batch(batch) = &entry
             && args.records
@@ -46,24 +46,26 @@ pub(crate) fn run(args: &DumpArgs) -> Result<(), Failure> {
     }
 
     out.flush()?;
-    match damaged {
+    match damaged_count {
         0 => Ok(()),
         _ => Err(Failure::failed(format!("{} is damaged, see above", args.file.display()))),
     }
 }
 
-fn refused(error: &DumpError) -> Failure {
-    let line = error.to_string();
+/// Maps the error of opening a file for `walser dump` to an exit code.
+fn open_failure(error: &DumpError) -> Failure {
+    let message = error.to_string();
     match error {
-        DumpError::UnknownKind { .. } => Failure::usage(line),
+        DumpError::UnknownKind { .. } => Failure::usage(message),
         DumpError::Io { source, .. } if source.kind() == std::io::ErrorKind::NotFound => {
-            Failure::not_found(line)
+            Failure::not_found(message)
         }
-        DumpError::Io { .. } => Failure::failed(line),
+        DumpError::Io { .. } => Failure::failed(message),
     }
 }
 
-fn as_json(entry: &Entry) -> Value {
+/// Converts one entry of a dumped segment, index, snapshot or checkpoint file to JSON.
+fn entry_json(entry: &Entry) -> Value {
     match entry {
         Entry::Batch(batch) => batch_json(batch),
         Entry::Offset { offset, position } => json!({ "offset": offset.0, "position": position }),
@@ -94,6 +96,7 @@ fn as_json(entry: &Entry) -> Value {
     }
 }
 
+/// Converts the header of a record batch, and its position in the segment, to JSON.
 fn batch_json(batch: &BatchEntry) -> Value {
     let header = &batch.header;
     let attributes = header.attributes;
@@ -135,24 +138,24 @@ fn print_records(
     let mut bytes = vec![0; entry.header.size_in_bytes()];
     file.read_exact_at(&mut bytes, entry.position)?;
     let batch = Batch::parse(&bytes).map_err(|error| unreadable(&error))?;
-    let section =
+    let record_bytes =
         batch.uncompressed_records(DECOMPRESSED_BYTES_MAX).map_err(|error| unreadable(&error))?;
 
-    for record in batch.records(&section) {
+    for record in batch.records(&record_bytes) {
         let record = record.map_err(|error| unreadable(&error))?;
         let offset = batch.header.base_offset.0 + i64::from(record.offset_delta);
         let mut object = Map::new();
         object.insert("offset".to_owned(), json!(offset));
         object.insert("timestamp".to_owned(), json!(record.timestamp(&batch.header).0));
-        record_json::put_bytes(&mut object, "key", record.key);
-        record_json::put_bytes(&mut object, "value", record.value);
+        record_json::insert_bytes(&mut object, "key", record.key);
+        record_json::insert_bytes(&mut object, "value", record.value);
 
         let headers: Vec<(String, Option<&[u8]>)> = record
             .headers
             .map(|(name, value)| (String::from_utf8_lossy(name).into_owned(), value))
             .collect();
         let headers = headers.iter().map(|(name, value)| (name.as_str(), *value));
-        object.insert("headers".to_owned(), record_json::headers(headers));
+        object.insert("headers".to_owned(), record_json::headers_json(headers));
         let indent = if args.output == OutputFormat::Table { "  " } else { "" };
         writeln!(out, "{indent}{}", Value::Object(object))?;
     }

@@ -11,12 +11,12 @@ use registry::Mark;
 use schemas::Schema;
 use serde_json::json;
 
-use super::topics::existing;
+use super::topics::require_topic;
 use crate::cli::Position;
 use crate::cli::export::{ExportArgs, FileCompression, FileFormat};
-use crate::failure::{ExitMeaning, Failure};
-use crate::output::{self, thousands};
-use crate::verbs::schema::source::Source;
+use crate::failure::{Failure, FailureKind};
+use crate::output::{self, format_count};
+use crate::verbs::schema::cache::SchemaCache;
 use crate::verbs::{StopSignals, connect};
 
 /// A file for a bucket is in memory during its upload.
@@ -26,9 +26,9 @@ const UPLOAD_BYTES_MAX: u64 = 512 << 20;
 /// through a temporary directory.
 #[env::boxed(?Send)]
 pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
-    let format = format(args)?;
-    let url = args.to.to_str().filter(|it| super::backup::is_url(it));
-    if url.is_some_and(|it| !it.to_ascii_lowercase().starts_with("s3://"))
+    let format = output_format(args)?;
+    let url = args.to.to_str().filter(|target| super::backup::is_url(target));
+    if url.is_some_and(|url| !url.to_ascii_lowercase().starts_with("s3://"))
         || (url.is_some() && args.file_size > UPLOAD_BYTES_MAX)
     {
         return Err(Failure::usage(
@@ -36,20 +36,23 @@ pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
         ));
     }
 
-    let bucket = url.map(|it| super::backup::open(it, &args.bucket)).transpose()?;
+    let bucket = url.map(|url| super::backup::open_bucket(url, &args.bucket)).transpose()?;
     if let Some(bucket) = bucket.clone() {
         env::spawn(async move {
-            super::backup::warn_of_waits::<()>(&bucket, &backup::Progress::default()).await;
+            super::backup::warn_of_retries::<()>(&bucket, &backup::Progress::default()).await;
         });
     }
 
-    let source = Source::open(&args.remote, &args.registry)?;
-    let registry =
-        Registry { source, topic: args.topic.clone(), meaning: Cell::new(ExitMeaning::Failed) };
-    let cluster = connect(&args.remote).await?;
-    existing(&cluster, &args.topic).await?;
+    let source = SchemaCache::open(&args.connection, &args.registry)?;
+    let registry = ExportSchemas {
+        cache: source,
+        topic: args.topic.clone(),
+        last_failure_kind: Cell::new(FailureKind::Failed),
+    };
+    let cluster = connect(&args.connection).await?;
+    require_topic(&cluster, &args.topic).await?;
 
-    let now = cluster.env().clock.wall_ms();
+    let now_ms = cluster.env().clock.wall_ms();
     let options = Options {
         topic: args.topic.clone(),
         to: match &bucket {
@@ -68,7 +71,7 @@ pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
             Position::Start => OffsetSpec::Earliest,
             Position::End => OffsetSpec::Latest,
             Position::Offset(offset) => OffsetSpec::Exact(Offset(offset)),
-            time => OffsetSpec::At(Timestamp(time.timestamp_ms(now).unwrap_or(0).max(0))),
+            time => OffsetSpec::At(Timestamp(time.timestamp_ms(now_ms).unwrap_or(0).max(0))),
         },
         follows: args.follow,
         file_bytes: args.file_size,
@@ -81,13 +84,14 @@ pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
 
     let mut signals = StopSignals::listen()?;
     let mut bar = None;
-    let mut show = |progress: &Progress| {
+    let mut show_progress = |progress: &Progress| {
         let total = progress.offsets_total;
         let position = if total.is_some() { progress.offsets } else { progress.records };
-        bar.get_or_insert_with(|| output::progress(total)).set_position(position);
+        bar.get_or_insert_with(|| output::record_progress_bar(total)).set_position(position);
     };
-    let ended =
-        Box::pin(export::run(&cluster, &options, &registry, signals.asked(), &mut show)).await;
+    let result =
+        Box::pin(export::run(&cluster, &options, &registry, signals.recv(), &mut show_progress))
+            .await;
     if let Some(bar) = bar {
         bar.finish_and_clear();
     }
@@ -96,22 +100,25 @@ pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
         let _ = cluster.env().disk.remove_dir_all(&options.to);
     }
 
-    let text = |error: &ExportError| match url {
+    // The user knows the bucket's URL, and not the temporary directory.
+    let describe_error = |error: &ExportError| match url {
         Some(url) => {
             error.to_string().replace(&*options.to.to_string_lossy(), url.trim_end_matches('/'))
         }
         None => error.to_string(),
     };
 
-    let done = ended.map_err(|error| match error {
+    let totals = result.map_err(|error| match error {
         ExportError::Client(error) => error.into(),
-        ExportError::Registry(_) => Failure::new(registry.meaning.get(), error.to_string()),
-        ExportError::OtherFormat { .. } => Failure::usage(text(&error)),
-        _ => Failure::failed(text(&error)),
+        ExportError::Registry(_) => {
+            Failure::new(registry.last_failure_kind.get(), error.to_string())
+        }
+        ExportError::OtherFormat { .. } => Failure::usage(describe_error(&error)),
+        _ => Failure::failed(describe_error(&error)),
     })?;
 
-    report(args, &done, registry.source.is_absent())?;
-    if done.was_stopped && !args.follow {
+    print_summary(args, &totals, &registry.cache)?;
+    if totals.was_stopped && !args.follow {
         Err(Failure::failed("stopped before the end; run the command again to continue"))
     } else {
         Ok(())
@@ -119,7 +126,7 @@ pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
 }
 
 /// Combines `--format` and `--compression`. Parquet uses Snappy by default, and NDJSON cannot be compressed.
-fn format(args: &ExportArgs) -> Result<Format, Failure> {
+fn output_format(args: &ExportArgs) -> Result<Format, Failure> {
     Ok(match (args.format, args.compression) {
         (FileFormat::Ndjson, None | Some(FileCompression::None)) => Format::Ndjson,
         (FileFormat::Ndjson, Some(_)) => {
@@ -133,34 +140,38 @@ fn format(args: &ExportArgs) -> Result<Format, Failure> {
     })
 }
 
-/// Prints the totals of an export, and warns of records that could not be decoded. `lacks_registry` says that the broker has no schema
-/// registry.
-fn report(args: &ExportArgs, done: &Progress, lacks_registry: bool) -> Result<(), Failure> {
-    let Progress { records, files, bytes, undecoded, skipped, .. } = *done;
-    let counted =
-        |count, noun| format!("{} {noun}{}", thousands(count), if count == 1 { "" } else { "s" });
-    if done.was_continued && !matches!(args.from, Position::Start) {
+/// Prints the totals of an export, and warns of records that could not be decoded. The advice depends on whether `schemas` has found a schema registry.
+fn print_summary(
+    args: &ExportArgs,
+    totals: &Progress,
+    schemas: &SchemaCache,
+) -> Result<(), Failure> {
+    let Progress { records, files, bytes, undecoded, skipped, .. } = *totals;
+    let with_noun = |count, noun| {
+        format!("{} {noun}{}", format_count(count), if count == 1 { "" } else { "s" })
+    };
+    if totals.was_continued && !matches!(args.from, Position::Start) {
         eprintln!(
             "note: --from counts only for the first run into a directory; this one has continued"
         );
     }
 
     if undecoded > 0 {
-        let advice = if lacks_registry {
+        let advice = if schemas.lacks_registry() {
             "The broker has no schema registry; name one with --registry URL, or give --raw"
         } else {
             "If the topic has no schemas, give --raw"
         };
-        let records = counted(undecoded, "record");
+        let records = with_noun(undecoded, "record");
         eprintln!("warning: {records} could not be decoded; see the column decode_error. {advice}");
     }
 
     let text = format!(
         "exported {} to {} ({}) in {}\n",
-        counted(records, "record"),
-        counted(files, "file"),
-        output::size(bytes),
-        output::harmless(&args.to.to_string_lossy()),
+        with_noun(records, "record"),
+        with_noun(files, "file"),
+        output::format_size(bytes),
+        output::escape_control_chars(&args.to.to_string_lossy()),
     );
 
     let value = json!({
@@ -171,34 +182,36 @@ fn report(args: &ExportArgs, done: &Progress, lacks_registry: bool) -> Result<()
         "undecoded": undecoded,
         "skipped_offsets": skipped,
     });
-    Ok(output::report(args.remote.output, &value, &text)?)
+    Ok(output::print_json_or_text(args.connection.output, &value, &text)?)
 }
 
 /// Gives the export its schemas from a schema registry.
-struct Registry {
-    source: Source,
+struct ExportSchemas {
+    cache: SchemaCache,
     topic: String,
     /// The exit code for its last failure.
-    meaning: Cell<ExitMeaning>,
+    last_failure_kind: Cell<FailureKind>,
 }
 
-impl Schemas for Registry {
-    async fn schema(&self, mark: Mark) -> Result<Option<Arc<Schema>>, RegistryError> {
-        self.source.schema(mark).await.map_err(|failure| {
-            self.meaning.set(failure.meaning);
+impl Schemas for ExportSchemas {
+    /// Fetches a schema by its id or GUID. On a failure, remembers the exit code, and tells the export whether a retry may help.
+    async fn schema(&self, schema_id: Mark) -> Result<Option<Arc<Schema>>, RegistryError> {
+        self.cache.schema(schema_id).await.map_err(|failure| {
+            self.last_failure_kind.set(failure.kind);
             // `Failed` includes a registry that has no leader at the moment.
             let is_retriable =
-                matches!(failure.meaning, ExitMeaning::Unreachable | ExitMeaning::Failed);
-            RegistryError { message: failure.lines.join("; "), is_retriable }
+                matches!(failure.kind, FailureKind::Unreachable | FailureKind::Failed);
+            RegistryError { message: failure.messages.join("; "), is_retriable }
         })
     }
 
+    /// Whether the schema `id` is registered under a subject for this topic's values.
     async fn is_of_topic(&self, id: i32) -> bool {
         // The subjects of a topic are TOPIC-key, TOPIC-value, and TOPIC-NAME for the name of a record.
-        let is_own = |subject: &String| {
-            let rest = subject.strip_prefix(&self.topic).and_then(|it| it.strip_prefix('-'));
-            rest.is_some_and(|it| it != "key" && !it.contains('-'))
+        let is_value_subject = |subject: &String| {
+            let rest = subject.strip_prefix(&self.topic).and_then(|rest| rest.strip_prefix('-'));
+            rest.is_some_and(|suffix| suffix != "key" && !suffix.contains('-'))
         };
-        self.source.subjects(id).await.iter().any(is_own)
+        self.cache.subjects_using(id).await.iter().any(is_value_subject)
     }
 }

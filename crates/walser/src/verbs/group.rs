@@ -1,7 +1,7 @@
 //! `walser group list|describe|seek|delete`.
 
 pub(super) mod lag;
-mod standing;
+mod offsets;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,12 +11,12 @@ use records::{Offset, Timestamp};
 use serde_json::{Value, json};
 use wire::ErrorCode;
 
-use self::standing::{OffsetsAndLags, standing, unknown};
+use self::offsets::{GroupPositions, explain_unknown_group, fetch_group_offsets};
 use super::topic::delete::print_deleted;
-use super::topics::offsets;
-use super::{connect, similar};
-use crate::cli::preview::{LossConsent, WithConsent};
-use crate::cli::remote::Remote;
+use super::topics::list_offsets;
+use super::{connect, suggestions};
+use crate::cli::connection::ConnectionArgs;
+use crate::cli::loss_consent::{LossConsent, WithConsent};
 use crate::cli::{
     DeleteGroupsArgs, DescribeGroupsArgs, GroupVerb, ListGroupsArgs, OutputFormat, Position,
     SeekArgs, SeekTarget,
@@ -24,6 +24,7 @@ use crate::cli::{
 use crate::failure::Failure;
 use crate::output::{self, Rows};
 
+/// Runs a `walser group` subcommand.
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: GroupVerb) -> Result<(), Failure> {
     match verb {
@@ -35,8 +36,9 @@ pub(crate) async fn run(verb: GroupVerb) -> Result<(), Failure> {
     }
 }
 
+/// Prints a table of all groups, with their state, type and coordinator.
 async fn list(args: &ListGroupsArgs) -> Result<(), Failure> {
-    let cluster = connect(&args.remote).await?;
+    let cluster = connect(&args.connection).await?;
     let mut rows = Rows::new(&["name", "state", "kind", "protocol type", "coordinator"]);
     for group in Admin::new(&cluster).list_groups().await? {
         rows.push([
@@ -48,72 +50,77 @@ async fn list(args: &ListGroupsArgs) -> Result<(), Failure> {
         ]);
     }
 
-    if rows.is_empty() && args.remote.output == OutputFormat::Table {
+    if rows.is_empty() && args.connection.output == OutputFormat::Table {
         eprintln!("there are no groups; 'walser topic consume TOPIC --group NAME' creates one");
         return Ok(());
     }
-    Ok(rows.print(args.remote.output)?)
+    Ok(rows.print(args.connection.output)?)
 }
 
 /// Prints the state, the members and the offsets of each named group. A failure for one group does not stop the others.
 async fn describe(args: &DescribeGroupsArgs) -> Result<(), Failure> {
-    let cluster = connect(&args.remote).await?;
+    let cluster = connect(&args.connection).await?;
     let mut failures = Vec::new();
     let mut documents = Vec::new();
     for name in &args.names {
-        match describe_one(&args.remote, &cluster, name).await {
-            Ok((group, members, offsets)) => match args.remote.output {
+        match describe_group(&args.connection, &cluster, name).await {
+            Ok((group, members, offsets)) => match args.connection.output {
                 OutputFormat::Json => documents.push(json!({
                     "name": group.id,
                     "kind": group.kind.name(),
                     "state": group.state,
                     "protocol_type": group.protocol_type,
                     "protocol": group.protocol,
-                    "members": members.json(),
-                    "offsets": offsets.json(),
+                    "members": members.to_json(),
+                    "offsets": offsets.to_json(),
                 })),
-                OutputFormat::Table => output::print(&group_text(&group, &members, &offsets))?,
+                OutputFormat::Table => output::print(&format_group(&group, &members, &offsets))?,
             },
             Err(failure) => failures.push(failure),
         }
     }
 
-    if args.remote.output == OutputFormat::Json {
+    if args.connection.output == OutputFormat::Json {
         output::print_json(&Value::Array(documents))?;
     }
-    Failure::all(failures)
+    Failure::combine(failures)
 }
 
-fn group_text(group: &GroupDescription, members: &Rows, offsets: &Rows) -> String {
+/// Formats a group for `walser group describe`: its state and type, followed by the tables of its members and offsets.
+fn format_group(group: &GroupDescription, members: &Rows, offsets: &Rows) -> String {
     let mut text = format!(
         "group     {}\nstate     {}\nkind      {}\n",
-        output::harmless(&group.id),
+        output::escape_control_chars(&group.id),
         group.state,
         group.kind.name()
     );
     if !group.protocol.is_empty() {
-        text.push_str(&format!("protocol  {}\n", output::harmless(&group.protocol)));
+        text.push_str(&format!("protocol  {}\n", output::escape_control_chars(&group.protocol)));
     }
     if !members.is_empty() {
-        text.push_str(&format!("\n{}", members.table()));
+        text.push_str(&format!("\n{}", members.to_table()));
     }
     if !offsets.is_empty() {
-        text.push_str(&format!("\n{}", offsets.table()));
+        text.push_str(&format!("\n{}", offsets.to_table()));
     }
 
     text.push('\n');
     text
 }
 
-async fn describe_one(
-    remote: &Remote,
+/// Fetches one group. Returns its description, the table of its members, and the table of its offsets.
+async fn describe_group(
+    connection: &ConnectionArgs,
     cluster: &Cluster,
     name: &str,
 ) -> Result<(GroupDescription, Rows, Rows), Failure> {
     let admin = Admin::new(cluster);
-    let group = admin.describe_group(name).await.map_err(|error| unknown(name, error.into()))?;
+    let group = admin
+        .describe_group(name)
+        .await
+        .map_err(|error| explain_unknown_group(name, error.into()))?;
     let members = member_rows(&group);
-    let offsets = offset_rows(remote, &admin, &group).await?;
+    let offsets = offset_rows(connection, &admin, &group).await?;
     Ok((group, members, offsets))
 }
 
@@ -126,43 +133,46 @@ fn member_rows(group: &GroupDescription) -> Rows {
         &["member", "instance", "client", "host", "partitions"]
     });
 
-    for it in &group.members {
-        let id = json!(it.id);
-        let instance = json!(it.instance_id);
-        let client = json!(it.client_id);
-        let host = json!(it.host);
+    for member in &group.members {
+        let id = json!(member.id);
+        let instance = json!(member.instance_id);
+        let client = json!(member.client_id);
+        let host = json!(member.host);
         if has_tasks {
             rows.push([
                 id,
                 instance,
                 client,
                 host,
-                json!(it.active_tasks),
-                json!(it.standby_tasks),
+                json!(member.active_tasks),
+                json!(member.standby_tasks),
             ]);
         } else {
-            let partitions = it.partitions.iter().map(ToString::to_string).collect();
+            let partitions = member.partitions.iter().map(ToString::to_string).collect();
             rows.push([id, instance, client, host, partitions]);
         }
     }
     rows
 }
 
-/// A table with the offset, the log end and the lag of `group` in each partition that it has an offset or a member for.
+/// Builds a table with the offset, the log end offset and the lag of `group` in each partition that it has an offset or a member for. The offset of a share group is its start offset, and it shows a count of members.
 async fn offset_rows(
-    remote: &Remote,
+    connection: &ConnectionArgs,
     admin: &Admin,
     group: &GroupDescription,
 ) -> Result<Rows, Failure> {
-    let mut standing = standing(admin, &group.id, group.kind).await?;
-    standing::count_in_messages(remote, [&mut standing].into_iter()).await;
-    let mut members: BTreeMap<_, Vec<&str>> = standing.keys().map(|it| (it, Vec::new())).collect();
+    let mut group_offsets = fetch_group_offsets(admin, &group.id, group.kind).await?;
+    offsets::refine_lags(connection, [&mut group_offsets].into_iter()).await;
+    let mut members: BTreeMap<_, Vec<&str>> =
+        group_offsets.keys().map(|topic_partition| (topic_partition, Vec::new())).collect();
     for member in &group.members {
-        member.partitions.iter().for_each(|it| members.entry(it).or_default().push(&member.id));
+        member.partitions.iter().for_each(|topic_partition| {
+            members.entry(topic_partition).or_default().push(&member.id);
+        });
     }
 
-    let is_shared = group.kind == GroupKind::Share;
-    let mut rows = Rows::new(if is_shared {
+    let is_share_group = group.kind == GroupKind::Share;
+    let mut rows = Rows::new(if is_share_group {
         &["topic", "partition", "start", "end", "lag", "members"]
     } else {
         &["topic", "partition", "committed", "end", "lag", "member"]
@@ -170,27 +180,31 @@ async fn offset_rows(
 
     for (topic_partition, members) in members {
         // The topic may be deleted while its committed offsets remain.
-        let find = async |spec| {
-            *offsets(admin, std::slice::from_ref(topic_partition), spec).await.ok()?.first()?
+        let fetch_offset = async |spec| {
+            *list_offsets(admin, std::slice::from_ref(topic_partition), spec).await.ok()?.first()?
         };
-        let end = find(OffsetSpec::Latest).await;
-        let start = if end.is_some() { find(OffsetSpec::Earliest).await } else { None };
-        let (at, lag) = standing.get(topic_partition).copied().unzip();
+        let end = fetch_offset(OffsetSpec::Latest).await;
+        let start = if end.is_some() { fetch_offset(OffsetSpec::Earliest).await } else { None };
+        let position = group_offsets.get(topic_partition);
+        let offset = position.map(|position| position.offset);
+        let reported_lag = position.and_then(|position| position.lag);
+        let computed_lag =
+            offset.zip(end).map(|(offset, end)| lag::compute_lag(offset, start, end));
         rows.push([
             json!(*topic_partition.topic),
             json!(topic_partition.partition),
-            json!(at),
+            json!(offset),
             json!(end),
-            json!(lag.flatten().or(at.zip(end).map(|(at, end)| lag::lag_of(at, start, end)))),
-            if is_shared { json!(members.len()) } else { json!(members.last()) },
+            json!(reported_lag.or(computed_lag)),
+            if is_share_group { json!(members.len()) } else { json!(members.last()) },
         ]);
     }
     Ok(rows)
 }
 
-/// Sets the offsets of a group without active members, and prints the old and the new ones.
+/// Resets the offsets of a group without active members, and prints the old and the new ones. Asks for confirmation if that skips unconsumed messages.
 async fn seek(args: &SeekArgs) -> Result<(), Failure> {
-    let cluster = connect(&args.remote).await?;
+    let cluster = connect(&args.connection).await?;
     let admin = Admin::new(&cluster);
     let kind = match admin.describe_group(&args.group).await {
         Ok(group) if group.members_with_positions() > 0 => {
@@ -206,13 +220,13 @@ async fn seek(args: &SeekArgs) -> Result<(), Failure> {
         {
             GroupKind::Classic
         }
-        Err(error) => return Err(unknown(&args.group, error.into())),
+        Err(error) => return Err(explain_unknown_group(&args.group, error.into())),
     };
 
-    let before = standing(&admin, &args.group, kind).await?;
-    let topic_partitions = targets(args, &cluster, &before).await?;
-    let to = positions(args.to, &admin, &topic_partitions, &before).await?;
-    if to.is_empty() {
+    let old_offsets = fetch_group_offsets(&admin, &args.group, kind).await?;
+    let topic_partitions = partitions_to_seek(args, &cluster, &old_offsets).await?;
+    let new_offsets = resolve_new_offsets(args.to, &admin, &topic_partitions, &old_offsets).await?;
+    if new_offsets.is_empty() {
         return Err(Failure::not_found(format!(
             "group '{}' has no offset there to move from; give a place instead of a distance",
             args.group
@@ -220,63 +234,71 @@ async fn seek(args: &SeekArgs) -> Result<(), Failure> {
     }
 
     let mut rows = Rows::new(&["topic", "partition", "from", "to"]);
-    for (topic_partition, offset) in &to {
-        let from = before.get(topic_partition).map(|(offset, _)| offset);
+    for (topic_partition, offset) in &new_offsets {
+        let old_offset = old_offsets.get(topic_partition).map(|position| position.offset);
         rows.push([
             json!(*topic_partition.topic),
             json!(topic_partition.partition),
-            json!(from),
+            json!(old_offset),
             json!(offset.0),
         ]);
     }
 
-    if to.iter().any(|(topic_partition, offset)| {
-        before.get(topic_partition).is_some_and(|(from, _)| *from < offset.0)
-    }) {
-        crate::verbs::waiting::Backlogs::named(&args.remote, "group", &args.group)
-            .await
-            .with_messages()
-            .confirm("this skips messages of", args.consent)?;
+    let moves_forward = new_offsets.iter().any(|(topic_partition, offset)| {
+        old_offsets.get(topic_partition).is_some_and(|position| position.offset < offset.0)
+    });
+    if moves_forward {
+        crate::verbs::backlogs::Backlogs::fetch_for_consumer(
+            &args.connection,
+            "group",
+            &args.group,
+        )
+        .await
+        .with_messages()
+        .warn_and_confirm("this skips messages of", args.consent)?;
     }
 
     match kind {
         _ if args.consent.dry_run => {}
-        GroupKind::Share => admin.set_share_offsets(&args.group, &to).await?,
-        _ => admin.set_group_offsets(&args.group, &to).await?,
+        GroupKind::Share => admin.set_share_offsets(&args.group, &new_offsets).await?,
+        _ => admin.set_group_offsets(&args.group, &new_offsets).await?,
     }
 
-    rows.print(args.remote.output)?;
+    rows.print(args.connection.output)?;
     if args.consent.dry_run {
         eprintln!("nothing was changed: --dry-run");
     }
     Ok(())
 }
 
-/// The partitions to move: those that the arguments name, or else all in `before`, the group's current offsets.
-async fn targets(
+/// Returns the partitions whose offsets `group seek` resets: those that the arguments name, or else all in `current_offsets`.
+async fn partitions_to_seek(
     args: &SeekArgs,
     cluster: &Cluster,
-    before: &OffsetsAndLags,
+    current_offsets: &GroupPositions,
 ) -> Result<Vec<TopicPartition>, Failure> {
     if args.targets.is_empty() {
-        if before.is_empty() {
+        if current_offsets.is_empty() {
             return Err(Failure::not_found(format!(
                 "group '{}' has no committed offsets; name the topics to set them for",
                 args.group
             )));
         }
-        return Ok(before.keys().cloned().collect());
+        return Ok(current_offsets.keys().cloned().collect());
     }
 
     let mut topic_partitions = BTreeSet::new();
     for target in &args.targets {
         let topic = match cluster.topic(&target.topic).await {
             Ok(topic) => topic,
-            Err(error) => return Err(similar::explain(cluster, error).await),
+            Err(error) => return Err(suggestions::suggest_similar_topic(cluster, error).await),
         };
         match target.partition {
             None => topic_partitions.extend(
-                topic.partitions.iter().map(|p| TopicPartition::new(topic.name.clone(), p.id)),
+                topic
+                    .partitions
+                    .iter()
+                    .map(|partition| TopicPartition::new(topic.name.clone(), partition.id)),
             ),
             Some(partition) if topic.partition(partition).is_some() => {
                 topic_partitions.insert(TopicPartition::new(topic.name.clone(), partition));
@@ -293,66 +315,71 @@ async fn targets(
     Ok(topic_partitions.into_iter().collect())
 }
 
-/// Resolves `to` into a new offset for each partition, clamped to the offsets that the partition has. A relative move skips the
-/// partitions that have no current offset in `before`.
-async fn positions(
-    to: SeekTarget,
+/// Resolves `target` into a new offset for each partition, clamped to the partition's log start and end. A relative move skips the partitions that have no offset in `current_offsets`.
+async fn resolve_new_offsets(
+    target: SeekTarget,
     admin: &Admin,
     topic_partitions: &[TopicPartition],
-    before: &OffsetsAndLags,
+    current_offsets: &GroupPositions,
 ) -> Result<Vec<(TopicPartition, Offset)>, Failure> {
-    let starts = offsets(admin, topic_partitions, OffsetSpec::Earliest).await?;
-    let ends = offsets(admin, topic_partitions, OffsetSpec::Latest).await?;
-    let time = match to {
-        SeekTarget::To(position) => position.timestamp_ms(Env::system().clock.wall_ms()),
-        SeekTarget::By(_) => None,
+    let starts = list_offsets(admin, topic_partitions, OffsetSpec::Earliest).await?;
+    let ends = list_offsets(admin, topic_partitions, OffsetSpec::Latest).await?;
+    let time_ms = match target {
+        SeekTarget::Absolute(position) => position.timestamp_ms(Env::system().clock.wall_ms()),
+        SeekTarget::Relative(_) => None,
     };
-    let by_time = match time {
-        Some(ms) => offsets(admin, topic_partitions, OffsetSpec::At(Timestamp(ms.max(0)))).await?,
+    let offsets_at_time = match time_ms {
+        Some(ms) => {
+            list_offsets(admin, topic_partitions, OffsetSpec::At(Timestamp(ms.max(0)))).await?
+        }
         None => vec![None; topic_partitions.len()],
     };
 
-    let mut moves = Vec::new();
-    for (topic_partition, ((start, end), at)) in
-        topic_partitions.iter().zip(starts.into_iter().zip(ends).zip(by_time))
+    let mut new_offsets = Vec::new();
+    for (topic_partition, ((start, end), offset_at_time)) in
+        topic_partitions.iter().zip(starts.into_iter().zip(ends).zip(offsets_at_time))
     {
         let start = start.unwrap_or(0);
         let end = end.unwrap_or(0);
-        let wanted = match (to, before.get(topic_partition)) {
-            (SeekTarget::To(Position::Start), _) => start,
-            (SeekTarget::To(Position::End), _) => end,
-            (SeekTarget::To(Position::Offset(offset)), _) => offset,
+        let requested = match (target, current_offsets.get(topic_partition)) {
+            (SeekTarget::Absolute(Position::Start), _) => start,
+            (SeekTarget::Absolute(Position::End), _) => end,
+            (SeekTarget::Absolute(Position::Offset(offset)), _) => offset,
             // A time after the last record means the end.
-            (SeekTarget::To(Position::Time(_) | Position::Ago(_)), _) => at.unwrap_or(end),
-            (SeekTarget::By(distance), Some((offset, _))) => offset.saturating_add(distance),
-            (SeekTarget::By(_), None) => continue,
+            (SeekTarget::Absolute(Position::Time(_) | Position::Age(_)), _) => {
+                offset_at_time.unwrap_or(end)
+            }
+            (SeekTarget::Relative(distance), Some(current)) => {
+                current.offset.saturating_add(distance)
+            }
+            (SeekTarget::Relative(_), None) => continue,
         };
 
-        let inside = wanted.min(end).max(start);
-        if inside != wanted {
+        let clamped = requested.min(end).max(start);
+        if clamped != requested {
             eprintln!(
-                "{topic_partition} holds offsets {start} to {end}: set to {inside} instead of {wanted}"
+                "{topic_partition} holds offsets {start} to {end}: set to {clamped} instead of {requested}"
             );
         }
-        moves.push((topic_partition.clone(), Offset(inside)));
+        new_offsets.push((topic_partition.clone(), Offset(clamped)));
     }
-    Ok(moves)
+    Ok(new_offsets)
 }
 
 /// Deletes the named groups, after a warning about the messages that they have not consumed. A failure for one group does not stop the
 /// others.
 async fn delete(args: &DeleteGroupsArgs, consent: LossConsent) -> Result<(), Failure> {
-    let cluster = connect(&args.remote).await?;
+    let cluster = connect(&args.connection).await?;
     let admin = Admin::new(&cluster);
     let mut deleted = Vec::new();
     let mut failures = Vec::new();
     for name in &args.names {
-        crate::verbs::waiting::Backlogs::named(&args.remote, "group", name)
+        crate::verbs::backlogs::Backlogs::fetch_for_consumer(&args.connection, "group", name)
             .await
             .with_messages()
-            .confirm("a new group with this name may skip the messages of", consent)?;
+            .warn_and_confirm("a new group with this name may skip the messages of", consent)?;
     }
-    if super::waiting::ends_as_dry_run(consent.dry_run) {
+    if super::backlogs::stop_if_dry_run(consent) {
         return Ok(());
     }
 
@@ -365,9 +392,9 @@ async fn delete(args: &DeleteGroupsArgs, consent: LossConsent) -> Result<(), Fai
                      lists them"
                 )));
             }
-            Err(error) => failures.push(unknown(name, error.into())),
+            Err(error) => failures.push(explain_unknown_group(name, error.into())),
         }
     }
-    print_deleted("group", &deleted, args.remote.output)?;
-    Failure::all(failures)
+    print_deleted("group", &deleted, args.connection.output)?;
+    Failure::combine(failures)
 }

@@ -9,42 +9,43 @@ use env::{Disk, Env};
 use kafka_import::{ImportError, Plan};
 use serde_json::json;
 
-use super::new_folder::{BuildKind, NewDataDir};
+use super::new_data_dir::{BuildKind, NewDataDir};
 use crate::cli::{ImportArgs, OutputFormat};
 use crate::failure::Failure;
-use crate::output::{self, thousands};
+use crate::output::{self, format_count};
 
 /// Copies the topics in Kafka's log directories into a new data directory, after it has checked the free space and the logs.
 pub(crate) fn run(args: &ImportArgs) -> Result<(), Failure> {
     let env = Env::system();
-    crate::descriptors::raise(0);
-    let new_dir = NewDataDir { data: &args.data_dir, node: args.node_id, work: BuildKind::IMPORT };
-    new_dir.check_free(&*env.disk)?;
+    crate::descriptors::raise_open_file_limit(/* max_connections */ 0);
+    let new_dir =
+        NewDataDir { path: &args.data_dir, node_id: args.node_id, kind: BuildKind::IMPORT };
+    new_dir.check_unused(&*env.disk)?;
 
-    let from = listed(&*env.disk, &args.from);
-    let plan = kafka_import::plan(&*env.disk, &from, args.metadata.as_deref())?;
-    let room = new_dir.room(&*env.disk)?;
+    let log_dirs = expand_dir_lists(&*env.disk, &args.from);
+    let plan = kafka_import::plan(&*env.disk, &log_dirs, args.metadata.as_deref())?;
+    let free_bytes = new_dir.free_bytes(&*env.disk)?;
     if args.output == OutputFormat::Table {
         eprintln!(
             "{} topics with {} partitions, {} MiB; {} MiB are free",
-            thousands(count(plan.topics.len())),
-            thousands(count(plan.partitions().count())),
-            thousands(plan.bytes() >> 20),
-            thousands(room >> 20),
+            format_count(to_u64(plan.topics.len())),
+            format_count(to_u64(plan.partitions().count())),
+            format_count(plan.bytes() >> 20),
+            format_count(free_bytes >> 20),
         );
     }
 
-    if room < plan.bytes() {
+    if free_bytes < plan.bytes() {
         return Err(Failure::failed(format!(
             "the copy takes {} MiB, and only {} MiB are free where {} is to be",
             plan.bytes() >> 20,
-            room >> 20,
+            free_bytes >> 20,
             args.data_dir.display()
         )));
     }
 
     // Each byte is read for the check, copied, and read again in the copy.
-    let bar = output::progress_in_bytes(Some(plan.bytes().saturating_mul(3)));
+    let bar = output::byte_progress_bar(Some(plan.bytes().saturating_mul(3)));
     let mut plan = plan;
     plan.check(&*env.disk, &|bytes| bar.inc(bytes))?;
     if !args.dry_run {
@@ -53,16 +54,17 @@ pub(crate) fn run(args: &ImportArgs) -> Result<(), Failure> {
         runtime.block_on(async {
             let dir = new_dir.open(&env, &plan.cluster_id)?;
             kafka_import::copy(&*env.disk, &dir, &plan, &|bytes| bar.inc(bytes))?;
-            let operations = kafka_import::operations(metadata::NodeId(new_dir.node), &plan);
+            let operations = kafka_import::operations(metadata::NodeId(new_dir.node_id), &plan);
             new_dir.finish(&env, dir, &plan.cluster_id, operations).await
         })?;
     }
 
     bar.finish_and_clear();
-    report(args, &plan)
+    print_summary(args, &plan)
 }
 
 impl From<ImportError> for Failure {
+    /// Maps an error of importing Kafka's data to an exit code.
     fn from(error: ImportError) -> Failure {
         match error {
             ImportError::Usage(text) => Failure::usage(text),
@@ -73,10 +75,10 @@ impl From<ImportError> for Failure {
     }
 }
 
-/// The directories, where one argument may be a list such as the value of `log.dirs`.
-fn listed(disk: &dyn Disk, from: &[PathBuf]) -> Vec<PathBuf> {
+/// Expands the `--from` arguments into directories. An argument may be a comma-separated list, such as the value of `log.dirs`, unless a directory has that very name.
+fn expand_dir_lists(disk: &dyn Disk, arguments: &[PathBuf]) -> Vec<PathBuf> {
     let mut dirs = Vec::new();
-    for dir in from {
+    for dir in arguments {
         match dir.to_str().filter(|list| list.contains(',') && !disk.exists(dir)) {
             Some(list) => {
                 let entries = list.split(',').map(str::trim).filter(|entry| !entry.is_empty());
@@ -88,12 +90,12 @@ fn listed(disk: &dyn Disk, from: &[PathBuf]) -> Vec<PathBuf> {
     dirs
 }
 
-fn count(count: usize) -> u64 {
+fn to_u64(count: usize) -> u64 {
     u64::try_from(count).unwrap_or(u64::MAX)
 }
 
 /// Prints what was imported, or would be in a dry run, and what was left out.
-fn report(args: &ImportArgs, plan: &Plan) -> Result<(), Failure> {
+fn print_summary(args: &ImportArgs, plan: &Plan) -> Result<(), Failure> {
     let records: u64 = plan.partitions().map(|partition| partition.records).sum();
     let partitions = plan.partitions().count();
     if args.output == OutputFormat::Json {
@@ -104,7 +106,7 @@ fn report(args: &ImportArgs, plan: &Plan) -> Result<(), Failure> {
                 "name": topic.name,
                 "id": log::names::id_text(topic.id),
                 "partitions": topic.partitions.len(),
-                "records": topic.partitions.iter().map(|found| found.records).sum::<u64>(),
+                "records": topic.partitions.iter().map(|partition| partition.records).sum::<u64>(),
                 "settings": topic.configs,
             })).collect::<Vec<_>>(),
             "left_out": plan.left_out,
@@ -114,24 +116,24 @@ fn report(args: &ImportArgs, plan: &Plan) -> Result<(), Failure> {
     let verb = if args.dry_run { "can be imported" } else { "imported" };
     let mut text = format!(
         "{verb}   {} topics with {} partitions and {} records, of cluster {}\n",
-        thousands(count(plan.topics.len())),
-        thousands(count(partitions)),
-        thousands(records),
+        format_count(to_u64(plan.topics.len())),
+        format_count(to_u64(partitions)),
+        format_count(records),
         plan.cluster_id
     );
 
     if !plan.left_out.is_empty() {
         text.push_str("not taken over:\n");
-        for what in &plan.left_out {
-            text.push_str(&format!("  {what}\n"));
+        for item in &plan.left_out {
+            text.push_str(&format!("  {item}\n"));
         }
     }
 
     if !args.dry_run {
-        let program = output::program();
-        let data = args.data_dir.display();
-        let secure = if plan.is_secured { " --secure" } else { "" };
-        text.push_str(&format!("next       {program} start --data-dir {data}{secure}\n"));
+        let program = output::program_name();
+        let data_dir = args.data_dir.display();
+        let secure_flag = if plan.is_secured { " --secure" } else { "" };
+        text.push_str(&format!("next       {program} start --data-dir {data_dir}{secure_flag}\n"));
     }
     Ok(output::print(&text)?)
 }

@@ -8,10 +8,11 @@ use outbox::{
 use serde_json::json;
 
 use crate::cli::outbox::{DiscardArgs, InitArgs, OutboxArgs, OutboxVerb, RelayArgs, StatusArgs};
-use crate::failure::{ExitMeaning, Failure};
-use crate::output::{self, Rows, harmless};
-use crate::verbs::{StopSignals, dial};
+use crate::failure::{Failure, FailureKind};
+use crate::output::{self, Rows, escape_control_chars};
+use crate::verbs::{StopSignals, client_settings};
 
+/// Runs a `walser outbox` subcommand, which relays the rows of a PostgreSQL outbox table to a broker.
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: OutboxVerb) -> Result<(), Failure> {
     match verb {
@@ -19,65 +20,69 @@ pub(crate) async fn run(verb: OutboxVerb) -> Result<(), Failure> {
         OutboxVerb::Relay(args) => relay(args).await,
         OutboxVerb::Status(args) => status(&args).await,
         OutboxVerb::Retry(args) => {
-            let rows = open(&args.shown.outbox).await?.retry(args.all).await?;
+            let rows = open_database(&args.shown.outbox).await?.retry(args.all).await?;
             let text = format!("rows that the relay tries again: {rows}\n");
-            Ok(output::report(args.shown.output, &json!({ "rows": rows }), &text)?)
+            Ok(output::print_json_or_text(args.shown.output, &json!({ "rows": rows }), &text)?)
         }
         OutboxVerb::Discard(args) => discard(args).await,
     }
 }
 
 impl From<OutboxError> for Failure {
+    /// Maps an error of the outbox relay to an exit code.
     fn from(error: OutboxError) -> Failure {
-        let meaning = match error {
+        let kind = match error {
             OutboxError::Broker(error) => return error.into(),
-            OutboxError::Invalid(_) => ExitMeaning::Usage,
-            OutboxError::Unreachable(_) => ExitMeaning::Unreachable,
-            OutboxError::Denied(_) => ExitMeaning::Denied,
-            OutboxError::NotSetUp(_) | OutboxError::NotFound(_) => ExitMeaning::NotFound,
-            OutboxError::Refused(_) | OutboxError::Overtaken => ExitMeaning::Failed,
+            OutboxError::Invalid(_) => FailureKind::Usage,
+            OutboxError::Unreachable(_) => FailureKind::Unreachable,
+            OutboxError::Denied(_) => FailureKind::Denied,
+            OutboxError::NotSetUp(_) | OutboxError::NotFound(_) => FailureKind::NotFound,
+            OutboxError::Refused(_) | OutboxError::Overtaken => FailureKind::Failed,
         };
-        Failure::new(meaning, error.to_string())
+        Failure::new(kind, error.to_string())
     }
 }
 
-fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|it| !it.is_empty())
+fn env_variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-fn url(args: &OutboxArgs) -> Option<String> {
-    args.url.clone().or_else(|| variable("WALSER_OUTBOX_URL"))
+fn database_url(args: &OutboxArgs) -> Option<String> {
+    args.url.clone().or_else(|| env_variable("WALSER_OUTBOX_URL"))
 }
 
-fn address(args: &OutboxArgs) -> Result<Address, Failure> {
-    let url = url(args).ok_or_else(|| {
+/// Parses the PostgreSQL URL from the command line or from `WALSER_OUTBOX_URL`.
+fn database_address(args: &OutboxArgs) -> Result<Address, Failure> {
+    let url = database_url(args).ok_or_else(|| {
         Failure::usage(
             "name the database as postgres://USER@HOST/DATABASE, or in WALSER_OUTBOX_URL",
         )
     })?;
-    Ok(Address::parse(&url, args.url.is_some(), variable)?)
+    // Other users can see a command line, so a URL from there must have no password.
+    let is_public = args.url.is_some();
+    Ok(Address::parse(&url, is_public, env_variable)?)
 }
 
 /// The outbox table. Its schema is `--schema`, or else the one in the URL, or else `public`. The URL is parsed only if it names a
 /// schema, because `init --print` needs none.
-fn table(args: &OutboxArgs) -> Result<Table, Failure> {
+fn outbox_table(args: &OutboxArgs) -> Result<Table, Failure> {
     let schema = match &args.schema {
-        None if url(args).is_some_and(|url| url.to_lowercase().contains("schema=")) => {
-            address(args)?.schema
+        None if database_url(args).is_some_and(|text| text.to_lowercase().contains("schema=")) => {
+            database_address(args)?.schema
         }
-        given => given.clone(),
+        schema_arg => schema_arg.clone(),
     };
     Ok(Table::new(schema.as_deref().unwrap_or("public"), &args.table)?)
 }
 
-async fn open(args: &OutboxArgs) -> Result<Database, Failure> {
-    let table = table(args)?;
-    Ok(Database::connect(&Env::system(), &address(args)?, &table).await?)
+async fn open_database(args: &OutboxArgs) -> Result<Database, Failure> {
+    let table = outbox_table(args)?;
+    Ok(Database::connect(&Env::system(), &database_address(args)?, &table).await?)
 }
 
 /// Sets a PostgreSQL table up as an outbox. With `--print`, only prints the SQL for that.
 async fn init(args: InitArgs) -> Result<(), Failure> {
-    let table = table(&args.shown.outbox)?;
+    let table = outbox_table(&args.shown.outbox)?;
     let columns = Columns {
         id: args.id_column,
         topic: args.topic_column,
@@ -90,49 +95,55 @@ async fn init(args: InitArgs) -> Result<(), Failure> {
         return Ok(output::print(&table.sql(&setup)?)?);
     }
 
-    let InstalledOutbox { queue, notes } = open(&args.shown.outbox).await?.set_up(&setup).await?;
+    let InstalledOutbox { queue, notes } =
+        open_database(&args.shown.outbox).await?.set_up(&setup).await?;
     for note in notes {
-        eprintln!("note: {}", harmless(&note));
+        eprintln!("note: {}", escape_control_chars(&note));
     }
     let text = format!(
         "{} is an outbox; 'walser outbox relay' publishes its new rows\n",
-        harmless(&table.outbox)
+        escape_control_chars(&table.outbox)
     );
-    Ok(output::report(args.shown.output, &json!({ "table": table.outbox, "queue": queue }), &text)?)
+    Ok(output::print_json_or_text(
+        args.shown.output,
+        &json!({ "table": table.outbox, "queue": queue }),
+        &text,
+    )?)
 }
 
 /// Publishes the new rows of an outbox table to the broker, until a stop signal arrives.
 async fn relay(args: RelayArgs) -> Result<(), Failure> {
-    let is_allowed = |it: char| it.is_ascii_alphanumeric() || "._-".contains(it);
+    let is_allowed =
+        |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
     if !args.topic_prefix.chars().all(is_allowed) {
         return Err(Failure::usage("--topic-prefix takes letters, digits, '.', '_' and '-'"));
     }
 
-    let (broker_env, client) = dial(&args.remote, "walser-outbox")?;
+    let (broker_env, client) = client_settings(&args.connection, "walser-outbox")?;
     let options = Options {
-        address: address(&args.outbox)?,
-        table: table(&args.outbox)?,
+        address: database_address(&args.outbox)?,
+        table: outbox_table(&args.outbox)?,
         broker_env,
-        bootstrap: args.remote.bootstrap_server,
+        bootstrap: args.connection.bootstrap_server,
         client,
         topic_prefix: args.topic_prefix,
         poll: args.poll,
         metrics: args.metrics,
     };
     let mut signals = StopSignals::listen()?;
-    Ok(outbox::run(&Env::system(), &options, std::pin::pin!(signals.asked())).await?)
+    Ok(outbox::run(&Env::system(), &options, std::pin::pin!(signals.recv())).await?)
 }
 
-/// Prints whether an outbox has a relay and a trigger, how many rows wait, and the rows that were refused.
+/// Prints whether an outbox table has a running relay and its trigger, how many rows wait, and the rows that the broker has rejected. Rows behind a rejected one with the same key are blocked.
 async fn status(args: &StatusArgs) -> Result<(), Failure> {
-    let database = open(&args.shown.outbox).await?;
+    let database = open_database(&args.shown.outbox).await?;
     let Status { has_relay, has_trigger, waiting, lag_seconds, refused, blocked } =
         database.status().await?;
     let mut rows = Rows::new(&["row", "id", "topic", "key", "reason"]);
-    for Refused { number, texts: [id, topic, key, reason] } in
+    for Refused { number: row_number, texts: [id, topic, key, reason] } in
         database.refused(args.limit.into()).await?
     {
-        rows.push([json!(number), json!(id), json!(topic), json!(key), json!(reason)]);
+        rows.push([json!(row_number), json!(id), json!(topic), json!(key), json!(reason)]);
     }
 
     let mut text = format!(
@@ -141,20 +152,20 @@ async fn status(args: &StatusArgs) -> Result<(), Failure> {
         if has_trigger { "on" } else { "missing or off; run 'walser outbox init'" },
     );
     if !rows.is_empty() {
-        text = format!("{text}\n{}", rows.table());
+        text = format!("{text}\n{}", rows.to_table());
     }
 
     let value = json!({
         "relay": has_relay, "trigger": has_trigger, "waiting": waiting, "lag_seconds": lag_seconds,
-        "refused": refused, "blocked": blocked, "rows": rows.json(),
+        "refused": refused, "blocked": blocked, "rows": rows.to_json(),
     });
-    Ok(output::report(args.shown.output, &value, &text)?)
+    Ok(output::print_json_or_text(args.shown.output, &value, &text)?)
 }
 
 async fn discard(mut args: DiscardArgs) -> Result<(), Failure> {
     args.row.sort_unstable();
     args.row.dedup();
-    open(&args.shown.outbox).await?.discard(&args.row).await?;
+    open_database(&args.shown.outbox).await?.discard(&args.row).await?;
     let text = format!("rows that were deleted: {}\n", args.row.len());
-    Ok(output::report(args.shown.output, &json!({ "rows": args.row.len() }), &text)?)
+    Ok(output::print_json_or_text(args.shown.output, &json!({ "rows": args.row.len() }), &text)?)
 }

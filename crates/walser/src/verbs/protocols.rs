@@ -43,6 +43,7 @@ pub(crate) enum ProtocolVerb {
     Notify(notify::args::NotifyVerb),
 }
 
+/// Runs a subcommand of one of the protocols other than Kafka.
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: ProtocolVerb) -> Result<(), Failure> {
     match verb {

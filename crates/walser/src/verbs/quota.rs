@@ -5,25 +5,29 @@ use client::Admin;
 use serde_json::json;
 
 use super::connect;
-use crate::cli::remote::Remote;
+use crate::cli::connection::ConnectionArgs;
 use crate::cli::{QuotaVerb, SetQuotaArgs};
 use crate::failure::Failure;
 use crate::output::Rows;
 
+/// Runs a `walser quota` subcommand.
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: QuotaVerb) -> Result<(), Failure> {
     match verb {
         QuotaVerb::Set(args) => set(&args).await,
-        QuotaVerb::List(remote) => list(&Admin::new(&connect(&remote).await?), None, &remote).await,
+        QuotaVerb::List(connection) => {
+            list(&Admin::new(&connect(&connection).await?), None, &connection).await
+        }
     }
 }
 
 /// Sets the given quotas of a user, a client id or an IP address, and prints all quotas of that entity. The wildcard names the default
 /// entity.
 async fn set(args: &SetQuotaArgs) -> Result<(), Failure> {
-    let given = [("user", &args.name), ("client-id", &args.client_id), ("ip", &args.ip)];
-    let parts = given.into_iter().filter_map(|(kind, name)| Some((kind, Some(name.as_deref()?))));
-    let typed = Entity::from_parts(parts).unwrap_or_default();
+    let entity_args = [("user", &args.name), ("client-id", &args.client_id), ("ip", &args.ip)];
+    let parts =
+        entity_args.into_iter().filter_map(|(kind, name)| Some((kind, Some(name.as_deref()?))));
+    let typed_entity = Entity::from_parts(parts).unwrap_or_default();
     let limits = [
         (QuotaKind::Produce, args.produce),
         (QuotaKind::Fetch, args.consume),
@@ -35,10 +39,14 @@ async fn set(args: &SetQuotaArgs) -> Result<(), Failure> {
     let rates: Vec<_> =
         limits.into_iter().filter_map(|(kind, limit)| Some((kind, limit?.0))).collect();
     let is_removal = rates.iter().all(|(_, rate)| rate.is_none());
-    let entity =
-        if is_removal { typed.as_meant() } else { typed.to_effective().map_err(Failure::usage)? };
+    // Both forms normalize the names, so that `*` means the default entity. Only a new quota is also validated.
+    let entity = if is_removal {
+        typed_entity.as_meant()
+    } else {
+        typed_entity.to_effective().map_err(Failure::usage)?
+    };
 
-    let admin = Admin::new(&connect(&args.remote).await?);
+    let admin = Admin::new(&connect(&args.connection).await?);
     admin.set_quotas(&entity, &rates).await?;
 
     // The same words may have been stored as a literal name. No other command could name that entry.
@@ -48,22 +56,30 @@ async fn set(args: &SetQuotaArgs) -> Result<(), Failure> {
             admin.set_quotas(stored, &removals).await?;
         }
     }
-    list(&admin, Some(&entity), &args.remote).await
+    list(&admin, Some(&entity), &args.connection).await
 }
 
-/// Prints a row for each quota, of all entities or `only` of one.
-async fn list(admin: &Admin, only: Option<&Entity>, remote: &Remote) -> Result<(), Failure> {
+/// Prints a row for each quota, of all entities or of `only_entity`. The last column says why a quota can have no effect, and appears only if there is such a quota.
+async fn list(
+    admin: &Admin,
+    only_entity: Option<&Entity>,
+    connection: &ConnectionArgs,
+) -> Result<(), Failure> {
     let mut rows = Rows::new(&["user", "client id", "ip", "quota", "per second", "problem"]);
-    let name = |part: &Option<Name>| json!(part.as_ref().map(|it| it.text().unwrap_or(WILDCARD)));
-    for (entity, rates) in
-        admin.quotas().await?.iter().filter(|it| only.is_none_or(|only| only == it.0))
+    let name_json =
+        |part: &Option<Name>| json!(part.as_ref().map(|name| name.text().unwrap_or(WILDCARD)));
+    for (entity, rates) in admin
+        .quotas()
+        .await?
+        .iter()
+        .filter(|(entity, _)| only_entity.is_none_or(|only_entity| only_entity == *entity))
     {
         for (kind, rate) in rates {
             let rate = if rate.fract() == 0.0 { json!(*rate as i64) } else { json!(rate) };
             rows.push([
-                name(&entity.user),
-                name(&entity.client),
-                name(&entity.ip),
+                name_json(&entity.user),
+                name_json(&entity.client),
+                name_json(&entity.ip),
                 json!(kind.name()),
                 rate,
                 json!(entity.defect().map(|defect| defect.to_string())),
@@ -71,5 +87,5 @@ async fn list(admin: &Admin, only: Option<&Entity>, remote: &Remote) -> Result<(
         }
     }
     rows.drop_last_column_if_empty();
-    Ok(rows.print(remote.output)?)
+    Ok(rows.print(connection.output)?)
 }

@@ -17,44 +17,46 @@ use crate::cli::Position;
 use crate::failure::Failure;
 
 /// The pause after a fetch that found nothing or failed.
-const WAIT: Duration = Duration::from_millis(200);
+const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 /// Reading fails after this long without progress.
-const STUCK_AFTER: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A range of offsets for each partition.
-pub(super) type Ranges = BTreeMap<TopicPartition, Range<Offset>>;
+pub(super) type OffsetRanges = BTreeMap<TopicPartition, Range<Offset>>;
 
-/// Resolves the positions `span` to a range of offsets in each partition, clamped to the offsets that the partition has.
-pub(super) async fn between(
+/// Resolves `positions`, such as a start and an end time, to a range of offsets in each partition, clamped to the partition's log start and end.
+pub(super) async fn resolve_ranges(
     cluster: &Cluster,
     isolation: Isolation,
     topic_partitions: &[TopicPartition],
-    span: Range<Position>,
-) -> Result<Ranges, Failure> {
+    positions: Range<Position>,
+) -> Result<OffsetRanges, Failure> {
     let admin = Admin::new(cluster);
-    let now = cluster.env().clock.wall_ms();
-    let find = async |position| {
+    let now_ms = cluster.env().clock.wall_ms();
+    let list_offsets = async |position| {
         let spec = match position {
             Position::Start => OffsetSpec::Earliest,
             Position::End => OffsetSpec::Latest,
             Position::Offset(offset) => OffsetSpec::Exact(Offset(offset)),
-            time => OffsetSpec::At(Timestamp(time.timestamp_ms(now).unwrap_or(0).max(0))),
+            time => OffsetSpec::At(Timestamp(time.timestamp_ms(now_ms).unwrap_or(0).max(0))),
         };
-        let wanted: Vec<_> = topic_partitions
+        let queries: Vec<_> = topic_partitions
             .iter()
             .map(|topic_partition| (topic_partition.clone(), spec))
             .collect();
-        admin.list_offsets(isolation, &wanted).await
+        admin.list_offsets(isolation, &queries).await
     };
 
-    let held = find(Position::Start).await?.into_iter().zip(find(Position::End).await?);
-    let wanted = find(span.start).await?.into_iter().zip(find(span.end).await?);
-    let ranges = held.zip(wanted).filter_map(|((start, end), (from, before))| {
+    let log_bounds =
+        list_offsets(Position::Start).await?.into_iter().zip(list_offsets(Position::End).await?);
+    let requested =
+        list_offsets(positions.start).await?.into_iter().zip(list_offsets(positions.end).await?);
+    let ranges = log_bounds.zip(requested).filter_map(|((start, end), (from, until))| {
         let start = start.offset?;
         let end = end.offset?;
         // A time after the last record means the end.
-        let inside = |offset: Option<Offset>| offset.unwrap_or(end).min(end).max(start);
-        Some((from.place, inside(from.offset)..inside(before.offset)))
+        let clamp = |offset: Option<Offset>| offset.unwrap_or(end).min(end).max(start);
+        Some((from.place, clamp(from.offset)..clamp(until.offset)))
     });
     Ok(ranges.collect())
 }
@@ -63,35 +65,34 @@ pub(super) async fn between(
 pub(super) struct RangeReader {
     consumer: Consumer,
     /// What is left to read. It has no empty range.
-    unread: Ranges,
+    unread: OffsetRanges,
 }
 
 impl RangeReader {
     pub(super) fn new(cluster: &Cluster, options: ConsumerOptions) -> RangeReader {
-        RangeReader { consumer: Consumer::new(cluster, options), unread: Ranges::new() }
+        RangeReader { consumer: Consumer::new(cluster, options), unread: OffsetRanges::new() }
     }
 
     /// Reads these ranges from now on, and no others.
-    pub(super) async fn assign(&mut self, mut ranges: Ranges) -> Result<(), Failure> {
+    pub(super) async fn assign(&mut self, mut ranges: OffsetRanges) -> Result<(), Failure> {
         ranges.retain(|_, range| !range.is_empty());
-        let starts = ranges
-            .iter()
-            .map(|(topic_partition, it)| (topic_partition.clone(), OffsetSpec::Exact(it.start)));
+        let starts = ranges.iter().map(|(topic_partition, range)| {
+            (topic_partition.clone(), OffsetSpec::Exact(range.start))
+        });
         self.consumer.assign(starts).await?;
         self.unread = ranges;
         Ok(())
     }
 
     /// How many offsets are left.
-    pub(super) fn left(&self) -> u64 {
+    pub(super) fn remaining_offsets(&self) -> u64 {
         self.unread.values().map(|range| (range.end - range.start).unsigned_abs()).sum()
     }
 
-    /// Fetches until some partition advances, and returns the records, which may be none. `None` once all ranges are read. Fails after
-    /// [`STUCK_AFTER`] without progress.
-    pub(super) async fn next(&mut self) -> Result<Option<Vec<ConsumedRecord>>, Failure> {
-        let left = self.left();
-        let deadline = Deadline::after(STUCK_AFTER);
+    /// Fetches until some partition advances, and returns the records within the assigned ranges, which may be none. Returns `None` once all ranges are read. Fails after [`STALL_TIMEOUT`] without progress.
+    pub(super) async fn next_records(&mut self) -> Result<Option<Vec<ConsumedRecord>>, Failure> {
+        let remaining_before = self.remaining_offsets();
+        let deadline = Deadline::after(STALL_TIMEOUT);
         while let Some((topic_partition, range)) = self.unread.first_key_value() {
             if deadline.has_passed() {
                 return Err(Failure::failed(format!(
@@ -100,21 +101,22 @@ impl RangeReader {
                 )));
             }
 
-            let mut records = self.consumer.poll(WAIT).await?;
+            let mut records = self.consumer.poll(POLL_TIMEOUT).await?;
             records.retain(|record| {
                 let topic_partition = TopicPartition::new(record.topic.clone(), record.partition);
                 self.unread
                     .get(&topic_partition)
                     .is_some_and(|range| range.contains(&record.offset))
             });
+            // Advances each range to the consumer's position. A finished partition is paused, so that no fetch waits for its new records.
             self.unread.retain(|topic_partition, range| {
                 let position =
-                    self.consumer.state(topic_partition).map_or(range.end, |it| it.position);
+                    self.consumer.state(topic_partition).map_or(range.end, |state| state.position);
                 range.start = range.start.max(position);
                 self.consumer.pause(topic_partition, range.is_empty());
                 !range.is_empty()
             });
-            if self.left() < left {
+            if self.remaining_offsets() < remaining_before {
                 return Ok(Some(records));
             }
         }

@@ -12,8 +12,8 @@ use serde_json::error::Category;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 
-/// Stores bytes under `name`, or under `name_hex` if they are not UTF-8.
-pub(crate) fn put_bytes(object: &mut Map<String, Value>, name: &str, bytes: Option<&[u8]>) {
+/// Inserts bytes into a JSON object: as text under `name`, or as hexadecimal digits under `name_hex` if they are not UTF-8.
+pub(crate) fn insert_bytes(object: &mut Map<String, Value>, name: &str, bytes: Option<&[u8]>) {
     match bytes.map(std::str::from_utf8) {
         None => object.insert(name.to_owned(), Value::Null),
         Some(Ok(text)) => object.insert(name.to_owned(), json!(text)),
@@ -23,80 +23,86 @@ pub(crate) fn put_bytes(object: &mut Map<String, Value>, name: &str, bytes: Opti
     };
 }
 
-/// Headers as an object, or as a list of objects if names repeat or a value is not text.
-pub(crate) fn headers<'a>(headers: impl Iterator<Item = (&'a str, Option<&'a [u8]>)>) -> Value {
+/// Converts record headers to a JSON object, or to a list of objects if names repeat or a value is not text.
+pub(crate) fn headers_json<'a>(
+    headers: impl Iterator<Item = (&'a str, Option<&'a [u8]>)>,
+) -> Value {
     let headers: Vec<(&str, Option<&[u8]>)> = headers.collect();
     let mut object = Map::new();
-    let mut is_plain = true;
+    let mut fits_object = true;
     for (name, value) in &headers {
         let text = match value.map(std::str::from_utf8) {
             None => Value::Null,
             Some(Ok(text)) => json!(text),
             Some(Err(_)) => {
-                is_plain = false;
+                fits_object = false;
                 break;
             }
         };
-        is_plain &= object.insert((*name).to_owned(), text).is_none();
+        let is_repeated = object.insert((*name).to_owned(), text).is_some();
+        fits_object &= !is_repeated;
     }
 
-    if is_plain {
+    if fits_object {
         return Value::Object(object);
     }
 
     let entry = |(name, value): &(&str, Option<&[u8]>)| {
         let mut entry = Map::new();
         entry.insert("name".to_owned(), json!(name));
-        put_bytes(&mut entry, "value", *value);
+        insert_bytes(&mut entry, "value", *value);
         Value::Object(entry)
     };
     Value::Array(headers.iter().map(entry).collect())
 }
 
 /// What to do if an object spans several lines, or one line holds several.
-const ONE_A_LINE: &str = "each line must hold one object, as 'jq -c .' or 'jq -c .[]' writes them";
+const ONE_OBJECT_PER_LINE: &str =
+    "each line must hold one object, as 'jq -c .' or 'jq -c .[]' writes them";
 
-/// Parses a line as a record.
-pub(crate) fn parse(topic: &str, line: &str) -> Result<NewRecord, String> {
+/// Parses a line of `walser topic produce --json` as a record for `topic`. The error says what is wrong with the line.
+pub(crate) fn parse_record(topic: &str, line: &str) -> Result<NewRecord, String> {
     let json: &RawValue = serde_json::from_str(line).map_err(|error| {
-        let what = error.to_string().replace(" at line 1 column ", " at column ");
+        let reason = error.to_string().replace(" at line 1 column ", " at column ");
         match error.classify() {
-            Category::Eof => format!("its JSON goes on in another line ({what}); {ONE_A_LINE}"),
-            _ => format!("it is not JSON: {what}"),
+            Category::Eof => {
+                format!("its JSON goes on in another line ({reason}); {ONE_OBJECT_PER_LINE}")
+            }
+            _ => format!("it is not JSON: {reason}"),
         }
     })?;
 
     match json.get().chars().next() {
         Some('{') => {}
-        Some('[') => return Err(format!("it is an array; {ONE_A_LINE}")),
+        Some('[') => return Err(format!("it is an array; {ONE_OBJECT_PER_LINE}")),
         _ => return Err(r#"it is not an object such as {"key": "k", "value": "v"}"#.to_owned()),
     }
 
-    let draft: Draft = serde_json::from_str(&forms::json::compact(line)).map_err(|error| {
+    let fields: Draft = serde_json::from_str(&forms::json::compact(line)).map_err(|error| {
         let location = format!(" at line {} column {}", error.line(), error.column());
         error.to_string().replace(&location, "")
     })?;
-    if !draft.names_value {
+    if !fields.names_value {
         return Err("it has neither value nor value_hex; a record without a value has null".into());
     }
-    if draft.partition.is_some_and(i32::is_negative) {
+    if fields.partition.is_some_and(i32::is_negative) {
         return Err("partition must be a whole number, 0 or more".to_owned());
     }
 
-    let timestamp = match draft.timestamp {
-        // A copy keeps its time, however odd. -1 stands for none.
-        Some(ms @ -1..) if draft.is_copy => Some(ms),
-        typed => typed.map(forms::time::plausible).transpose()?,
+    let timestamp = match fields.timestamp {
+        // A record that was exported from a log keeps its time, however odd. -1 stands for none. A typed time must be plausible.
+        Some(ms @ -1..) if fields.is_copy => Some(ms),
+        timestamp_ms => timestamp_ms.map(forms::time::plausible).transpose()?,
     };
     let header = |(name, value): (&str, Option<&[u8]>)| RecordHeader {
         name: name.to_owned(),
         value: value.map(Bytes::copy_from_slice),
     };
     Ok(NewRecord {
-        key: draft.key.map(Bytes::from),
-        value: draft.value.map(Bytes::from),
-        headers: draft.headers.iter().map(header).collect(),
-        partition: draft.partition,
+        key: fields.key.map(Bytes::from),
+        value: fields.value.map(Bytes::from),
+        headers: fields.headers.iter().map(header).collect(),
+        partition: fields.partition,
         timestamp: timestamp.map(Timestamp),
         ..NewRecord::new(topic, Bytes::new())
     })
@@ -108,10 +114,10 @@ mod tests {
 
     fn printed(record: &NewRecord) -> String {
         let mut object = Map::new();
-        put_bytes(&mut object, "key", record.key.as_deref());
-        put_bytes(&mut object, "value", record.value.as_deref());
+        insert_bytes(&mut object, "key", record.key.as_deref());
+        insert_bytes(&mut object, "value", record.value.as_deref());
         let pairs = record.headers.iter().map(|h| (h.name.as_str(), h.value.as_deref()));
-        object.insert("headers".to_owned(), headers(pairs));
+        object.insert("headers".to_owned(), headers_json(pairs));
         Value::Object(object).to_string()
     }
 
@@ -128,25 +134,30 @@ mod tests {
         ] {
             record.headers.extend(headers);
             let line = printed(&record);
-            assert_eq!(parse("t", &line).as_ref(), Ok(&record), "{line}");
+            assert_eq!(parse_record("t", &line).as_ref(), Ok(&record), "{line}");
         }
     }
 
     #[test]
     fn null_and_missing_are_told_apart() {
-        let record = parse("t", r#"{"value": null}"#).unwrap();
+        let record = parse_record("t", r#"{"value": null}"#).unwrap();
         assert_eq!((record.key, record.value), (None, None));
-        assert!(parse("t", r#"{"key": "k"}"#).unwrap_err().contains("neither value nor value_hex"));
+        assert!(
+            parse_record("t", r#"{"key": "k"}"#)
+                .unwrap_err()
+                .contains("neither value nor value_hex")
+        );
 
         let record =
-            parse("t", r#"{"value": {"a": [1.10]}, "partition": 3, "timestamp": 5}"#).unwrap();
+            parse_record("t", r#"{"value": {"a": [1.10]}, "partition": 3, "timestamp": 5}"#)
+                .unwrap();
         assert_eq!(record.value.as_deref(), Some(&br#"{"a":[1.10]}"#[..]));
         assert_eq!((record.partition, record.timestamp), (Some(3), Some(Timestamp(5))));
 
         let as_text = r#"{"value": "", "partition": "3", "timestamp": "2023-11-14T22:13:20Z"}"#;
         let with_point = r#"{"value": "", "partition": 3.0, "timestamp": 1700000000000.0}"#;
         for line in [as_text, with_point] {
-            let record = parse("t", line).unwrap();
+            let record = parse_record("t", line).unwrap();
             let expected = (Some(3), Some(Timestamp(1_700_000_000_000)));
             assert_eq!((record.partition, record.timestamp), expected, "{line}");
         }
@@ -167,7 +178,7 @@ mod tests {
             (r#"{"value": "v", "heders": {}}"#, "it has 'heders'"),
             (r#"{"value_hex": "abc"}"#, "hexadecimal"),
         ] {
-            let error = parse("t", line).unwrap_err();
+            let error = parse_record("t", line).unwrap_err();
             assert!(error.contains(part), "{line}: {error}");
         }
     }

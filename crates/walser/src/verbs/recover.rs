@@ -1,4 +1,4 @@
-//! `walser cluster recover` and `walser topic recover`, and how the command line asks a node that may have no majority.
+//! `walser cluster recover` and `walser topic recover`, and how the command line calls a node that may have no majority.
 
 pub(super) mod cluster;
 pub(super) mod topic;
@@ -13,56 +13,62 @@ use gateway::Kind;
 use gateway::admin::{self, AdminRequest};
 use serde::de::DeserializeOwned;
 
-use crate::cli::remote::Remote;
-use crate::failure::{ExitMeaning, Failure};
+use crate::cli::connection::ConnectionArgs;
+use crate::failure::{Failure, FailureKind};
 
 /// What a recovery may lose before the offsets that it names.
-const OPEN_TRANSACTIONS: &str = "A transaction whose marker is lost also loses its earlier records in that partition, even if it was committed.";
+const TRANSACTION_WARNING: &str = "A transaction whose marker is lost also loses its earlier records in that partition, even if it was committed.";
+
+/// Follows a loss that names the end of a log, if the topic delays delivery. Retention moves waiting records to that end, so the offset that their producer was told does not show whether they are safe.
+const DELAYED_RECORDS_WARNING: &str = "; also waiting delayed records at any offset";
 
 /// What to do if a node does not know a request.
-const OTHER_RELEASE: &str = "if the node runs another release, use the walser command of that release; 'walser cluster status' shows it";
+const VERSION_MISMATCH_ADVICE: &str = "if the node runs another release, use the walser command of that release; 'walser cluster status' shows it";
 
-/// How long a node may take to ask all others and answer.
-pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(90);
+/// How long a node may take to query all others and respond.
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// How long a node may take to report its condition, which it has in memory.
-const CONDITION_WITHIN: Duration = Duration::from_secs(5);
+/// How long a node may take to report its health, which it has in memory.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A connection to one node, for requests outside Kafka's protocol. The node may still wait for its cluster.
-pub(super) struct Node(Connection);
+/// A connection to one node, for Walser's admin requests outside Kafka's protocol. The node may still wait for its cluster.
+pub(super) struct NodeClient(Connection);
 
-impl From<Connection> for Node {
-    fn from(connection: Connection) -> Node {
-        Node(connection)
+impl From<Connection> for NodeClient {
+    fn from(connection: Connection) -> NodeClient {
+        NodeClient(connection)
     }
 }
 
-impl Node {
-    /// Connects to the first node of `--bootstrap-server` that answers.
-    pub(super) async fn reach(remote: &Remote) -> Result<Node, Failure> {
-        Node::reach_among(remote, &remote.bootstrap_server).await
+impl NodeClient {
+    /// Connects to the first node of `--bootstrap-server` that responds.
+    pub(super) async fn connect(connection: &ConnectionArgs) -> Result<NodeClient, Failure> {
+        NodeClient::connect_to_any(connection, &connection.bootstrap_server).await
     }
 
-    /// Connects to the first node that answers among `addresses`, which are separated by commas.
-    pub(super) async fn reach_among(remote: &Remote, addresses: &str) -> Result<Node, Failure> {
-        let (env, options) = super::dial(remote, CLIENT_ID)?;
-        let as_node = super::credentials::as_node(&remote.credentials)?;
+    /// Connects to the first node that responds among the comma-separated `addresses`. With `--cert` alone, it first tries to authenticate as a cluster node, because a node that waits for its cluster knows no users yet.
+    pub(super) async fn connect_to_any(
+        connection: &ConnectionArgs,
+        addresses: &str,
+    ) -> Result<NodeClient, Failure> {
+        let (env, options) = super::client_settings(connection, CLIENT_ID)?;
+        let node_env = super::credentials::node_certificate_env(&connection.credentials)?;
         let mut failure = Failure::usage("--bootstrap-server names no broker");
-        for item in addresses.split(',').map(str::trim).filter(|it| !it.is_empty()) {
+        for item in addresses.split(',').map(str::trim).filter(|item| !item.is_empty()) {
             let address = item.split_once("://").map_or(item, |(_, address)| address);
-            // A node refuses the handshake at once if the certificate is not that of a node.
-            if let Some(env) = &as_node
-                && let Ok(connection) = Connection::connect(env, address, &options).await
+            // A node rejects the handshake at once if the certificate is not that of a node.
+            if let Some(env) = &node_env
+                && let Ok(link) = Connection::connect(env, address, &options).await
             {
-                return Ok(Node(connection));
+                return Ok(NodeClient(link));
             }
             match Connection::connect(&env, address, &options).await {
-                Ok(connection) => return Ok(Node(connection)),
+                Ok(link) => return Ok(NodeClient(link)),
                 Err(error) => {
-                    let may_wait = options.login.is_some()
+                    let may_be_starting = options.login.is_some()
                         && matches!(error, ClientError::Connect { kind: ErrorKind::TimedOut, .. });
-                    failure = super::connection_failure(remote, error);
-                    failure.lines.extend(may_wait.then(|| {
+                    failure = super::connection_failure(connection, error);
+                    failure.messages.extend(may_be_starting.then(|| {
                         "a node that waits for its cluster knows no users yet; leave out --user and WALSER_USER, and give --cert \
                          DATA_DIR/security/node.pem"
                             .to_owned()
@@ -73,44 +79,45 @@ impl Node {
         Err(failure)
     }
 
-    /// Asks for the node's view of the cluster's health. `None` if the broker does not tell, or is not Walser.
-    pub(super) async fn condition(&self) -> Option<Condition> {
-        read_answer(&self.0.ask_node(Question::Condition.encode(), CONDITION_WITHIN).await.ok()?)
-            .ok()
+    /// Fetches the node's view of the cluster's health. `None` if the broker does not tell, or is not Walser.
+    pub(super) async fn fetch_health(&self) -> Option<Condition> {
+        read_answer(&self.0.ask_node(Question::Condition.encode(), HEALTH_TIMEOUT).await.ok()?).ok()
     }
 
-    /// Sends an admin request to the node's gateway, and decodes the answer.
-    pub(super) async fn administer<T: DeserializeOwned>(
+    /// Sends an admin request to the node, and decodes the response.
+    pub(super) async fn call_admin<T: DeserializeOwned>(
         &self,
         request: impl AdminRequest,
     ) -> Result<T, Failure> {
-        self.administer_within(request, Duration::ZERO).await
+        self.call_admin_with_wait(request, Duration::ZERO).await
     }
 
-    /// Sends a request that itself waits for up to `wait`, and allows that much longer for its answer.
-    pub(super) async fn administer_within<T: DeserializeOwned>(
+    /// Sends an admin request that itself waits for up to `wait`, and allows that much longer for its response. If the node does not know the request, the failure points to a version mismatch.
+    pub(super) async fn call_admin_with_wait<T: DeserializeOwned>(
         &self,
         request: impl AdminRequest,
         wait: Duration,
     ) -> Result<T, Failure> {
-        let answer = self.0.ask_node(request.encode(), ANSWER_WITHIN.saturating_add(wait)).await?;
-        admin::read(&answer).map_err(|error| {
-            let advice = (error.kind == Kind::Unsupported).then(|| OTHER_RELEASE.to_owned());
-            let mut failure = failure_of(error);
-            failure.lines.extend(advice);
+        let response =
+            self.0.ask_node(request.encode(), RESPONSE_TIMEOUT.saturating_add(wait)).await?;
+        admin::read(&response).map_err(|error| {
+            let advice =
+                (error.kind == Kind::Unsupported).then(|| VERSION_MISMATCH_ADVICE.to_owned());
+            let mut failure = admin_failure(error);
+            failure.messages.extend(advice);
             failure
         })
     }
 
-    /// Like [`Self::administer`], but returns `None` if the broker is not Walser.
-    pub(super) async fn administer_if_walser<T: DeserializeOwned>(
+    /// Like [`Self::call_admin`], but returns `None` if the broker is not Walser.
+    pub(super) async fn call_admin_if_walser<T: DeserializeOwned>(
         &self,
         request: impl AdminRequest,
     ) -> Result<Option<T>, Failure> {
         if !self.is_walser() {
             return Ok(None);
         }
-        self.administer(request).await.map(Some)
+        self.call_admin(request).await.map(Some)
     }
 
     /// Whether the broker is Walser, and so understands the requests outside Kafka's protocol.
@@ -118,31 +125,28 @@ impl Node {
         self.0.versions().feature(wire::WALSER).is_some()
     }
 
-    /// Sends a question about recovery or balancing to the broker itself, and decodes the answer.
-    pub(super) async fn ask<T: DeserializeOwned>(&self, question: &Question) -> Result<T, Failure> {
-        read_answer(&self.0.ask_node(question.encode(), ANSWER_WITHIN).await?)
+    /// Sends a request about recovery or balancing to the broker itself, past the gateway, and decodes the response.
+    pub(super) async fn call_broker<T: DeserializeOwned>(
+        &self,
+        request: &Question,
+    ) -> Result<T, Failure> {
+        read_answer(&self.0.ask_node(request.encode(), RESPONSE_TIMEOUT).await?)
             .map_err(Failure::failed)
     }
 }
 
-/// Converts an error of the gateway to a failure with the matching exit code.
-pub(super) fn failure_of(error: gateway::Error) -> Failure {
+/// Converts the error of an admin request to a failure with the matching exit code.
+pub(super) fn admin_failure(error: gateway::Error) -> Failure {
     match error.kind {
-        Kind::Denied => Failure::new(ExitMeaning::Denied, error.message),
+        Kind::Denied => Failure::new(FailureKind::Denied, error.message),
         Kind::NotFound => Failure::not_found(error.message),
         Kind::Invalid => Failure::usage(error.message),
         _ => Failure::failed(error.message),
     }
 }
 
-/// Extends `loss`, which names the end of a log, to the delayed records that can be lost with that end. Retention moves waiting records
-/// there, so the offset that their producer was told does not show whether they are safe.
-fn with_delayed_records(loss: String, delays_delivery: bool) -> String {
-    if delays_delivery { loss + "; also waiting delayed records at any offset" } else { loss }
-}
-
 /// Formats node ids as "node 1", "nodes 1, 2" or "no node".
-fn named(nodes: &[NodeId]) -> String {
+fn format_nodes(nodes: &[NodeId]) -> String {
     match nodes {
         [] => "no node".to_owned(),
         [only] => format!("node {only}"),

@@ -16,13 +16,14 @@ use crate::cli::{CompletionsArgs, DocsArgs, ManArgs};
 use crate::failure::Failure;
 use crate::output;
 
-pub(crate) fn completions(args: &CompletionsArgs) -> Result<(), Failure> {
+pub(crate) fn print_completions(args: &CompletionsArgs) -> Result<(), Failure> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut Cli::command(), "walser", &mut script);
     Ok(output::print(&String::from_utf8_lossy(&script))?)
 }
 
-pub(crate) fn man(args: &ManArgs) -> Result<(), Failure> {
+/// Prints the main man page, or writes a man page for every command into `args.dir`.
+pub(crate) fn generate_man_pages(args: &ManArgs) -> Result<(), Failure> {
     let mut command = Cli::command().disable_help_subcommand(true);
     command.build();
     let Some(dir) = &args.dir else {
@@ -33,6 +34,7 @@ pub(crate) fn man(args: &ManArgs) -> Result<(), Failure> {
     write_man_pages(&*disk, dir, &command, "walser")
 }
 
+/// Writes the man page of `command` into `dir`, and those of its visible subcommands.
 fn write_man_pages(
     disk: &dyn Disk,
     dir: &Path,
@@ -40,8 +42,8 @@ fn write_man_pages(
     name: &str,
 ) -> Result<(), Failure> {
     disk.replace(&dir.join(format!("{name}.1")), &man_page(command, name)?)?;
-    for inner in command.get_subcommands().filter(|inner| !inner.is_hide_set()) {
-        write_man_pages(disk, dir, inner, &format!("{name}-{}", inner.get_name()))?;
+    for subcommand in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
+        write_man_pages(disk, dir, subcommand, &format!("{name}-{}", subcommand.get_name()))?;
     }
     Ok(())
 }
@@ -54,10 +56,11 @@ fn man_page(command: &clap::Command, name: &str) -> Result<Vec<u8>, Failure> {
     Ok(page)
 }
 
-pub(crate) fn docs(args: &DocsArgs) -> Result<(), Failure> {
+/// Writes the generated reference pages of the user guide into the directory `--write`.
+pub(crate) fn write_guide_pages(args: &DocsArgs) -> Result<(), Failure> {
     let disk = Env::system().disk;
     disk.create_dir_all(&args.write)?;
-    for (name, page) in pages::all() {
+    for (name, page) in pages::all_pages() {
         disk.replace(&args.write.join(name), page.as_bytes())?;
     }
     Ok(())

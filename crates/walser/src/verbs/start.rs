@@ -11,9 +11,10 @@ use broker::config::{BrokerConfig, Format, Settings, Source};
 
 use env::Env;
 
+use self::listen::Join;
 use super::StopSignals;
 use crate::cli::StartArgs;
-use crate::failure::{ExitMeaning, Failure};
+use crate::failure::{Failure, FailureKind};
 use crate::output;
 use walser::serve::{self, Running};
 
@@ -30,8 +31,8 @@ pub(crate) const BUILD_NOTICE: &str = if cfg!(debug_assertions) {
 /// Starts a broker, prints its addresses once it is ready, and serves until it stops.
 pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
     let env = Env::system();
-    let began = env.clock.monotonic();
-    let config = configuration(args, &env)?;
+    let start_time = env.clock.monotonic();
+    let config = load_config(args, &env)?;
     if let Some(marker) = args.removal_marker.as_ref().filter(|path| env.disk.exists(path)) {
         return Err(Failure::failed(format!(
             "this node was removed from its cluster; to join it anew, delete {}",
@@ -39,90 +40,93 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
         )));
     }
 
-    let member_marker = super::member_marker::MemberMarker::of(&env, &config);
-    member_marker.iter().try_for_each(|marker| marker.check(&config))?;
-    crate::logging::set_json(config.logs_json());
-    warn_of(&config);
+    let member_marker = super::member_marker::MemberMarker::locate(&env, &config);
+    member_marker.iter().try_for_each(|marker| marker.check_not_lost_disk(&config))?;
+    if config.logs_json() {
+        crate::logging::switch_to_json();
+    }
+    warn_of_surprising_settings(&config);
     for (setting, bytes) in config.settings().lowered_defaults() {
         tracing::info!(setting, bytes, "the memory limit lowers a default");
     }
 
-    let runtime = runtime(&config)?;
-    let outcome = runtime.block_on(async {
-        let data = config.log_dirs.clone();
+    let runtime = prepare_runtime(&config)?;
+    let result = runtime.block_on(async {
+        let log_dirs = config.log_dirs.clone();
         // Listen for signals before the broker is ready, so that every later stop is a clean one.
         let mut signals = StopSignals::listen()?;
-        let started = Box::pin(serve::serve(config.clone(), signals.asked())).await;
-        let Some(running) = started.map_err(|error| advise(error.into()))? else {
+        let started = Box::pin(serve::serve(config.clone(), signals.recv())).await;
+        let Some(running) = started.map_err(|error| add_port_advice(error.into()))? else {
             tracing::info!("stopped while waiting for the cluster");
             return Ok(());
         };
 
-        let took = env.clock.monotonic().saturating_sub(began);
+        let elapsed = env.clock.monotonic().saturating_sub(start_time);
         output::print(&format!(
             "walser {} is ready after {} ms\n{}",
             env!("CARGO_PKG_VERSION"),
-            took.as_millis(),
-            whereabouts(&running, &data)
+            elapsed.as_millis(),
+            format_locations(&running, &log_dirs)
         ))?;
-        for Served { label, address } in served(&running) {
+        for ProtocolListener { label, address } in protocol_listeners(&running) {
             output::print(&format!("{label:<10} {address}\n"))?;
         }
 
         output::print(BUILD_NOTICE)?;
-        output::print(&moved::moved_ports(&config, &running))?;
+        output::print(&moved::format_port_warnings(&config, &running))?;
         for problem in running.problems() {
             output::print(&format!("attention  {problem}\n"))?;
         }
 
-        output::print(&listen::how_to_connect(&config, &running))?;
-        let program = output::program();
-        let bootstrap = bootstrap(&running);
-        output::print(&format!("next       {program} topic create hello{bootstrap}\n"))?;
+        output::print(&listen::format_login_help(&config, &running))?;
+        let program = output::program_name();
+        let bootstrap_flag = bootstrap_option(&running);
+        output::print(&format!("next       {program} topic create hello{bootstrap_flag}\n"))?;
         let quorum = running.gateway().remote().node().quorum.clone();
-        let serving = until_stopped(running, signals, args.removal_marker.as_deref());
+        let serving = serve_until_stopped(running, signals, args.removal_marker.as_deref());
         let Some(marker) = &member_marker else { return serving.await };
         tokio::select! {
             biased;
-            never = marker.keep(&quorum) => match never {},
-            outcome = serving => outcome,
+            never = marker.maintain(&quorum) => match never {},
+            result = serving => result,
         }
     });
 
-    if outcome.is_err() {
+    if result.is_err() {
         // Other threads may wait for the part that has failed.
         runtime.shutdown_timeout(std::time::Duration::from_secs(5));
     }
-    outcome
+    result
 }
 
-/// Adds what to do to the message of a failed start.
-fn advise(failure: Failure) -> Failure {
-    if failure.meaning != ExitMeaning::AddressTaken {
+/// Appends advice to the message of a start that has failed because its port is in use.
+fn add_port_advice(failure: Failure) -> Failure {
+    if failure.kind != FailureKind::AddressInUse {
         return failure;
     }
     let advice = "stop it, or take another port with --port PORT";
-    let lines = failure.lines.into_iter().map(|line| format!("{line}; {advice}")).collect();
-    Failure { lines, ..failure }
+    let messages =
+        failure.messages.into_iter().map(|message| format!("{message}; {advice}")).collect();
+    Failure { messages, ..failure }
 }
 
-/// Serves until the process is asked to stop, then stops cleanly.
-pub(crate) async fn until_stopped(
+/// Serves until a stop signal arrives or the node is removed from its cluster, then stops cleanly. After a fatal error, returns at once.
+pub(crate) async fn serve_until_stopped(
     running: Running,
     mut signals: StopSignals,
     removal_marker: Option<&Path>,
 ) -> Result<(), Failure> {
     tokio::select! {
-        () = signals.asked() => {}
-        () = running.removed() => note_removal(removal_marker),
+        () = signals.recv() => {}
+        () = running.removed() => record_removal(removal_marker),
         // Nothing can be synced, and the other nodes take over as soon as the process ends.
         error = running.failed() => return Err(error.into()),
     }
     tracing::info!("stopping");
     env::spawn(async move {
         // A second signal ends the process at once.
-        signals.asked().await;
-        std::process::exit(ExitMeaning::Failed as i32);
+        signals.recv().await;
+        std::process::exit(FailureKind::Failed as i32);
     });
     running.stop().await?;
     tracing::info!("stopped");
@@ -130,7 +134,7 @@ pub(crate) async fn until_stopped(
 }
 
 /// Logs that this node was removed from its cluster, and creates the file `marker`, which keeps a restart from joining it again.
-fn note_removal(marker: Option<&Path>) {
+fn record_removal(marker: Option<&Path>) {
     let Some(marker) = marker else {
         tracing::warn!(
             "this node was removed from its cluster; starting it again joins it anew, which needs a \
@@ -141,53 +145,59 @@ fn note_removal(marker: Option<&Path>) {
 
     tracing::warn!("this node was removed from its cluster");
     let env = Env::system();
-    let written =
-        std::path::absolute(marker).and_then(|path| env.disk.replace(&path, b"removed\n"));
-    if let Err(error) = written {
+    let result = std::path::absolute(marker).and_then(|path| env.disk.replace(&path, b"removed\n"));
+    if let Err(error) = result {
         tracing::error!(%error, "cannot create the removal marker; a restart joins this node anew");
     }
 }
 
-/// Prepares the process, and starts the threads that serve connections.
-pub(crate) fn runtime(config: &BrokerConfig) -> Result<tokio::runtime::Runtime, Failure> {
+/// Prepares the process for a broker: turns huge pages off, raises the limit on open files, and starts the threads that serve connections.
+pub(crate) fn prepare_runtime(config: &BrokerConfig) -> Result<tokio::runtime::Runtime, Failure> {
     if let Err(error) = env::refuse_huge_pages() {
         tracing::debug!(%error, "huge pages cannot be switched off; more memory will be resident");
     }
-    crate::descriptors::raise(config.max_connections);
+    crate::descriptors::raise_open_file_limit(config.max_connections);
     Ok(serve::runtime(config)?)
 }
 
-/// Says where the broker listens and where its data is.
-pub(crate) fn whereabouts(running: &Running, data: &[PathBuf]) -> String {
+/// Formats the lines that say where the broker listens, where its data is, and where its console is.
+pub(crate) fn format_locations(running: &Running, log_dirs: &[PathBuf]) -> String {
     let addresses: Vec<String> = running.addresses.iter().map(ToString::to_string).collect();
-    let whole = |data: &PathBuf| data.canonicalize().unwrap_or_else(|_| data.clone());
-    let data: Vec<_> = data.iter().map(|data| whole(data).display().to_string()).collect();
+    let canonical = |dir: &PathBuf| dir.canonicalize().unwrap_or_else(|_| dir.clone());
+    let log_dirs: Vec<_> =
+        log_dirs.iter().map(|dir| canonical(dir).display().to_string()).collect();
     let console: String = running.urls.iter().flat_map(|url| ["console    ", url, "\n"]).collect();
-    format!("listening  {}\ndata       {}\n{console}", addresses.join(", "), data.join(", "))
+    format!("listening  {}\ndata       {}\n{console}", addresses.join(", "), log_dirs.join(", "))
 }
 
-/// A listener beside those of Kafka and HTTP.
-pub(crate) struct Served {
+/// A listener of a protocol other than Kafka and HTTP, as `walser start` prints it.
+pub(crate) struct ProtocolListener {
     /// The first word of its line in the output of `walser start`.
     pub(crate) label: String,
     pub(crate) address: SocketAddr,
 }
 
-impl Served {
+impl ProtocolListener {
     /// Reads a line that `walser start` has printed. `None` if the line has no address.
-    pub(crate) fn parse(line: &str) -> Option<Served> {
+    pub(crate) fn parse(line: &str) -> Option<ProtocolListener> {
         let (label, address) = line.split_once(' ')?;
-        Some(Served { label: label.to_owned(), address: address.trim().parse().ok()? })
+        Some(ProtocolListener { label: label.to_owned(), address: address.trim().parse().ok()? })
     }
 }
 
-pub(crate) fn served(running: &Running) -> Vec<Served> {
+/// Returns the label and the address of each listener other than those of Kafka and HTTP.
+pub(crate) fn protocol_listeners(running: &Running) -> Vec<ProtocolListener> {
     let listeners = running.listeners().iter();
-    listeners.map(|it| Served { label: it.label.to_owned(), address: it.address }).collect()
+    listeners
+        .map(|listener| ProtocolListener {
+            label: listener.label.to_owned(),
+            address: listener.address,
+        })
+        .collect()
 }
 
 /// The option that other commands need to reach this broker. Empty if they find it by default.
-pub(crate) fn bootstrap(running: &Running) -> String {
+pub(crate) fn bootstrap_option(running: &Running) -> String {
     match running.addresses.first() {
         Some(address) if address.to_string() != "127.0.0.1:9092" => {
             format!(" --bootstrap-server {address}")
@@ -197,7 +207,7 @@ pub(crate) fn bootstrap(running: &Running) -> String {
 }
 
 /// Builds the broker's settings from the configuration file, the environment, `--set` and the other flags, in this order.
-fn configuration(args: &StartArgs, env: &Env) -> Result<BrokerConfig, Failure> {
+fn load_config(args: &StartArgs, env: &Env) -> Result<BrokerConfig, Failure> {
     let mut settings = Settings::new();
     if let Some(bytes) = monitor::process::container_memory_bytes(env) {
         settings.fit_defaults_into(bytes);
@@ -212,8 +222,8 @@ fn configuration(args: &StartArgs, env: &Env) -> Result<BrokerConfig, Failure> {
                 path.display()
             ))
         })?;
-        let shown = path.display().to_string();
-        errors.extend(settings.add_file(&shown, Format::of(path), bytes));
+        let file_name = path.display().to_string();
+        errors.extend(settings.add_file(&file_name, Format::of(path), bytes));
     }
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
@@ -221,56 +231,66 @@ fn configuration(args: &StartArgs, env: &Env) -> Result<BrokerConfig, Failure> {
     for assignment in &args.set {
         errors.extend(settings.set_flag(assignment).err());
     }
-    let (tokens, members): (Vec<&str>, Vec<&str>) =
-        args.join.iter().map(|it| it.trim()).partition(|it| listen::is_token(it));
+    let (tokens, join_addresses): (Vec<&str>, Vec<&str>) = args
+        .join
+        .iter()
+        .map(|argument| argument.trim())
+        .partition(|argument| listen::is_token(argument));
     // This is no error, because a script may pass an empty list to the first node.
-    if members.contains(&"") {
+    if join_addresses.contains(&"") {
         eprintln!(
             "warning: --join has an empty value; with nothing to join, a new node forms a cluster of its own"
         );
     }
 
     let is_set = |key| !settings.explicit(key).is_empty();
-    let listener = listen::listener(
+    let listener = listen::listener_from_flags(
         args,
-        !tokens.is_empty() || is_set("cluster.join.token"),
-        is_set("listeners"),
+        if !tokens.is_empty() || is_set("cluster.join.token") {
+            Join::WithToken
+        } else {
+            Join::WithoutToken
+        },
+        &settings,
     )?;
-    let mut flag = |flag: &str, key: &str, value: &str| {
-        let set = settings.set(key, value, Source::Flag(Arc::from(flag)));
-        errors.extend(set.err());
+    let mut set_from_flag = |option: &str, key: &str, value: &str| {
+        let result = settings.set(key, value, Source::Flag(Arc::from(option)));
+        errors.extend(result.err());
     };
     if let Some(dir) = &args.data_dir {
-        flag("--data-dir", "log.dirs", &dir.to_string_lossy());
+        set_from_flag("--data-dir", "log.dirs", &dir.to_string_lossy());
     }
     if let Some(listener) = &listener {
         let option = if args.listen.is_some() { "--listen" } else { "--secure" };
-        flag(option, "listeners", listener);
+        set_from_flag(option, "listeners", listener);
     }
     if let Some(token) = tokens.last() {
-        flag("--join", "cluster.join.token", token);
+        set_from_flag("--join", "cluster.join.token", token);
     }
-    if !members.is_empty() {
-        flag("--join", "cluster.join", &members.join(","));
+    if !join_addresses.is_empty() {
+        set_from_flag("--join", "cluster.join", &join_addresses.join(","));
     }
     if !args.protocols.is_empty() {
-        flag("--protocols", "protocols", &args.protocols.join(","));
+        set_from_flag("--protocols", "protocols", &args.protocols.join(","));
     }
     if args.insecure {
-        flag("--insecure", "allow.insecure.listeners", "true");
-        flag("--insecure", "allow.start.without.login", "true");
+        set_from_flag("--insecure", "allow.insecure.listeners", "true");
+        set_from_flag("--insecure", "allow.start.without.login", "true");
     }
     if let Some(port) = args.port {
         errors.extend(settings.set_port(port, "--port").err());
     }
     if !errors.is_empty() {
-        return Err(Failure::settings(&errors));
+        return Err(Failure::invalid_settings(&errors));
     }
-    let config =
-        BrokerConfig::from_settings(settings).map_err(|errors| Failure::settings(&errors))?;
+    let config = BrokerConfig::from_settings(settings)
+        .map_err(|errors| Failure::invalid_settings(&errors))?;
 
-    let is_secure =
-        config.security.listeners.iter().all(|it| it.protocol.has_tls() && it.has_login());
+    let is_secure = config
+        .security
+        .listeners
+        .iter()
+        .all(|listener| listener.protocol.has_tls() && listener.has_login());
     if args.secure && !is_secure {
         return Err(Failure::usage(
             "the settings name listeners already; use SASL_SSL there, or add --listen HOST to replace them",
@@ -279,8 +299,8 @@ fn configuration(args: &StartArgs, env: &Env) -> Result<BrokerConfig, Failure> {
     Ok(config)
 }
 
-/// Warns of settings that have no effect, and of listeners that are more open or more closed than a person may expect.
-fn warn_of(config: &BrokerConfig) {
+/// Warns of settings that have no effect, and of listeners that are more open or more closed than an operator may expect.
+fn warn_of_surprising_settings(config: &BrokerConfig) {
     let without_effect: Vec<&str> = config.settings().without_effect().collect();
     if !without_effect.is_empty() {
         tracing::warn!(
@@ -298,7 +318,8 @@ fn warn_of(config: &BrokerConfig) {
     }
 
     for host in &config.security.node_hosts {
-        let is_local = host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback());
+        let is_local =
+            host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
         if is_local || host.starts_with('*') {
             tracing::warn!(
                 "cluster.node.hosts has {host}: every certificate of the CA with such a name counts as a node's"

@@ -9,42 +9,44 @@ use env::Env;
 use env::clock::{Deadline, timeout};
 use insight::request::InsightRequest;
 
-use super::recover::Node;
-use crate::cli::remote::Remote;
+use super::recover::NodeClient;
+use crate::cli::connection::ConnectionArgs;
 
 /// After so long without a broker to ask, the hook assumes that the whole cluster stops.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// The time for a TCP connection, and for the answer of the stopping node.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const NO_BROKER_TIMEOUT: Duration = Duration::from_secs(15);
+/// The time for a TCP connection, and for the response of the stopping node.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Measures for how long there has been no broker to ask, and no node to wait for.
-pub(super) struct Silence(Deadline);
+/// Detects that the whole cluster is stopping: for some time, there has been no broker to ask, and no node to wait for.
+pub(super) struct ShutdownDetector(Deadline);
 
-impl Silence {
-    pub(super) fn begin() -> Silence {
-        Silence(Deadline::after(SILENCE_MAX))
+impl ShutdownDetector {
+    pub(super) fn new() -> ShutdownDetector {
+        ShutdownDetector(Deadline::after(NO_BROKER_TIMEOUT))
     }
 
-    /// Looks once more, and returns whether the silence has lasted long enough.
-    pub(super) async fn has_lasted(&mut self, remote: &Remote) -> bool {
-        if may_have_open_port(&remote.bootstrap_server).await || others_catch_up(remote).await {
-            *self = Silence::begin();
+    /// Probes the cluster once more. Returns whether no broker has listened, and no node has been catching up, for [`NO_BROKER_TIMEOUT`].
+    pub(super) async fn is_cluster_stopping(&mut self, connection: &ConnectionArgs) -> bool {
+        if may_have_open_port(&connection.bootstrap_server).await
+            || are_other_nodes_catching_up(connection).await
+        {
+            *self = ShutdownDetector::new();
         }
         self.0.has_passed()
     }
 }
 
-/// A broker that is slow or refuses the login is still there, so only TCP counts. A name server that fails says nothing about brokers.
+/// Whether any of the comma-separated `addresses` may have a broker. A broker that is slow or rejects the login is still there, so only TCP counts. A name server that fails says nothing about brokers, so that counts as a yes.
 async fn may_have_open_port(addresses: &str) -> bool {
     let env = Env::system();
     for item in addresses.split(',').map(str::trim) {
         let address = item.split_once("://").map_or(item, |(_, address)| address);
-        match timeout(ANSWER_WITHIN, env.net.resolve(address)).await {
+        match timeout(PROBE_TIMEOUT, env.net.resolve(address)).await {
             Some(Ok(_)) => {}
             Some(Err(error)) if !is_temporary(&error) => continue,
             _ => return true,
         }
-        if let Some(Ok(_)) = timeout(ANSWER_WITHIN, broker::security::connect(&env, address)).await
+        if let Some(Ok(_)) = timeout(PROBE_TIMEOUT, broker::security::connect(&env, address)).await
         {
             return true;
         }
@@ -58,12 +60,12 @@ fn is_temporary(error: &std::io::Error) -> bool {
     text.contains("Temporary failure") || text.contains("Try again")
 }
 
-/// Asks the node in `WALSER_BOOTSTRAP_SERVER`, which is the stopping one. `false` if that does not answer.
-async fn others_catch_up(remote: &Remote) -> bool {
-    let Ok(own_address) = std::env::var("WALSER_BOOTSTRAP_SERVER") else { return false };
-    let question = async {
-        let node = Node::reach_among(remote, &own_address).await?;
-        node.administer::<bool>(InsightRequest::OthersCatchUp).await
+/// Asks the stopping node, the one in `WALSER_BOOTSTRAP_SERVER`, whether other nodes are catching up. `false` if it does not respond.
+async fn are_other_nodes_catching_up(connection: &ConnectionArgs) -> bool {
+    let Ok(local_address) = std::env::var("WALSER_BOOTSTRAP_SERVER") else { return false };
+    let request = async {
+        let node = NodeClient::connect_to_any(connection, &local_address).await?;
+        node.call_admin::<bool>(InsightRequest::OthersCatchUp).await
     };
-    matches!(timeout(ANSWER_WITHIN, question).await, Some(Ok(true)))
+    matches!(timeout(PROBE_TIMEOUT, request).await, Some(Ok(true)))
 }

@@ -5,20 +5,24 @@ use std::sync::Arc;
 use client::{Admin, Cluster, Isolation, NewTopic, OffsetSpec, Topic, TopicPartition};
 use wire::ErrorCode;
 
-use super::similar;
+use super::suggestions;
 use crate::failure::Failure;
 
 /// Looks up a topic. If it does not exist, the failure suggests a similar name.
-pub(super) async fn existing(cluster: &Cluster, name: &str) -> Result<Arc<Topic>, Failure> {
+pub(super) async fn require_topic(cluster: &Cluster, name: &str) -> Result<Arc<Topic>, Failure> {
     match cluster.topic(name).await {
         Ok(topic) => Ok(topic),
-        Err(error) => Err(similar::explain(cluster, error).await),
+        Err(error) => Err(suggestions::suggest_similar_topic(cluster, error).await),
     }
 }
 
-/// Names that were given one by one or separated by commas.
-pub(super) fn names(given: &[String]) -> impl Iterator<Item = &str> {
-    given.iter().flat_map(|names| names.split(',')).map(str::trim).filter(|name| !name.is_empty())
+/// Splits arguments that have names one by one or separated by commas.
+pub(super) fn split_names(arguments: &[String]) -> impl Iterator<Item = &str> {
+    arguments
+        .iter()
+        .flat_map(|names| names.split(','))
+        .map(str::trim)
+        .filter(|name| !name.is_empty())
 }
 
 /// All partitions of a topic.
@@ -26,29 +30,32 @@ pub(super) fn topic_partitions(topic: &Topic) -> impl Iterator<Item = TopicParti
     topic.partitions.iter().map(|partition| TopicPartition::new(topic.name.clone(), partition.id))
 }
 
-/// A topic, which is created as described if it is missing.
-pub(super) async fn ensure(cluster: &Cluster, wanted: &NewTopic) -> Result<Arc<Topic>, Failure> {
-    match cluster.topic(&wanted.name).await {
+/// Looks up a topic, and creates it as `new_topic` describes if it is missing. Another client may create it at the same time.
+pub(super) async fn ensure_topic(
+    cluster: &Cluster,
+    new_topic: &NewTopic,
+) -> Result<Arc<Topic>, Failure> {
+    match cluster.topic(&new_topic.name).await {
         Err(client::ClientError::UnknownTopic { .. }) => {}
-        found => return Ok(found?),
+        result => return Ok(result?),
     }
     let validate_only = false;
-    match Admin::new(cluster).create_topic(wanted, validate_only).await {
-        Ok(_) => eprintln!("created topic {}", wanted.name),
+    match Admin::new(cluster).create_topic(new_topic, validate_only).await {
+        Ok(_) => eprintln!("created topic {}", new_topic.name),
         Err(error) if error.code() == Some(ErrorCode::TopicAlreadyExists) => {}
         Err(error) => return Err(error.into()),
     }
-    Ok(cluster.topic_or_create(&wanted.name).await?)
+    Ok(cluster.topic_or_create(&new_topic.name).await?)
 }
 
-/// The offset for each partition, `None` if there is no such record.
-pub(super) async fn offsets(
+/// Looks up the offset `spec` in each partition. An entry is `None` if the partition has no such record.
+pub(super) async fn list_offsets(
     admin: &Admin,
     topic_partitions: &[TopicPartition],
     spec: OffsetSpec,
 ) -> Result<Vec<Option<i64>>, Failure> {
-    let wanted: Vec<_> =
+    let queries: Vec<_> =
         topic_partitions.iter().map(|topic_partition| (topic_partition.clone(), spec)).collect();
-    let found = admin.list_offsets(Isolation::ReadUncommitted, &wanted).await?;
-    Ok(found.into_iter().map(|listed| listed.offset.map(|offset| offset.0)).collect())
+    let results = admin.list_offsets(Isolation::ReadUncommitted, &queries).await?;
+    Ok(results.into_iter().map(|listed| listed.offset.map(|offset| offset.0)).collect())
 }

@@ -11,10 +11,10 @@ use insight::access::UserRemains;
 use insight::request::InsightRequest;
 use serde_json::json;
 
-use super::recover::Node;
-use super::{connect, credentials, waiting};
-use crate::cli::preview::{LossConsent, WithConsent};
-use crate::cli::remote::Remote;
+use super::recover::NodeClient;
+use super::{backlogs, connect, credentials};
+use crate::cli::connection::ConnectionArgs;
+use crate::cli::loss_consent::{LossConsent, WithConsent};
 use crate::cli::{Credentials, OutputFormat, PasswordArgs, UserArgs, UserVerb};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
@@ -24,7 +24,7 @@ const PASSWORD_BYTES_MAX: usize = 1024;
 
 /// Which user a command sets the password of.
 #[derive(Clone, Copy)]
-enum Expected {
+enum ExpectedUser {
     New,
     Existing,
     Either,
@@ -38,65 +38,69 @@ enum Disconnect {
     Always,
 }
 
+/// Runs a `walser user` subcommand.
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: UserVerb) -> Result<(), Failure> {
     match verb {
-        UserVerb::Create(args) => set_password(&args, Expected::New, Disconnect::Never).await,
+        UserVerb::Create(args) => set_password(&args, ExpectedUser::New, Disconnect::Never).await,
         UserVerb::Password { args, keep_connections, disconnect, create } => {
             let disconnect = match (keep_connections, disconnect) {
                 (true, _) => Disconnect::Never,
                 (false, false) => Disconnect::IfChanged,
                 (false, true) => Disconnect::Always,
             };
-            let expected = if create { Expected::Either } else { Expected::Existing };
+            let expected = if create { ExpectedUser::Either } else { ExpectedUser::Existing };
             set_password(&args, expected, disconnect).await
         }
-        UserVerb::List(remote) => list(&remote).await,
+        UserVerb::List(connection) => list(&connection).await,
         UserVerb::Delete(WithConsent { args, consent }) => delete(&args, consent).await,
-        UserVerb::RevokeTokens { name, all, remote } => {
-            revoke_tokens(if all { None } else { name }, &remote).await
+        UserVerb::RevokeTokens { name, all, connection } => {
+            revoke_tokens(if all { None } else { name }, &connection).await
         }
-        UserVerb::Key(args) => key(&args).await,
+        UserVerb::Key(args) => print_signing_key(&args).await,
     }
 }
 
-/// Creates a user or changes its password. Generates and prints a password unless the operator gives one.
+/// Creates a user or changes its SCRAM password. Generates and prints a password unless the operator gives one. `disconnect` says when the user's connections and tokens end too.
 async fn set_password(
     args: &PasswordArgs,
-    expected: Expected,
+    expected: ExpectedUser,
     disconnect: Disconnect,
 ) -> Result<(), Failure> {
-    let UserArgs { name, remote } = &args.of;
-    let given = given_password(args)?;
-    let is_random = given.is_none();
-    let cluster = connect(remote).await?;
+    let UserArgs { name, connection } = &args.of;
+    let supplied_password = read_supplied_password(args)?;
+    let is_random = supplied_password.is_none();
+    let cluster = connect(connection).await?;
     let admin = Admin::new(&cluster);
     let is_new = !admin.users().await?.contains_key(name);
     match (is_new, expected) {
-        (false, Expected::New) => {
+        (false, ExpectedUser::New) => {
             return Err(Failure::failed(format!(
                 "user '{name}' exists; 'walser user password' changes its password"
             )));
         }
-        (true, Expected::Existing) => return Err(unknown(name)),
+        (true, ExpectedUser::Existing) => return Err(unknown_user(name)),
         _ => {}
     }
 
     if is_new {
-        let rights =
-            waiting::ask(remote, InsightRequest::Rights(name.clone())).await.unwrap_or_default();
-        waiting::warn(
+        let permissions =
+            backlogs::try_fetch_view(connection, InsightRequest::Rights(name.clone()))
+                .await
+                .unwrap_or_default();
+        backlogs::warn_with_list(
             "the new user inherits these permissions, which already have its name; 'walser acl remove' removes ACLs",
-            rights,
+            permissions,
         );
     }
 
-    let password = given.unwrap_or_else(|| Secret::new(random_text(cluster.env())));
+    let password = supplied_password.unwrap_or_else(|| Secret::new(random_text(cluster.env())));
     let disconnects = match disconnect {
         Disconnect::Never => false,
-        Disconnect::IfChanged => !is_new && replaces_password(name, &password, remote).await?,
+        Disconnect::IfChanged => !is_new && is_new_password(name, &password, connection).await?,
         Disconnect::Always => true,
     };
+    // This request also sets the password.
     let has_disconnected = disconnects && admin.replace_logins(name, &password).await?;
     if !disconnects {
         for hash in Hash::ALL {
@@ -104,13 +108,14 @@ async fn set_password(
         }
     }
 
-    let shown = is_random.then(|| password.expose_text());
-    let done = if is_new { "created" } else { "changed the password of" };
-    let more = shown.map(|it| format!("password  {it}\n")).unwrap_or_default();
-    report(
-        remote,
-        &json!({"user": name, "password": shown}),
-        &format!("{done} user '{name}'\n{more}"),
+    let printed_password = is_random.then(|| password.expose_text());
+    let action = if is_new { "created" } else { "changed the password of" };
+    let password_line =
+        printed_password.map(|password| format!("password  {password}\n")).unwrap_or_default();
+    print_result(
+        connection,
+        &json!({"user": name, "password": printed_password}),
+        &format!("{action} user '{name}'\n{password_line}"),
     )?;
 
     if disconnects && !has_disconnected {
@@ -122,109 +127,123 @@ async fn set_password(
     }
 }
 
-/// Whether `password` differs from the one of an existing user. A script that sets the same
-/// password at each run must not disconnect the user each time.
+/// Whether `password` differs from the one of an existing user. A script that sets the same password at each run must not disconnect the user each time. It compares SCRAM credentials, so that the password is not sent.
 ///
-/// Also false for a broker that is no Walser, because that cannot end connections.
-async fn replaces_password(
+/// Also false for a broker that is not Walser, because that cannot end connections.
+async fn is_new_password(
     name: &str,
     password: &Secret,
-    remote: &Remote,
+    connection: &ConnectionArgs,
 ) -> Result<bool, Failure> {
-    let node = Node::reach(remote).await?;
+    let node = NodeClient::connect(connection).await?;
     let salts: Option<Vec<PasswordSalt>> =
-        node.administer_if_walser(UserRequest::Salt(name.to_owned())).await?;
+        node.call_admin_if_walser(UserRequest::Salt(name.to_owned())).await?;
     let Some(salts) = salts else { return Ok(false) };
 
     for PasswordSalt { hash, salt, iterations } in &salts {
         let salted = hash.salted(password.expose(), salt, *iterations);
         let credential = Credential::new(*hash, &salted, salt, *iterations);
         let request = UserRequest::HasCredential(name.to_owned(), *hash, credential);
-        if !node.administer::<bool>(request).await? {
+        if !node.call_admin::<bool>(request).await? {
             return Ok(true);
         }
     }
 
-    // An imported hash cannot be compared without sending the password.
+    // Without a salt, the user has an imported hash, which cannot be compared without sending the password.
     Ok(salts.is_empty())
 }
 
-async fn list(remote: &Remote) -> Result<(), Failure> {
+async fn list(connection: &ConnectionArgs) -> Result<(), Failure> {
     let mut rows = Rows::new(&["user", "mechanisms"]);
-    for (user, hashes) in Admin::new(&connect(remote).await?).users().await? {
+    for (user, hashes) in Admin::new(&connect(connection).await?).users().await? {
         rows.push([json!(user), hashes.into_iter().map(Hash::mechanism).collect()]);
     }
-    Ok(rows.print(remote.output)?)
+    Ok(rows.print(connection.output)?)
 }
 
-/// Deletes a user, after warnings about what this ends and what it leaves.
-async fn delete(UserArgs { name, remote }: &UserArgs, consent: LossConsent) -> Result<(), Failure> {
+/// Deletes a user, after warnings about the tokens, permissions, logins and sessions that go with it, and about what stays.
+async fn delete(
+    UserArgs { name, connection }: &UserArgs,
+    consent: LossConsent,
+) -> Result<(), Failure> {
     let dry_run = consent.dry_run;
-    let node = Node::reach(remote).await?;
-    let checked: Option<()> =
-        node.administer_if_walser(UserRequest::CheckDeletion(name.clone())).await?;
-    if checked.is_none() {
+    let node = NodeClient::connect(connection).await?;
+    let walser_check: Option<()> =
+        node.call_admin_if_walser(UserRequest::CheckDeletion(name.clone())).await?;
+    if walser_check.is_none() {
         // Kafka knows only passwords, and removes them one by one.
-        let admin = Admin::new(&connect(remote).await?);
-        let hashes = admin.users().await?.remove(name).ok_or_else(|| unknown(name))?;
-        if waiting::ends_as_dry_run(dry_run) {
-            return report(remote, &json!({"user": name, "dry_run": true}), "");
+        let admin = Admin::new(&connect(connection).await?);
+        let hashes = admin.users().await?.remove(name).ok_or_else(|| unknown_user(name))?;
+        if backlogs::stop_if_dry_run(consent) {
+            return print_result(connection, &json!({"user": name, "dry_run": true}), "");
         }
         for hash in hashes {
             admin.set_password(name, hash, None).await?;
         }
-        return report(remote, &json!({"user": name}), &format!("deleted user '{name}'\n"));
+        return print_result(
+            connection,
+            &json!({"user": name}),
+            &format!("deleted user '{name}'\n"),
+        );
     }
 
-    let answer = waiting::ask_or_doubt(remote, InsightRequest::Remains(name.clone())).await;
-    let is_known = answer.is_some();
-    let remains: UserRemains = answer.flatten().unwrap_or_default();
-    let outcome = json!({"user": name, "dry_run": dry_run, "remains": remains});
-    waiting::warn("this revokes these delegation tokens", remains.tokens);
-    waiting::warn("this removes these permissions and quotas", remains.rights);
-    waiting::warn("this ends", remains.logins);
-    waiting::warn("these stay", remains.effects);
-    waiting::Backlogs::from(is_known.then_some(remains.sessions))
-        .confirm("this drops the messages of", consent)?;
-    if waiting::ends_as_dry_run(dry_run) {
-        return report(remote, &outcome, "");
+    let view =
+        backlogs::fetch_optional_view(connection, InsightRequest::Remains(name.clone())).await;
+    let is_known = !matches!(view, backlogs::OptionalView::Unknown);
+    let leftovers: UserRemains = view.into_option().unwrap_or_default();
+    let result_json = json!({"user": name, "dry_run": dry_run, "remains": leftovers});
+    backlogs::warn_with_list("this revokes these delegation tokens", leftovers.tokens);
+    backlogs::warn_with_list("this removes these permissions and quotas", leftovers.rights);
+    backlogs::warn_with_list("this ends", leftovers.logins);
+    backlogs::warn_with_list("these stay", leftovers.effects);
+    backlogs::Backlogs::from(is_known.then_some(leftovers.sessions))
+        .warn_and_confirm("this drops the messages of", consent)?;
+    if backlogs::stop_if_dry_run(consent) {
+        return print_result(connection, &result_json, "");
     }
 
-    node.administer::<()>(UserRequest::Delete(name.clone())).await?;
-    report(remote, &outcome, &format!("deleted user '{name}'\n"))
+    node.call_admin::<()>(UserRequest::Delete(name.clone())).await?;
+    print_result(connection, &result_json, &format!("deleted user '{name}'\n"))
 }
 
 /// Revokes the delegation tokens of a user, or of all users for `None`.
-async fn revoke_tokens(user: Option<String>, remote: &Remote) -> Result<(), Failure> {
-    let node = Node::reach(remote).await?;
-    let count: usize = node.administer(CertificateRequest::RevokeTokens { user }).await?;
+async fn revoke_tokens(user: Option<String>, connection: &ConnectionArgs) -> Result<(), Failure> {
+    let node = NodeClient::connect(connection).await?;
+    let count: usize = node.call_admin(CertificateRequest::RevokeTokens { user }).await?;
 
     let noun = if count == 1 { "token" } else { "tokens" };
-    report(remote, &json!({"revoked": count}), &format!("revoked {count} delegation {noun}\n"))
+    print_result(
+        connection,
+        &json!({"revoked": count}),
+        &format!("revoked {count} delegation {noun}\n"),
+    )
 }
 
-/// Prints the user's signing key. It logs in as the user with SCRAM, which reveals the salt, and derives the key from the salt and the
-/// password.
-async fn key(args: &PasswordArgs) -> Result<(), Failure> {
-    let UserArgs { name, remote } = &args.of;
-    let password = given_password(args)?.or_else(credentials::password);
-    let as_user = Credentials { user: Some(name.clone()), ..remote.credentials.clone() };
-    let (env, login) = credentials::resolve(&as_user, password)?;
-    let login =
-        login.map(|it| Login { mechanism: Mechanism::Scram(Hash::Sha512), is_token: false, ..it });
+/// Prints the secret key with which a user's RocketMQ clients sign requests. It logs in as the user with SCRAM, which reveals the salt, and derives the key from the salt and the password.
+async fn print_signing_key(args: &PasswordArgs) -> Result<(), Failure> {
+    let UserArgs { name, connection } = &args.of;
+    let password = read_supplied_password(args)?.or_else(credentials::password_from_env);
+    let user_credentials =
+        Credentials { user: Some(name.clone()), ..connection.credentials.clone() };
+    let (env, login) = credentials::resolve(&user_credentials, password)?;
+    let login = login.map(|login| Login {
+        mechanism: Mechanism::Scram(Hash::Sha512),
+        is_token: false,
+        ..login
+    });
     let cluster = Cluster::connect(
         &env,
-        &remote.bootstrap_server,
+        &connection.bootstrap_server,
         ClientOptions { login, ..ClientOptions::default() },
     )
     .await?;
-    let key = cluster.any().await?.credential().map(|it| it.signing_key());
+    let key = cluster.any().await?.credential().map(|credential| credential.signing_key());
     let key = key.ok_or_else(|| Failure::usage("a key needs a listener with SCRAM-SHA-512"))?;
-    report(remote, &json!({"user": name, "key": key}), &format!("{key}\n"))
+    print_result(connection, &json!({"user": name, "key": key}), &format!("{key}\n"))
 }
 
-/// The password in the file or on standard input, if an option says that it is there.
-fn given_password(args: &PasswordArgs) -> Result<Option<Secret>, Failure> {
+/// Reads the password from standard input or from `--password-file`. Returns `None` if neither option is given.
+fn read_supplied_password(args: &PasswordArgs) -> Result<Option<Secret>, Failure> {
     if args.password_stdin {
         return read_password(std::io::stdin().lock(), "standard input").map(Some);
     }
@@ -238,12 +257,12 @@ fn given_password(args: &PasswordArgs) -> Result<Option<Secret>, Failure> {
     read_password(bytes.as_slice(), "the file").map(Some)
 }
 
-/// The first line of `input`, without its line end or a byte-order mark.
+/// Reads a password: the first line of `input`, without its line end or a byte-order mark. `source` names the input for the error message.
 fn read_password(input: impl BufRead, source: &str) -> Result<Secret, Failure> {
     let mut line = String::new();
-    let read = input.take(2 * PASSWORD_BYTES_MAX as u64).read_line(&mut line);
+    let result = input.take(2 * PASSWORD_BYTES_MAX as u64).read_line(&mut line);
     let password = line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
-    if read.is_err()
+    if result.is_err()
         || password.contains('\0')
         || !(1..=PASSWORD_BYTES_MAX).contains(&password.len())
     {
@@ -254,16 +273,17 @@ fn read_password(input: impl BufRead, source: &str) -> Result<Secret, Failure> {
     Ok(Secret::new(password))
 }
 
-fn unknown(name: &str) -> Failure {
+fn unknown_user(name: &str) -> Failure {
     Failure::not_found(format!("there is no user '{name}'; 'walser user list' shows the users"))
 }
 
-pub(super) fn report(
-    remote: &Remote,
+/// Prints `value` as JSON or `text` for people, as `--output` says.
+pub(super) fn print_result(
+    connection: &ConnectionArgs,
     value: &serde_json::Value,
     text: &str,
 ) -> Result<(), Failure> {
-    match remote.output {
+    match connection.output {
         OutputFormat::Json => Ok(output::print_json(value)?),
         OutputFormat::Table => Ok(output::print(text)?),
     }

@@ -1,7 +1,7 @@
 //! Opens the three folders of a released cluster, whose nodes were killed.
 //!
 //! `cluster.tar.zst` holds committed, aborted and open transactions, a queue, delayed records, a user,
-//! ACLs and a quota. `cluster.contents` is what the released build served to [`describe`].
+//! ACLs and a quota. `cluster.contents` is what the released build served to [`describe_topic`].
 //!
 //! The folders remember the addresses of their nodes, so this test needs the ports 20510 to 20539.
 

@@ -10,7 +10,7 @@ pub(super) const ENTRY: Entry = Entry {
     listeners: &[],
     driver: Some(RequiredDriver { feature: "amqp", is_used: has_queues }),
     adapter: cfg_select! {
-        any(feature = "amqp", feature = "stomp") => Some(crate::serve::adapter::boxed::<built::AmqpDriver>),
+        any(feature = "amqp", feature = "stomp") => Some(crate::serve::adapter::new_adapter::<built::AmqpDriver>),
         _ => None,
     },
 };
@@ -30,7 +30,7 @@ mod built {
     pub(super) struct AmqpDriver;
 
     impl Adapter for AmqpDriver {
-        fn attach(&mut self, gateway: &Gateway, _plain: &Env) {
+        fn attach(&mut self, gateway: &Gateway, _plain_env: &Env) {
             amqp::attach(gateway);
         }
 

@@ -9,7 +9,7 @@ pub(super) const ENTRY: Entry = Entry {
     listeners: &[LISTENERS],
     driver: None,
     adapter: cfg_select! {
-        all(feature = "amqp", feature = "http") => Some(crate::serve::adapter::boxed::<built::Management>),
+        all(feature = "amqp", feature = "http") => Some(crate::serve::adapter::new_adapter::<built::Management>),
         _ => None,
     },
 };
@@ -18,7 +18,7 @@ pub(super) const METRICS_ENTRY: Entry = Entry {
     listeners: &[METRICS_LISTENERS],
     driver: None,
     adapter: cfg_select! {
-        all(feature = "amqp", feature = "http") => Some(crate::serve::adapter::boxed::<built::Metrics>),
+        all(feature = "amqp", feature = "http") => Some(crate::serve::adapter::new_adapter::<built::Metrics>),
         _ => None,
     },
 };
@@ -26,7 +26,7 @@ pub(super) const METRICS_ENTRY: Entry = Entry {
 const METRICS_LISTENERS: ListenerSetting = ListenerSetting {
     protocol: Protocol::AMQP_METRICS,
     label: "metrics",
-    addresses: |config| config.amqp.metrics_listeners.clone(),
+    read_addresses: |config| config.amqp.metrics_listeners.clone(),
     ..LISTENERS
 };
 
@@ -34,7 +34,7 @@ const LISTENERS: ListenerSetting = ListenerSetting {
     protocol: Protocol::AMQP_MANAGEMENT,
     label: "management",
     feature: if cfg!(feature = "amqp") { "http" } else { "amqp" },
-    addresses: |config| config.amqp.management_listeners.clone(),
+    read_addresses: |config| config.amqp.management_listeners.clone(),
 };
 
 #[cfg(all(feature = "amqp", feature = "http"))]
@@ -42,21 +42,21 @@ mod built {
     use gateway::Gateway;
     use http::Server;
 
-    use crate::serve::adapter::{Adapter, Node, StopPhase};
+    use crate::serve::adapter::{Adapter, ServeContext, StopPhase};
     use crate::serve::failure::StartError;
     use crate::serve::protocols::amqp_management::{LISTENERS, METRICS_LISTENERS};
     use crate::serve::sockets::{Binder, Sockets, start_server};
 
-    pub(super) type Management = Api<false>;
-    pub(super) type Metrics = Api<true>;
+    pub(super) type Management = RabbitMqHttpApi<false>;
+    pub(super) type Metrics = RabbitMqHttpApi<true>;
 
     #[derive(Default)]
-    pub(super) struct Api<const IS_METRICS: bool> {
+    pub(super) struct RabbitMqHttpApi<const IS_METRICS: bool> {
         sockets: Sockets,
         server: Option<Server>,
     }
 
-    impl<const IS_METRICS: bool> Adapter for Api<IS_METRICS> {
+    impl<const IS_METRICS: bool> Adapter for RabbitMqHttpApi<IS_METRICS> {
         #[env::boxed]
         async fn bind(&mut self, binder: &mut Binder<'_>) -> Result<(), StartError> {
             self.sockets =
@@ -64,13 +64,15 @@ mod built {
             Ok(())
         }
 
-        fn serve(&mut self, node: &Node<'_>) {
-            let additions =
+        /// Starts an HTTP server on the bound sockets, with the routes of RabbitMQ's Prometheus endpoint or of its management API. Registers each listener under RabbitMQ's name for it.
+        fn serve(&mut self, context: &ServeContext<'_>) {
+            let routes =
                 if IS_METRICS { amqp::prometheus::additions } else { amqp::management::additions };
-            let new = || Server::new(node.gateway.clone(), node.open_files_max, additions());
-            self.server = start_server(&mut self.sockets, new, |server, socket, tls| {
+            let new_server =
+                || Server::new(context.gateway.clone(), context.open_files_max, routes());
+            self.server = start_server(&mut self.sockets, new_server, |server, socket, tls| {
                 amqp::note_listener(
-                    node.gateway,
+                    context.gateway,
                     if IS_METRICS { "http/prometheus" } else { "http" },
                     &socket,
                     tls,
@@ -79,6 +81,7 @@ mod built {
             });
         }
 
+        /// Takes part in the node's phased shutdown: first fails the readiness probe, so that load balancers choose other nodes, and in a later phase stops the HTTP server.
         #[env::boxed]
         async fn stop(&mut self, phase: StopPhase, _gateway: &Gateway) {
             if phase == StopPhase::FailReadiness

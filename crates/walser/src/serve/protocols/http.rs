@@ -11,7 +11,7 @@ pub(super) const ENTRY: Entry = Entry {
     listeners: &[LISTENERS],
     driver: None,
     adapter: cfg_select! {
-        feature = "http" => Some(crate::serve::adapter::boxed::<built::Http>),
+        feature = "http" => Some(crate::serve::adapter::new_adapter::<built::Http>),
         _ => None,
     },
 };
@@ -20,7 +20,7 @@ const LISTENERS: ListenerSetting = ListenerSetting {
     protocol: Protocol::HTTP,
     label: "console",
     feature: "http",
-    addresses: |config| config.http().listeners,
+    read_addresses: |config| config.http().listeners,
 };
 
 #[cfg(feature = "http")]
@@ -33,12 +33,12 @@ mod built {
     use http::Server;
     use listeners::{Tls, bind};
 
-    use crate::serve::adapter::{Adapter, EndlessFuture, Node, StopPhase, run_all};
-    use crate::serve::failure::{StartError, cannot_listen};
+    use crate::serve::adapter::{Adapter, EndlessFuture, ServeContext, StopPhase, run_all};
+    use crate::serve::failure::{StartError, listen_error};
     use crate::serve::sockets::{Binder, BoundSocket, Sockets, start_server};
 
     /// How long a node that waits for its cluster leaves connections unanswered.
-    const SILENT_FOR: Duration = Duration::from_secs(1);
+    const STARTUP_RESPONSE_DELAY: Duration = Duration::from_secs(1);
 
     #[derive(Default)]
     pub(super) struct Http {
@@ -47,22 +47,22 @@ mod built {
     }
 
     impl Adapter for Http {
-        /// Binds the HTTP listeners, and records the console's URL for each. If no setting names a listener, a taken port gives way to a
-        /// free one.
+        /// Binds the HTTP listeners, and records the web console's URL for each. If no setting names a listener, a port in use is replaced by a free one, and a failure to bind is only a warning.
         #[env::boxed]
         async fn bind(&mut self, binder: &mut Binder<'_>) -> Result<(), StartError> {
             let config = binder.config;
             let settings = config.http();
-            check_settings(&settings)?;
+            check_http_settings(&settings)?;
 
-            let beside_kafka = listener_beside_kafka(config);
-            let is_optional = settings.has_default_listener && beside_kafka.is_none();
-            let texts = beside_kafka.map_or(settings.listeners, |it| vec![it.to_string()]);
+            let derived_listener = listener_on_kafka_host(config);
+            let is_optional = settings.has_default_listener && derived_listener.is_none();
+            let listener_specs =
+                derived_listener.map_or(settings.listeners, |listener| vec![listener.to_string()]);
 
-            for text in texts {
-                let listener = parse_listener(&text, config)?;
-                let may_move = settings.has_default_listener;
-                let bound = bind::bind(binder.env, &listener.host_and_port(), may_move).await;
+            for spec in listener_specs {
+                let listener = parse_listener(&spec, config)?;
+                let may_move_port = settings.has_default_listener;
+                let bound = bind::bind(binder.env, &listener.host_and_port(), may_move_port).await;
                 let (socket, address) = match bound {
                     Ok(bound) => bound,
                     Err(_) if is_optional => {
@@ -73,8 +73,8 @@ mod built {
                     }
                     // `--port` does not help here, so this is reported as a mistake in the settings.
                     Err(error) => {
-                        let advice = cannot_listen(&listener, &error).to_string();
-                        return Err(invalid("http.listeners", &text, &advice));
+                        let advice = listen_error(&listener, &error).to_string();
+                        return Err(invalid_setting("http.listeners", &spec, &advice));
                     }
                 };
 
@@ -88,26 +88,36 @@ mod built {
             Ok(())
         }
 
-        /// Reports on every listener whom the node waits for.
-        fn serve_waiting<'a>(&'a mut self, waiting: &'a WaitingNode) -> Option<EndlessFuture<'a>> {
+        /// While the node still waits for its cluster, responds on every HTTP listener with what it waits for.
+        fn serve_during_startup<'a>(
+            &'a mut self,
+            waiting_node: &'a WaitingNode,
+        ) -> Option<EndlessFuture<'a>> {
             Some(Box::pin(async move {
                 // An ordinary restart is over by then, and the requests that came meanwhile are served.
-                env::clock::sleep(SILENT_FOR).await;
+                env::clock::sleep(STARTUP_RESPONSE_DELAY).await;
 
                 let mut serving: Vec<EndlessFuture<'_>> = Vec::new();
                 for BoundSocket { socket, tls, .. } in &mut self.sockets {
-                    serving.push(Box::pin(http::serve_waiting(waiting, socket, *tls)));
+                    serving.push(Box::pin(http::serve_waiting(waiting_node, socket, *tls)));
                 }
                 run_all(serving).await
             }))
         }
 
-        fn serve(&mut self, node: &Node<'_>) {
-            let new =
-                || Server::new(node.gateway.clone(), node.open_files_max, node.additions.clone());
-            self.server = start_server(&mut self.sockets, new, Server::listen);
+        /// Starts the HTTP server on the bound sockets, with the routes that the other protocols add.
+        fn serve(&mut self, context: &ServeContext<'_>) {
+            let new_server = || {
+                Server::new(
+                    context.gateway.clone(),
+                    context.open_files_max,
+                    context.http_additions.clone(),
+                )
+            };
+            self.server = start_server(&mut self.sockets, new_server, Server::listen);
         }
 
+        /// Takes part in the node's phased shutdown: first fails the readiness probe, so that load balancers choose other nodes, and in a later phase stops the HTTP server.
         #[env::boxed]
         async fn stop(&mut self, phase: StopPhase, _gateway: &Gateway) {
             if phase == StopPhase::FailReadiness
@@ -124,34 +134,43 @@ mod built {
     }
 
     /// Fails if the path prefix has unsafe characters, or if an allowed origin has no scheme, or has a path or a wildcard.
-    fn check_settings(settings: &HttpConfig) -> Result<(), StartError> {
+    fn check_http_settings(settings: &HttpConfig) -> Result<(), StartError> {
         let prefix = &settings.path_prefix;
         if !prefix.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/-_.".contains(&byte)) {
-            return Err(invalid("http.path.prefix", prefix, "use letters, digits and / - _ ."));
+            return Err(invalid_setting(
+                "http.path.prefix",
+                prefix,
+                "use letters, digits and / - _ .",
+            ));
         }
 
         let is_origin =
             |text: &str| text.split_once("://").is_some_and(|(_, host)| !host.contains(['/', '*']));
-        if let Some(origin) = settings.allowed_origins.iter().find(|it| !is_origin(it)) {
+        if let Some(origin) = settings.allowed_origins.iter().find(|origin| !is_origin(origin)) {
             let advice = "name each origin, such as https://app.example.com";
-            return Err(invalid("http.allowed.origins", origin, advice));
+            return Err(invalid_setting("http.allowed.origins", origin, advice));
         }
         Ok(())
     }
 
-    /// The listener that the setting `protocols` asks for, if it does.
-    fn listener_beside_kafka(config: &BrokerConfig) -> Option<Listener> {
+    /// The HTTP listener on the host of the Kafka listener, if the setting `protocols` enables one.
+    fn listener_on_kafka_host(config: &BrokerConfig) -> Option<Listener> {
         let (listener, has_tls) = config.beside_kafka(Protocol::HTTP)?;
         let scheme = if has_tls { "HTTPS" } else { "HTTP" };
         Some(Listener { name: scheme.to_owned(), ..listener })
     }
 
-    /// Parses an item of `http.listeners`, and refuses one that other machines could reach unprotected.
+    /// Parses an item of `http.listeners`. Rejects a listener that other machines could reach without TLS and authentication, unless insecure listeners are allowed.
     fn parse_listener(text: &str, config: &BrokerConfig) -> Result<Listener, StartError> {
         let listener = Listener::parse(text).or_else(|| Listener::parse(&format!("http://{text}")));
-        let Some(listener) = listener.filter(|it| ["HTTP", "HTTPS"].contains(&it.name.as_str()))
+        let Some(listener) =
+            listener.filter(|listener| ["HTTP", "HTTPS"].contains(&listener.name.as_str()))
         else {
-            return Err(invalid("http.listeners", text, "write HOST:PORT or https://HOST:PORT"));
+            return Err(invalid_setting(
+                "http.listeners",
+                text,
+                "write HOST:PORT or https://HOST:PORT",
+            ));
         };
 
         let is_protected = listener.name == "HTTPS" && config.security.is_enforced;
@@ -159,7 +178,7 @@ mod built {
             return Ok(listener);
         }
 
-        Err(invalid(
+        Err(invalid_setting(
             "http.listeners",
             text,
             "other machines could reach it; use https:// on a broker with authentication (--secure), or start with --insecure",
@@ -175,7 +194,7 @@ mod built {
         format!("{}{path_prefix}/", listener.to_string().to_ascii_lowercase())
     }
 
-    fn invalid(setting: &str, value: &str, advice: &str) -> StartError {
+    fn invalid_setting(setting: &str, value: &str, advice: &str) -> StartError {
         StartError::Settings(format!("{setting} cannot have '{value}': {advice}"))
     }
 }

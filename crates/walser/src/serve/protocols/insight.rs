@@ -3,16 +3,16 @@
 use env::Env;
 use gateway::Gateway;
 
-use crate::serve::adapter::{Adapter, Entry, boxed};
+use crate::serve::adapter::{Adapter, Entry, new_adapter};
 
 pub(super) const ENTRY: Entry =
-    Entry { listeners: &[], driver: None, adapter: Some(boxed::<Insight>) };
+    Entry { listeners: &[], driver: None, adapter: Some(new_adapter::<Insight>) };
 
 #[derive(Default)]
 struct Insight;
 
 impl Adapter for Insight {
-    fn attach(&mut self, gateway: &Gateway, _plain: &Env) {
+    fn attach(&mut self, gateway: &Gateway, _plain_env: &Env) {
         insight::attach(gateway);
     }
 }

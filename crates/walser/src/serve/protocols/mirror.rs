@@ -8,7 +8,7 @@ pub(super) const ENTRY: Entry = Entry {
     listeners: &[],
     driver: Some(RequiredDriver { feature: "mirror", is_used: has_mirrors }),
     adapter: cfg_select! {
-        feature = "mirror" => Some(crate::serve::adapter::boxed::<built::Mirror>),
+        feature = "mirror" => Some(crate::serve::adapter::new_adapter::<built::Mirror>),
         _ => None,
     },
 };
@@ -28,8 +28,8 @@ mod built {
     pub(super) struct Mirror;
 
     impl Adapter for Mirror {
-        fn attach(&mut self, gateway: &Gateway, plain: &Env) {
-            mirror::attach(gateway, plain.clone());
+        fn attach(&mut self, gateway: &Gateway, plain_env: &Env) {
+            mirror::attach(gateway, plain_env.clone());
             gateway.administer::<backup::RestoreRequest>();
         }
 

@@ -11,7 +11,7 @@ pub(super) const ENTRY: Entry = Entry {
     listeners: &[LISTENERS],
     driver: Some(RequiredDriver { feature: "mqtt", is_used: has_sessions }),
     adapter: cfg_select! {
-        feature = "mqtt" => Some(crate::serve::adapter::boxed::<built::Mqtt>),
+        feature = "mqtt" => Some(crate::serve::adapter::new_adapter::<built::Mqtt>),
         _ => None,
     },
 };
@@ -20,7 +20,7 @@ const LISTENERS: ListenerSetting = ListenerSetting {
     protocol: Protocol::MQTT,
     label: "mqtt",
     feature: "mqtt",
-    addresses: |config| config.mqtt.listeners.clone(),
+    read_addresses: |config| config.mqtt.listeners.clone(),
 };
 
 fn has_sessions(broker: &Broker) -> bool {
@@ -33,7 +33,7 @@ mod built {
     use gateway::Gateway;
     use mqtt::Server;
 
-    use crate::serve::adapter::{Adapter, Node, StopPhase};
+    use crate::serve::adapter::{Adapter, ServeContext, StopPhase};
     use crate::serve::failure::StartError;
     use crate::serve::protocols::mqtt::LISTENERS;
     use crate::serve::sockets::{Binder, Sockets, start_server};
@@ -51,7 +51,7 @@ mod built {
             Ok(())
         }
 
-        fn attach(&mut self, gateway: &Gateway, _plain: &Env) {
+        fn attach(&mut self, gateway: &Gateway, _plain_env: &Env) {
             mqtt::attach(gateway);
         }
 
@@ -60,9 +60,9 @@ mod built {
             additions.routes.push(mqtt::routes);
         }
 
-        fn serve(&mut self, node: &Node<'_>) {
-            let new = || Server::new(node.gateway.clone(), node.open_files_max);
-            self.server = start_server(&mut self.sockets, new, Server::listen);
+        fn serve(&mut self, context: &ServeContext<'_>) {
+            let new_server = || Server::new(context.gateway.clone(), context.open_files_max);
+            self.server = start_server(&mut self.sockets, new_server, Server::listen);
         }
 
         #[env::boxed]

@@ -8,26 +8,26 @@ use crate::serve::adapter::{Entry, RequiredDriver};
 use crate::serve::sockets::ListenerSetting;
 
 pub(super) const ENTRY: Entry = Entry {
-    listeners: &[TCP, WEBSOCKET],
+    listeners: &[TCP_LISTENERS, WEBSOCKET_LISTENERS],
     driver: Some(RequiredDriver { feature: "nats", is_used: has_actors_or_services }),
     adapter: cfg_select! {
-        feature = "nats" => Some(crate::serve::adapter::boxed::<built::Nats>),
+        feature = "nats" => Some(crate::serve::adapter::new_adapter::<built::Nats>),
         _ => None,
     },
 };
 
-const TCP: ListenerSetting = ListenerSetting {
+const TCP_LISTENERS: ListenerSetting = ListenerSetting {
     protocol: Protocol::NATS,
     label: "nats",
     feature: "nats",
-    addresses: |config| config.nats.listeners.clone(),
+    read_addresses: |config| config.nats.listeners.clone(),
 };
 
-const WEBSOCKET: ListenerSetting = ListenerSetting {
+const WEBSOCKET_LISTENERS: ListenerSetting = ListenerSetting {
     protocol: Protocol::NATS_WEBSOCKET,
     label: "nats-ws",
     feature: "nats",
-    addresses: |config| config.nats.websocket_listeners.clone(),
+    read_addresses: |config| config.nats.websocket_listeners.clone(),
 };
 
 fn has_actors_or_services(broker: &Broker) -> bool {
@@ -44,9 +44,9 @@ mod built {
     use gateway::Gateway;
     use nats::{Server, Transport};
 
-    use crate::serve::adapter::{Adapter, Node, StopPhase};
+    use crate::serve::adapter::{Adapter, ServeContext, StopPhase};
     use crate::serve::failure::StartError;
-    use crate::serve::protocols::nats::{TCP, WEBSOCKET};
+    use crate::serve::protocols::nats::{TCP_LISTENERS, WEBSOCKET_LISTENERS};
     use crate::serve::sockets::{Binder, BoundSocket, Sockets};
 
     #[derive(Default)]
@@ -59,12 +59,12 @@ mod built {
     impl Adapter for Nats {
         #[env::boxed]
         async fn bind(&mut self, binder: &mut Binder<'_>) -> Result<(), StartError> {
-            self.tcp_sockets = binder.bind(&TCP).await?;
-            self.websocket_sockets = binder.bind(&WEBSOCKET).await?;
+            self.tcp_sockets = binder.bind(&TCP_LISTENERS).await?;
+            self.websocket_sockets = binder.bind(&WEBSOCKET_LISTENERS).await?;
             Ok(())
         }
 
-        fn attach(&mut self, gateway: &Gateway, _plain: &Env) {
+        fn attach(&mut self, gateway: &Gateway, _plain_env: &Env) {
             nats::attach(gateway);
         }
 
@@ -74,14 +74,14 @@ mod built {
         }
 
         /// Starts the NATS server on the bound TCP and WebSocket sockets, if there are any. It advertises the first TCP socket.
-        fn serve(&mut self, node: &Node<'_>) {
+        fn serve(&mut self, context: &ServeContext<'_>) {
             if self.tcp_sockets.is_empty() && self.websocket_sockets.is_empty() {
                 return;
             }
 
-            let server = Server::new(node.gateway.clone(), node.open_files_max);
+            let server = Server::new(context.gateway.clone(), context.open_files_max);
             if let Some(first) = self.tcp_sockets.first() {
-                server.advertise(advertised_address(&node.gateway.config(), first.address));
+                server.advertise(advertised_address(&context.gateway.config(), first.address));
             }
 
             for BoundSocket { socket, tls, .. } in self.tcp_sockets.drain(..) {
@@ -103,19 +103,22 @@ mod built {
         }
     }
 
-    /// Where clients reach the listener at `bound`. A listener on every address borrows the host that Kafka advertises.
-    fn advertised_address(config: &BrokerConfig, bound: SocketAddr) -> String {
+    /// Returns the address to advertise to NATS clients: the configured one, or else `bound_address`. A wildcard address is useless to clients, so it gets the host of an advertised Kafka listener, preferably not the inter-broker one.
+    fn advertised_address(config: &BrokerConfig, bound_address: SocketAddr) -> String {
         if let Some(address) = &config.nats.advertised {
             return address.clone();
         }
 
-        let kafka = &config.advertised_listeners;
-        let for_clients = kafka.iter().find(|it| it.name != config.node_listener).or(kafka.first());
-        match for_clients {
-            Some(listener) if bound.ip().is_unspecified() => {
-                Listener { port: bound.port(), ..listener.clone() }.host_and_port()
+        let kafka_listeners = &config.advertised_listeners;
+        let client_listener = kafka_listeners
+            .iter()
+            .find(|listener| listener.name != config.node_listener)
+            .or(kafka_listeners.first());
+        match client_listener {
+            Some(listener) if bound_address.ip().is_unspecified() => {
+                Listener { port: bound_address.port(), ..listener.clone() }.host_and_port()
             }
-            _ => bound.to_string(),
+            _ => bound_address.to_string(),
         }
     }
 }

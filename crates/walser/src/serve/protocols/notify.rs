@@ -4,12 +4,12 @@ use env::Env;
 use gateway::Gateway;
 use notify::Channels;
 
-use crate::serve::adapter::{Adapter, Entry, StopPhase, boxed};
+use crate::serve::adapter::{Adapter, Entry, StopPhase, new_adapter};
 use crate::serve::failure::StartError;
 use crate::serve::sockets::Binder;
 
 pub(super) const ENTRY: Entry =
-    Entry { listeners: &[], driver: None, adapter: Some(boxed::<Notify>) };
+    Entry { listeners: &[], driver: None, adapter: Some(new_adapter::<Notify>) };
 
 #[derive(Default)]
 struct Notify {
@@ -17,7 +17,7 @@ struct Notify {
 }
 
 impl Adapter for Notify {
-    /// Loads the channels, so that a mistake in their file fails the start before it changes anything.
+    /// Loads the channels that deliver notifications, so that a mistake in their file fails the start before it changes anything.
     #[env::boxed]
     async fn bind(&mut self, binder: &mut Binder<'_>) -> Result<(), StartError> {
         if let Some(file) = &binder.config.notify.channels_file {
@@ -27,7 +27,7 @@ impl Adapter for Notify {
         Ok(())
     }
 
-    fn attach(&mut self, gateway: &Gateway, _plain: &Env) {
+    fn attach(&mut self, gateway: &Gateway, _plain_env: &Env) {
         notify::attach(gateway, std::mem::take(&mut self.channels));
     }
 

@@ -3,16 +3,16 @@
 use env::Env;
 use gateway::Gateway;
 
-use crate::serve::adapter::{Adapter, Entry, boxed};
+use crate::serve::adapter::{Adapter, Entry, new_adapter};
 
 pub(super) const ENTRY: Entry =
-    Entry { listeners: &[], driver: None, adapter: Some(boxed::<Registry>) };
+    Entry { listeners: &[], driver: None, adapter: Some(new_adapter::<Registry>) };
 
 #[derive(Default)]
 struct Registry;
 
 impl Adapter for Registry {
-    fn attach(&mut self, gateway: &Gateway, _plain: &Env) {
+    fn attach(&mut self, gateway: &Gateway, _plain_env: &Env) {
         schema_registry::attach(gateway);
     }
 

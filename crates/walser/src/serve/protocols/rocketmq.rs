@@ -7,26 +7,26 @@ use crate::serve::adapter::{Entry, RequiredDriver};
 use crate::serve::sockets::ListenerSetting;
 
 pub(super) const ENTRY: Entry = Entry {
-    listeners: &[GRPC, REMOTING],
+    listeners: &[GRPC_LISTENERS, REMOTING_LISTENERS],
     driver: Some(RequiredDriver { feature: "rocketmq", is_used: has_transactions_to_check }),
     adapter: cfg_select! {
-        feature = "rocketmq" => Some(crate::serve::adapter::boxed::<built::RocketMq>),
+        feature = "rocketmq" => Some(crate::serve::adapter::new_adapter::<built::RocketMq>),
         _ => None,
     },
 };
 
-const GRPC: ListenerSetting = ListenerSetting {
+const GRPC_LISTENERS: ListenerSetting = ListenerSetting {
     protocol: Protocol::ROCKETMQ,
     label: "rocketmq",
     feature: "rocketmq",
-    addresses: |config| config.rocketmq.listeners.clone(),
+    read_addresses: |config| config.rocketmq.listeners.clone(),
 };
 
-const REMOTING: ListenerSetting = ListenerSetting {
+const REMOTING_LISTENERS: ListenerSetting = ListenerSetting {
     protocol: Protocol::ROCKETMQ_REMOTING,
     label: "remoting",
     feature: "rocketmq",
-    addresses: |config| config.rocketmq.remoting_listeners.clone(),
+    read_addresses: |config| config.rocketmq.remoting_listeners.clone(),
 };
 
 /// Whether this node has transactional messages of RocketMQ to check. RocketMQ leaves no other trace in the metadata, and without its
@@ -43,9 +43,9 @@ mod built {
     use gateway::Gateway;
     use rocketmq::{RemotingServer, Server};
 
-    use crate::serve::adapter::{Adapter, Node, StopPhase};
+    use crate::serve::adapter::{Adapter, ServeContext, StopPhase};
     use crate::serve::failure::StartError;
-    use crate::serve::protocols::rocketmq::{GRPC, REMOTING};
+    use crate::serve::protocols::rocketmq::{GRPC_LISTENERS, REMOTING_LISTENERS};
     use crate::serve::sockets::{Binder, Sockets, start_server};
 
     #[derive(Default)]
@@ -57,9 +57,10 @@ mod built {
     }
 
     impl Adapter for RocketMq {
+        /// Binds the listeners for RocketMQ's gRPC protocol and for its classic Remoting protocol, and validates the advertised Remoting address.
         #[env::boxed]
         async fn bind(&mut self, binder: &mut Binder<'_>) -> Result<(), StartError> {
-            self.grpc_sockets = binder.bind(&GRPC).await?;
+            self.grpc_sockets = binder.bind(&GRPC_LISTENERS).await?;
 
             // A wrong address in the routes of classic clients would only show in their logs.
             if let Some(text) = &binder.config.rocketmq.remoting_address
@@ -69,23 +70,25 @@ mod built {
                     "rocketmq.remoting.advertised.address cannot be '{text}': it takes one HOST:PORT"
                 )));
             }
-            self.remoting_sockets = binder.bind(&REMOTING).await?;
+            self.remoting_sockets = binder.bind(&REMOTING_LISTENERS).await?;
             Ok(())
         }
 
-        fn attach(&mut self, gateway: &Gateway, _plain: &Env) {
+        fn attach(&mut self, gateway: &Gateway, _plain_env: &Env) {
             rocketmq::attach(gateway);
         }
 
-        fn serve(&mut self, node: &Node<'_>) {
-            let new = || Server::new(node.gateway.clone());
-            self.grpc_server = start_server(&mut self.grpc_sockets, new, Server::listen);
+        /// Starts the servers for RocketMQ's gRPC and Remoting protocols, each only if it has bound sockets.
+        fn serve(&mut self, context: &ServeContext<'_>) {
+            let new_server = || Server::new(context.gateway.clone());
+            self.grpc_server = start_server(&mut self.grpc_sockets, new_server, Server::listen);
 
-            let new = || RemotingServer::new(node.gateway.clone());
+            let new_server = || RemotingServer::new(context.gateway.clone());
             self.remoting_server =
-                start_server(&mut self.remoting_sockets, new, RemotingServer::listen);
+                start_server(&mut self.remoting_sockets, new_server, RemotingServer::listen);
         }
 
+        /// Stops both RocketMQ servers in the last phase of the node's shutdown.
         #[env::boxed]
         async fn stop(&mut self, phase: StopPhase, _gateway: &Gateway) {
             if phase != StopPhase::CloseRemaining {

@@ -9,7 +9,7 @@ pub(super) const ENTRY: Entry = Entry {
     listeners: &[LISTENERS],
     driver: None,
     adapter: cfg_select! {
-        feature = "stomp" => Some(crate::serve::adapter::boxed::<built::Stomp>),
+        feature = "stomp" => Some(crate::serve::adapter::new_adapter::<built::Stomp>),
         _ => None,
     },
 };
@@ -18,7 +18,7 @@ const LISTENERS: ListenerSetting = ListenerSetting {
     protocol: Protocol::STOMP,
     label: "stomp",
     feature: "stomp",
-    addresses: |config| config.amqp.stomp_listeners.clone(),
+    read_addresses: |config| config.amqp.stomp_listeners.clone(),
 };
 
 #[cfg(feature = "stomp")]
@@ -26,7 +26,7 @@ mod built {
     use gateway::Gateway;
     use listeners::Service;
 
-    use crate::serve::adapter::{Adapter, Node, StopPhase};
+    use crate::serve::adapter::{Adapter, ServeContext, StopPhase};
     use crate::serve::failure::StartError;
     use crate::serve::protocols::stomp::LISTENERS;
     use crate::serve::sockets::{Binder, Sockets, start_server};
@@ -44,17 +44,20 @@ mod built {
             Ok(())
         }
 
-        fn serve(&mut self, node: &Node<'_>) {
-            let new = || amqp::stomp::service(node.gateway.clone(), node.open_files_max);
-            self.service = start_server(&mut self.sockets, new, |service, socket, tls| {
-                amqp::note_listener(node.gateway, "stomp", &socket, tls);
-                amqp::stomp::listen(service, node.gateway.clone(), socket, tls);
+        /// Starts to accept STOMP connections on the bound sockets, and registers each listener with the management API.
+        fn serve(&mut self, context: &ServeContext<'_>) {
+            let new_service =
+                || amqp::stomp::service(context.gateway.clone(), context.open_files_max);
+            self.service = start_server(&mut self.sockets, new_service, |service, socket, tls| {
+                amqp::note_listener(context.gateway, "stomp", &socket, tls);
+                amqp::stomp::listen(service, context.gateway.clone(), socket, tls);
             });
         }
 
+        /// Takes part in the node's phased shutdown: first stops accepting connections, and in a later phase ends the open ones.
         #[env::boxed]
         async fn stop(&mut self, phase: StopPhase, _gateway: &Gateway) {
-            if phase == StopPhase::RefuseConnections
+            if phase == StopPhase::StopAccepting
                 && let Some(service) = &self.service
             {
                 service.close();

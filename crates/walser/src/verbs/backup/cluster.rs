@@ -1,6 +1,6 @@
 //! `walser backup restore --data-dir`: writes the data directory of a new cluster.
 //!
-//! The unfinished directory has a note that names its backup, so that the same command can resume an interrupted restore.
+//! The unfinished directory has a marker file that names its backup, so that the same command can resume an interrupted restore.
 
 use std::path::Path;
 
@@ -15,23 +15,24 @@ use metadata::{
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::place::{
-    choose, fail_on_problems, headline, password, require_bucket_answers, selection, time,
+use super::common::{
+    backup_password, ensure_bucket_reachable, fail_on_problems, format_headline, read_backup,
+    time_json, topic_selection,
 };
-use super::showing::with_progress;
+use super::progress::with_progress;
 use crate::cli::OutputFormat;
 use crate::cli::backup::RestoreArgs;
 use crate::failure::Failure;
-use crate::output::{self, Rows, size};
-use crate::verbs::new_folder::{BuildKind, NewDataDir};
+use crate::output::{self, Rows, format_size};
+use crate::verbs::new_data_dir::{BuildKind, NewDataDir};
 
-const NOTE_FILE: &str = "restore.json";
-const NOTE_BYTES_MAX: u64 = 64 << 20;
-const REST_ADVICE: &str = "--incomplete restores all the rest";
+const MARKER_FILE: &str = "restore.json";
+const MARKER_BYTES_MAX: u64 = 64 << 20;
+const INCOMPLETE_ADVICE: &str = "--incomplete restores all the rest";
 
 /// Records which backup a data directory was restored from. The file stays there, so that an incomplete restore can be recognized later.
 #[derive(Serialize, Deserialize)]
-struct RestoreNote {
+struct RestoreMarker {
     backup: String,
     /// The backup that has supplied the users, ACLs and notifications, if that is another one.
     #[serde(default)]
@@ -44,17 +45,17 @@ struct RestoreNote {
     lacks: Vec<String>,
 }
 
-impl RestoreNote {
-    fn read(disk: &dyn Disk, dir: &Path) -> Option<RestoreNote> {
-        serde_json::from_slice(&disk.read(&dir.join(NOTE_FILE), NOTE_BYTES_MAX).ok()?).ok()
+impl RestoreMarker {
+    fn read(disk: &dyn Disk, dir: &Path) -> Option<RestoreMarker> {
+        serde_json::from_slice(&disk.read(&dir.join(MARKER_FILE), MARKER_BYTES_MAX).ok()?).ok()
     }
 
     fn write(&self, disk: &dyn Disk, dir: &Path) -> std::io::Result<()> {
-        disk.replace(&dir.join(NOTE_FILE), &serde_json::to_vec_pretty(self)?)
+        disk.replace(&dir.join(MARKER_FILE), &serde_json::to_vec_pretty(self)?)
     }
 }
 
-/// Restores a backup into the data directory of a new cluster of one. Resumes an interrupted restore of the same backup.
+/// Restores a backup into the data directory of a new single-node cluster. A marker file in the unfinished directory lets the same command resume an interrupted restore.
 #[env::boxed(?Send)]
 pub(super) async fn restore(
     args: &RestoreArgs,
@@ -63,85 +64,91 @@ pub(super) async fn restore(
 ) -> Result<(), Failure> {
     let env = Env::system();
     let disk = &*env.disk;
-    let new_dir = NewDataDir { data: &args.data_dir, node: args.node_id, work: BuildKind::RESTORE };
-    let earlier = RestoreNote::read(disk, &new_dir.unfinished()?);
+    let new_dir =
+        NewDataDir { path: &args.data_dir, node_id: args.node_id, kind: BuildKind::RESTORE };
+    let interrupted_run = RestoreMarker::read(disk, &new_dir.temporary_path()?);
 
-    let id = args.id.as_deref().or(earlier.as_ref().map(|it| &*it.backup));
-    let mut backup = choose(bucket, id).await?;
+    let id = args.id.as_deref().or(interrupted_run.as_ref().map(|marker| &*marker.backup));
+    let mut backup = read_backup(bucket, id).await?;
     if id.is_none() && !backup.is_of_cluster() {
         return Err(Failure::usage(format!(
             "the newest backup has only the records of {}; choose one with --id from 'walser backup list'",
-            output::harmless(&backup.selection.to_string())
+            output::escape_control_chars(&backup.selection.to_string())
         )));
     }
 
-    let mut image = backup.image(password().as_deref())?;
-    // A restore that goes on must not mix the notifications of two backups.
-    let resumed = earlier.as_ref().filter(|note| note.backup == backup.id);
-    let resumed_access_id = resumed.map(|note| note.access_from.as_ref().unwrap_or(&note.backup));
+    let mut image = backup.image(backup_password().as_deref())?;
+    // A resumed restore must not mix the notifications of two backups.
+    let same_backup_run = interrupted_run.as_ref().filter(|marker| marker.backup == backup.id);
+    let resumed_access_id =
+        same_backup_run.map(|marker| marker.access_from.as_ref().unwrap_or(&marker.backup));
     let access_id = args.access_from.as_ref().or(resumed_access_id).cloned();
-    let access_from = take_access(bucket, &mut backup, &mut image, access_id.as_deref()).await?;
+    let access_from =
+        apply_newer_access(bucket, &mut backup, &mut image, access_id.as_deref()).await?;
     let image = backup::without_tokens(&image, &*env.random)?;
 
-    let chosen = selection(&[], &args.exclude);
+    let topic_selection = topic_selection(&[], &args.exclude);
+    // An excluded topic is still created, without records.
     backup
         .partitions
         .iter_mut()
-        .filter(|it| !chosen.has(&it.topic))
-        .for_each(|it| *it = it.emptied());
-    print_ends(args.remote.output, &backup)?;
+        .filter(|partition| !topic_selection.has(&partition.topic))
+        .for_each(|partition| *partition = partition.emptied());
+    print_offset_ranges(args.connection.output, &backup)?;
 
-    let fits = |it: &RestoreNote| {
-        it.backup == backup.id
-            && it.access_from == access_from
-            && it.excluded == chosen.excluded
-            && (args.incomplete || !it.incomplete)
+    let is_resumable = |marker: &RestoreMarker| {
+        marker.backup == backup.id
+            && marker.access_from == access_from
+            && marker.excluded == topic_selection.excluded
+            && (args.incomplete || !marker.incomplete)
     };
-    let earlier = earlier.filter(fits);
-    match earlier {
-        Some(_) => new_dir.check_target(disk)?,
-        None => check_new(&new_dir, disk, &backup)?,
+    let interrupted_run = interrupted_run.filter(is_resumable);
+    match interrupted_run {
+        Some(_) => new_dir.check_final_path(disk)?,
+        None => check_fresh_restore(&new_dir, disk, &backup)?,
     }
     // Topic names become paths, so a damaged backup must not bring invalid ones.
     image
         .topics()
-        .try_for_each(|it| metadata::check_topic_name(&it.name))
-        .map_err(|it| Failure::failed(it.to_string()))?;
+        .try_for_each(|topic| metadata::check_topic_name(&topic.name))
+        .map_err(|error| Failure::failed(error.to_string()))?;
     if !args.incomplete {
         fail_on_problems(
             &backup.lacks(),
-            &format!("the backup is incomplete; {REST_ADVICE}, and --id chooses another backup"),
+            &format!(
+                "the backup is incomplete; {INCOMPLETE_ADVICE}, and --id chooses another backup"
+            ),
         )?;
     }
     if args.dry_run {
         return Ok(());
     }
 
-    let mut lacks = backup.lacks();
-    if earlier.as_ref().is_some_and(|it| it.incomplete) {
-        lacks.push(
+    let mut missing_parts = backup.lacks();
+    if interrupted_run.as_ref().is_some_and(|marker| marker.incomplete) {
+        missing_parts.push(
             "the interrupted run may have skipped lost objects; 'walser backup verify' names them"
                 .to_owned(),
         );
     }
-    let cluster_id = earlier.map_or_else(
+    let cluster_id = interrupted_run.map_or_else(
         || log::names::id_text(metadata::TopicId::random(&*env.random).0),
-        |it| it.cluster_id,
+        |marker| marker.cluster_id,
     );
-    let mut note = RestoreNote {
+    let mut marker = RestoreMarker {
         backup: backup.id.clone(),
         access_from,
         cluster_id,
-        excluded: chosen.excluded,
+        excluded: topic_selection.excluded,
         incomplete: args.incomplete,
-        lacks,
+        lacks: missing_parts,
     };
 
-    crate::descriptors::raise(0);
-    let dir = new_dir.open(&env, &note.cluster_id)?;
-    note.write(disk, dir.path())?;
+    crate::descriptors::raise_open_file_limit(/* max_connections */ 0);
+    let dir = new_dir.open(&env, &marker.cluster_id)?;
+    marker.write(disk, dir.path())?;
     let on_loss = if args.incomplete { OnLoss::Skip } else { OnLoss::Fail };
-    let writer = Writer {
+    let restorer = LogRestorer {
         bucket,
         image: &image,
         defaults: BrokerConfig::default().in_cluster(&image).0,
@@ -149,27 +156,30 @@ pub(super) async fn restore(
         on_loss,
         progress,
     };
-    note.lacks
-        .extend(with_progress(progress, Some(backup.bytes()), writer.write_all(&backup)).await?);
-    note.write(disk, dir.path())?;
+    marker.lacks.extend(
+        with_progress(progress, Some(backup.bytes()), restorer.restore_all(&backup)).await?,
+    );
+    marker.write(disk, dir.path())?;
 
-    let half_founded = dir.path().join(broker::METADATA_DIR);
-    if disk.exists(&half_founded) {
-        disk.remove_dir_all(&half_founded)?;
+    let partial_metadata_dir = dir.path().join(broker::METADATA_DIR);
+    // An interrupted run may have left half-written metadata, which is built anew below.
+    if disk.exists(&partial_metadata_dir) {
+        disk.remove_dir_all(&partial_metadata_dir)?;
     }
-    new_dir.finish(&env, dir, &note.cluster_id, founding(NodeId(args.node_id), &image)?).await?;
-    if args.remote.output == OutputFormat::Table {
+    new_dir
+        .finish(&env, dir, &marker.cluster_id, bootstrap_operations(NodeId(args.node_id), &image)?)
+        .await?;
+    if args.connection.output == OutputFormat::Table {
         print_next_steps(args, &backup, &image)?;
     }
     fail_on_problems(
-        &note.lacks,
-        &format!("the restore is incomplete; {NOTE_FILE} in the data directory has this list"),
+        &marker.lacks,
+        &format!("the restore is incomplete; {MARKER_FILE} in the data directory has this list"),
     )
 }
 
-/// Gives `backup` and its `image` the users, ACLs and notifications of the backup `access_id`, or
-/// else of the cluster's newest backup. Returns the id of that backup, unless it is `backup` itself.
-async fn take_access(
+/// Replaces the users, ACLs and notifications in `backup` and in its metadata `image` with those of a newer backup, so that a restore does not bring back access that was withdrawn since. Uses the backup `access_id`, or else the cluster's newest. Returns the id of that backup, or `None` if nothing was replaced.
+async fn apply_newer_access(
     bucket: &Bucket,
     backup: &mut Backup,
     image: &mut Image,
@@ -179,76 +189,87 @@ async fn take_access(
         Failure::failed(format!(
             "cannot tell which access was withdrawn after this backup: {}; --access-from ID \
              chooses the backup that has the users and ACLs",
-            output::harmless(&error.to_string())
+            output::escape_control_chars(&error.to_string())
         ))
     };
     let newer = match access_id {
-        Some(id) => Some(choose(bucket, Some(id)).await?).filter(|newer| newer.id != backup.id),
+        Some(id) => {
+            Some(read_backup(bucket, Some(id)).await?).filter(|newer| newer.id != backup.id)
+        }
         // A backup without a password has no users, ACLs or end users.
         None if !backup.is_encrypted() => None,
         None => backup.newest_of_cluster(bucket).await.map_err(unreadable)?,
     };
     let Some(newer) = newer else { return Ok(None) };
 
-    *image = backup.take_access_from(image, &newer, password().as_deref()).map_err(unreadable)?;
+    *image =
+        backup.take_access_from(image, &newer, backup_password().as_deref()).map_err(unreadable)?;
     eprintln!(
         "note: the users, ACLs, keys and notifications come from the backup {}",
-        output::harmless(&newer.id)
+        output::escape_control_chars(&newer.id)
     );
     Ok(Some(newer.id))
 }
 
-/// Checks that a new restore overwrites nothing, and that the disk has room for the backup.
-fn check_new(new_dir: &NewDataDir<'_>, disk: &dyn Disk, backup: &Backup) -> Result<(), Failure> {
-    new_dir.check_free(disk)?;
-    match new_dir.room(disk)? {
-        room if room < backup.bytes() => Err(Failure::failed(format!(
+/// Checks that a new restore overwrites nothing, and that the disk has enough free space for the backup.
+fn check_fresh_restore(
+    new_dir: &NewDataDir<'_>,
+    disk: &dyn Disk,
+    backup: &Backup,
+) -> Result<(), Failure> {
+    new_dir.check_unused(disk)?;
+    match new_dir.free_bytes(disk)? {
+        free_bytes if free_bytes < backup.bytes() => Err(Failure::failed(format!(
             "the backup has {}, and only {} are free; leave out large topics with --exclude, and restore them later with --topics",
-            size(backup.bytes()),
-            size(room)
+            format_size(backup.bytes()),
+            format_size(free_bytes)
         ))),
         _ => Ok(()),
     }
 }
 
-/// Prints the first and the end offset of each partition in the backup.
-fn print_ends(format: OutputFormat, backup: &Backup) -> Result<(), Failure> {
+/// Prints the start and end offset of each partition in the backup. Leaves out the empty partitions of internal topics.
+fn print_offset_ranges(format: OutputFormat, backup: &Backup) -> Result<(), Failure> {
     if backup.selection != backup::Selection::default() {
         eprintln!(
             "warning: this backup has only the records of {}, so other topics return empty",
-            output::harmless(&backup.selection.to_string())
+            output::escape_control_chars(&backup.selection.to_string())
         );
     }
 
     let mut rows = Rows::new(&["topic", "partition", "start", "end", "newest_record"]);
-    for it in backup.partitions.iter().filter(|it| it.end > 0 || !broker::is_internal(&it.topic)) {
+    for partition in backup
+        .partitions
+        .iter()
+        .filter(|partition| partition.end > 0 || !broker::is_internal(&partition.topic))
+    {
         rows.push([
-            json!(it.topic),
-            json!(it.partition),
-            json!(it.start),
-            json!(it.end),
-            time(it.newest_ms),
+            json!(partition.topic),
+            json!(partition.partition),
+            json!(partition.start),
+            json!(partition.end),
+            time_json(partition.newest_ms),
         ]);
     }
-    let value =
-        json!({ "id": backup.id, "began": time(Some(backup.began_ms)), "partitions": rows.json() });
-    Ok(output::report(format, &value, &(headline(backup) + &rows.table()))?)
+    let value = json!({ "id": backup.id, "began": time_json(Some(backup.began_ms)), "partitions": rows.to_json() });
+    Ok(output::print_json_or_text(format, &value, &(format_headline(backup) + &rows.to_table()))?)
 }
 
+/// Prints the commands that start the restored cluster and that resume its retention.
 fn print_next_steps(args: &RestoreArgs, backup: &Backup, image: &Image) -> std::io::Result<()> {
-    let program = output::program();
-    let data = output::shell_word(&args.data_dir.to_string_lossy());
-    let secure = if metadata::decide::was_secured(image) { " --secure" } else { "" };
+    let program = output::program_name();
+    let data_dir = output::shell_quote(&args.data_dir.to_string_lossy());
+    let secure_flag = if metadata::decide::was_secured(image) { " --secure" } else { "" };
     output::print(&format!(
-        "restored   {}\nnext       {program} start --data-dir {data}{secure}, with the settings of the first cluster\n\
+        "restored   {}\nnext       {program} start --data-dir {data_dir}{secure_flag}, with the settings of the first cluster\n\
          later      {program} config set log.retention.hold=false, because retention deletes nothing until then\n",
-        size(backup.bytes())
+        format_size(backup.bytes())
     ))
 }
 
-/// The operations that give the new cluster the backup's metadata. They also suspend retention, so that it deletes no restored records.
-fn founding(node: NodeId, image: &Image) -> Result<Vec<Operation>, Failure> {
-    let hold = ConfigChange::Incremental(vec![
+/// Builds the metadata operations that give the new cluster the backup's metadata `image`. They also suspend retention, so that it deletes no restored records.
+fn bootstrap_operations(node: NodeId, image: &Image) -> Result<Vec<Operation>, Failure> {
+    let config_change = ConfigChange::Incremental(vec![
         ("log.retention.hold".to_owned(), ConfigEdit::Set("true".to_owned())),
         // The new cluster has its own prefix in the bucket, so it may write and delete there.
         ("remote.storage.read.only".to_owned(), ConfigEdit::Delete),
@@ -256,14 +277,14 @@ fn founding(node: NodeId, image: &Image) -> Result<Vec<Operation>, Failure> {
         ("remote.storage.ahead.found.ms".to_owned(), ConfigEdit::Delete),
     ]);
     let alterations =
-        vec![ConfigAlteration { resource: ConfigResource::ClusterDefault, change: hold }];
+        vec![ConfigAlteration { resource: ConfigResource::ClusterDefault, change: config_change }];
     let mut operations = metadata::decide::restoring(node, &image.to_records())
-        .map_err(|refusal| Failure::failed(refusal.to_string()))?;
+        .map_err(|error| Failure::failed(error.to_string()))?;
     operations.push(Operation::AlterConfigs { alterations });
     Ok(operations)
 }
 
-struct Writer<'a> {
+struct LogRestorer<'a> {
     bucket: &'a Bucket,
     image: &'a Image,
     defaults: BrokerConfig,
@@ -272,18 +293,19 @@ struct Writer<'a> {
     progress: &'a Progress,
 }
 
-impl Writer<'_> {
+impl LogRestorer<'_> {
     /// Restores the logs of all partitions. Continues after a failed partition, and fails at the end. Returns a description of each lost
     /// object that it has skipped.
-    async fn write_all(&self, backup: &Backup) -> Result<Vec<String>, Failure> {
+    async fn restore_all(&self, backup: &Backup) -> Result<Vec<String>, Failure> {
         let mut skipped = Vec::new();
         let mut failures = Vec::new();
-        let mut advice = REST_ADVICE;
-        for saved in backup.partitions.iter().filter(|it| it.end > 0) {
-            match self.write(saved).await {
-                Ok(losses) => skipped.extend(losses),
+        let mut advice = INCOMPLETE_ADVICE;
+        for partition in backup.partitions.iter().filter(|partition| partition.end > 0) {
+            match self.restore_partition(partition).await {
+                Ok(lost_objects) => skipped.extend(lost_objects),
                 Err(error) => {
-                    require_bucket_answers(self.bucket, &error).await?;
+                    ensure_bucket_reachable(self.bucket, &error).await?;
+                    // Only a lost object needs `--incomplete`. Any other error may pass on a retry.
                     if !error.is_loss() {
                         advice = "the same command goes on";
                     }
@@ -295,29 +317,38 @@ impl Writer<'_> {
             .map(|()| skipped)
     }
 
-    /// Restores the log of one partition. Returns a description of each lost object that it has skipped.
-    async fn write(&self, saved: &SavedPartition) -> Result<Vec<String>, BackupError> {
-        let topic = self.image.topic(&saved.topic).filter(|it| it.id.0 == saved.topic_id);
+    /// Restores the log of one partition from the bucket, with its topic's settings. Returns a description of each lost object that it has skipped.
+    async fn restore_partition(
+        &self,
+        saved_partition: &SavedPartition,
+    ) -> Result<Vec<String>, BackupError> {
+        let topic = self
+            .image
+            .topic(&saved_partition.topic)
+            .filter(|topic| topic.id.0 == saved_partition.topic_id);
         let topic = topic.ok_or_else(|| {
             BackupError::Malformed("the backup has a partition that its metadata lacks".to_owned())
         })?;
         let overrides = self
             .image
-            .config(&ConfigResource::Topic(saved.topic.clone()))
+            .config(&ConfigResource::Topic(saved_partition.topic.clone()))
             .cloned()
             .unwrap_or_default();
-        // One sync at the end is enough. The journal would write everything twice.
+        // One sync at the end is enough. The journal, Walser's shared write-ahead log, would write everything twice.
         let config = LogConfig {
             durability: Durability::Relaxed,
             uses_journal: false,
             ..TopicConfig::in_force(&self.defaults, &overrides).log
         };
 
-        let failed = |error: log::LogError| BackupError::Log(error.to_string());
-        let log =
-            self.dir.open_log(&topic.name, saved.partition, topic.id.0, config).map_err(failed)?;
+        let to_backup_error = |error: log::LogError| BackupError::Log(error.to_string());
+        let log = self
+            .dir
+            .open_log(&topic.name, saved_partition.partition, topic.id.0, config)
+            .map_err(to_backup_error)?;
         let skipped =
-            backup::write_log(self.bucket, saved, &log, self.on_loss, self.progress).await?;
-        log.close().map(|()| skipped).map_err(failed)
+            backup::write_log(self.bucket, saved_partition, &log, self.on_loss, self.progress)
+                .await?;
+        log.close().map(|()| skipped).map_err(to_backup_error)
     }
 }

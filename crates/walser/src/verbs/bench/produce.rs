@@ -12,7 +12,7 @@ use client::{Acks, Delivery, NewRecord, NewTopic, Producer, ProducerOptions};
 use env::{Clock, JoinSet};
 use tokio::sync::mpsc;
 
-use super::tally::Measurements;
+use super::measurements::Measurements;
 use crate::cli::BenchProduceArgs;
 use crate::failure::Failure;
 use crate::output;
@@ -29,14 +29,14 @@ type PendingRecord = (Delivery, Duration);
 /// Sends records with random content to a topic, which it creates if needed, and prints the throughput and the latency. The first stop
 /// signal ends the sending, and the second ends the wait for acknowledgements.
 pub(super) async fn run(args: &BenchProduceArgs) -> Result<(), Failure> {
-    let cluster = connect(&args.remote).await?;
-    let wanted = NewTopic {
+    let cluster = connect(&args.connection).await?;
+    let new_topic = NewTopic {
         name: args.topic.clone(),
         partitions: Some(args.partitions),
         replication_factor: None,
         configs: vec![("retention.ms".to_owned(), "3600000".to_owned())],
     };
-    topics::ensure(&cluster, &wanted).await?;
+    topics::ensure_topic(&cluster, &new_topic).await?;
     let acks = Acks::from(args.acks);
     let options = ProducerOptions {
         acks,
@@ -48,67 +48,67 @@ pub(super) async fn run(args: &BenchProduceArgs) -> Result<(), Failure> {
         ..ProducerOptions::default()
     };
     let producer = Producer::new(&cluster, options);
-    let mut pool = vec![0; POOL_BYTES + args.size];
-    cluster.env().random.fill(&mut pool);
+    let mut random_bytes = vec![0; POOL_BYTES + args.size];
+    cluster.env().random.fill(&mut random_bytes);
 
     let clock = &cluster.env().clock;
-    let mut waiters = JoinSet::new();
+    let mut ack_tasks = JoinSet::new();
     let mut signals = StopSignals::listen()?;
-    let began = clock.monotonic();
+    let start_time = clock.monotonic();
     tokio::select! {
-        sent = send(args, &producer, pool.into(), clock, &mut waiters) => sent?,
-        () = signals.asked() => {}
+        result = send_records(args, &producer, random_bytes.into(), clock, &mut ack_tasks) => result?,
+        () = signals.recv() => {}
     }
-    let tallies = tokio::select! {
-        tallies = waiters.join_all() => tallies,
-        () = signals.asked() => return Err(Failure::failed("stopped with unacknowledged records")),
+    let results = tokio::select! {
+        results = ack_tasks.join_all() => results,
+        () = signals.recv() => return Err(Failure::failed("stopped with unacknowledged records")),
     };
-    let time = clock.monotonic().saturating_sub(began);
-    let mut all = Measurements::new()?;
-    tallies.into_iter().try_for_each(|tally| all.add(&tally?))?;
-    all.print("record", time, args.remote.output)
+    let elapsed = clock.monotonic().saturating_sub(start_time);
+    let mut total = Measurements::new()?;
+    results.into_iter().try_for_each(|measurements| total.merge(&measurements?))?;
+    total.print("record", elapsed, args.connection.output)
 }
 
-/// Sends the run's records, at `--rate` if that is given. Their values are slices of `pool`. Adds a task to `waiters` for each
-/// partition, which measures the acknowledgements.
-async fn send(
+/// Sends the benchmark's records, at `--rate` if that is given. Their values are slices of `random_bytes`. Adds a task to `ack_tasks` for each partition, which measures the latency of the acknowledgements, so that a slow partition does not delay the others.
+async fn send_records(
     args: &BenchProduceArgs,
     producer: &Producer,
-    pool: Bytes,
+    random_bytes: Bytes,
     clock: &Arc<dyn Clock>,
-    waiters: &mut JoinSet<Result<Measurements, Failure>>,
+    ack_tasks: &mut JoinSet<Result<Measurements, Failure>>,
 ) -> Result<(), Failure> {
     let total = args.duration.is_none().then_some(args.records);
-    let bar = output::progress(total);
+    let bar = output::record_progress_bar(total);
     let topic = Arc::<str>::from(args.topic.as_str());
     let mut queues = BTreeMap::new();
     let mut position = 0;
-    let began = clock.monotonic();
+    let start_time = clock.monotonic();
 
-    for number in 0..total.unwrap_or(u64::MAX) {
+    for index in 0..total.unwrap_or(u64::MAX) {
         let mut now = clock.monotonic();
-        let due = args.rate.map_or(now, |rate| began + Duration::from_secs(number) / rate);
+        // With a rate, latency counts from when a record was due, so that a stall shows in every record that it delays.
+        let due = args.rate.map_or(now, |rate| start_time + Duration::from_secs(index) / rate);
         if due > now {
             env::clock::sleep(due - now).await;
             now = due;
         }
-        if args.duration.is_some_and(|duration| now.saturating_sub(began) >= duration) {
+        if args.duration.is_some_and(|duration| now.saturating_sub(start_time) >= duration) {
             break;
         }
 
-        let value = pool.slice(position..position + args.size);
+        let value = random_bytes.slice(position..position + args.size);
         position = (position + args.size) % POOL_BYTES;
         let delivery = producer.send(NewRecord::new(topic.clone(), value)).await?;
         let queue = match queues.entry(delivery.partition()) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
                 let (queue, pending) = mpsc::channel(PENDING_MAX);
-                waiters.spawn(wait(pending, clock.clone(), args.size));
+                ack_tasks.spawn(measure_acks(pending, clock.clone(), args.size));
                 entry.insert(queue)
             }
         };
 
-        // A waiter ends at its first failure, which the caller reports.
+        // A task ends at its first failure, which the caller reports.
         if queue.send((delivery, due)).await.is_err() {
             break;
         }
@@ -117,21 +117,21 @@ async fn send(
     Ok(())
 }
 
-/// Waits for the acknowledgement of each record in `queue`, and measures its latency. Each record has `size` bytes.
-async fn wait(
+/// Waits for the acknowledgement of each record in `queue`, and measures its latency from the time when it was due. Each record has `record_bytes` bytes.
+async fn measure_acks(
     mut queue: mpsc::Receiver<PendingRecord>,
     clock: Arc<dyn Clock>,
-    size: usize,
+    record_bytes: usize,
 ) -> Result<Measurements, Failure> {
-    let mut tally = Measurements::new()?;
+    let mut measurements = Measurements::new()?;
     let mut pending = Vec::new();
     while queue.recv_many(&mut pending, PENDING_MAX).await > 0 {
         for (delivery, due) in pending.drain(..) {
             // Yielding within an acknowledged batch would count the sender's work as latency.
             tokio::task::unconstrained(delivery.wait()).await?;
-            tally.took(clock.monotonic().saturating_sub(due));
-            tally.count(size);
+            measurements.record_latency(clock.monotonic().saturating_sub(due));
+            measurements.count_record(record_bytes);
         }
     }
-    Ok(tally)
+    Ok(measurements)
 }

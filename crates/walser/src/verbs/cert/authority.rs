@@ -18,26 +18,27 @@ use crate::cli::{AuthorityVerb, OutputFormat, ReplaceAuthorityArgs};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
 
-/// The state of one node, and the authority that is to replace its own.
-struct Replacement {
+/// A rotation of the cluster's certificate authority (CA), as one node takes part in it.
+struct CaRotation {
     env: Env,
-    folder: Folder,
-    current: Authority,
-    new: Authority,
+    security_dir: Folder,
+    current_ca: Authority,
+    new_ca: Authority,
     /// The new authority's file, as the operator would type it.
-    file: String,
-    checks_nodes: bool,
+    new_ca_file: String,
+    verifies_other_nodes: bool,
 }
 
+/// Runs a `walser cert authority` subcommand, which shows, creates or rotates the cluster's certificate authority (CA).
 pub(super) async fn run(env: Env, verb: AuthorityVerb) -> Result<(), Failure> {
     match verb {
         AuthorityVerb::Show { local, output } => {
-            show(&files::open(&env, &local)?.authority, output)
+            show(&files::load_security_files(&env, &local)?.authority, output)
         }
         AuthorityVerb::Create { file } => create(&env, &file),
-        AuthorityVerb::Trust(args) => Replacement::read(env, &args)?.trust(),
-        AuthorityVerb::Use(args) => Replacement::read(env, &args)?.sign().await,
-        AuthorityVerb::Finish(args) => Replacement::read(env, &args)?.finish().await,
+        AuthorityVerb::Trust(args) => CaRotation::load(env, &args)?.trust_new_ca(),
+        AuthorityVerb::Use(args) => CaRotation::load(env, &args)?.sign_with_new_ca().await,
+        AuthorityVerb::Finish(args) => CaRotation::load(env, &args)?.drop_old_ca().await,
     }
 }
 
@@ -47,115 +48,124 @@ fn create(env: &Env, file: &Path) -> Result<(), Failure> {
     show(&authority, OutputFormat::Table)
 }
 
+/// Prints the CA certificates of `authority`. The first one signs new certificates, and the others are only trusted.
 fn show(authority: &Authority, format: OutputFormat) -> Result<(), Failure> {
     let mut rows = Rows::new(&["authority", "role", "expires"]);
     for (index, certificate) in authority.certificates()?.iter().enumerate() {
         let role = if index == 0 { "signs" } else { "trusted" };
-        rows.push([json!(certificate.subject), json!(role), json!(files::expiry(certificate))]);
+        rows.push([
+            json!(certificate.subject),
+            json!(role),
+            json!(files::format_expiry(certificate)),
+        ]);
     }
     Ok(rows.print(format)?)
 }
 
-impl Replacement {
-    /// Reads the node's current certificate authority and the new one from `args.file`. Fails if the node takes its authority from an
-    /// external location.
-    fn read(env: Env, args: &ReplaceAuthorityArgs) -> Result<Replacement, Failure> {
-        let files::NodeFiles { folder, authority } = files::open(&env, &args.local)?;
-        if let Some(path) = Authority::external_location(&env, &folder) {
+impl CaRotation {
+    /// Reads the node's current certificate authority (CA) and the new one from `args.file`. Fails if the node takes its CA from an external location.
+    fn load(env: Env, args: &ReplaceAuthorityArgs) -> Result<CaRotation, Failure> {
+        let files::NodeSecurityFiles { security_dir, authority } =
+            files::load_security_files(&env, &args.local)?;
+        if let Some(path) = Authority::external_location(&env, &security_dir) {
             return Err(Failure::usage(format!(
                 "this node reads its CA from {} (cluster.authority.location); change that instead",
                 path.display()
             )));
         }
 
-        Ok(Replacement {
-            new: Authority::in_file(&env, args.file.clone())?.alone(),
-            file: output::shell_word(&args.file.to_string_lossy()),
-            checks_nodes: !args.force,
-            current: authority,
-            folder,
+        Ok(CaRotation {
+            new_ca: Authority::in_file(&env, args.file.clone())?.alone(),
+            new_ca_file: output::shell_quote(&args.file.to_string_lossy()),
+            verifies_other_nodes: !args.force,
+            current_ca: authority,
+            security_dir,
             env,
         })
     }
 
-    /// Step 1: the node accepts certificates of the new authority too.
-    fn trust(&self) -> Result<(), Failure> {
-        let next = format!(
+    /// Step 1 of a CA rotation: the node also trusts certificates of the new CA.
+    fn trust_new_ca(&self) -> Result<(), Failure> {
+        let next_step = format!(
             "run this on every node, and give all clients the new {}; then run 'walser cert authority use {}'",
-            self.folder.trusted().display(),
-            self.file
+            self.security_dir.trusted().display(),
+            self.new_ca_file
         );
-        self.save(&self.current.trusting(&self.new), &next)
+        self.save(&self.current_ca.trusting(&self.new_ca), &next_step)
     }
 
-    /// Step 2: the node shows a certificate of the new authority, and issues those of clients with it.
-    async fn sign(&self) -> Result<(), Failure> {
-        if !self.current.trusts(&self.new) {
-            return Err(self.out_of_order("this node does not trust that CA yet", "trust"));
+    /// Step 2 of a CA rotation: the node presents a certificate of the new CA, and signs client certificates with it. It still trusts the old CA. Fails unless every running node trusts the new one.
+    async fn sign_with_new_ca(&self) -> Result<(), Failure> {
+        if !self.current_ca.trusts(&self.new_ca) {
+            return Err(self.missing_step_failure("this node does not trust that CA yet", "trust"));
         }
 
-        let signing = self.new.trusting(&self.current);
-        if let Some(node) = self.first_refusal(&signing).await? {
-            return Err(self.out_of_order(&format!("{node} does not accept that CA"), "trust"));
+        let authority = self.new_ca.trusting(&self.current_ca);
+        if let Some(node) = self.first_rejecting_node(&authority).await? {
+            return Err(
+                self.missing_step_failure(&format!("{node} does not accept that CA"), "trust")
+            );
         }
 
-        let next = format!(
+        let next_step = format!(
             "run this on every node, and issue new certificates for clients; then run 'walser cert authority finish {}'",
-            self.file
+            self.new_ca_file
         );
-        self.save(&signing, &next)
+        self.save(&authority, &next_step)
     }
 
-    /// Step 3: the node trusts no other authority, and closes the connections that have shown a certificate of one.
-    async fn finish(&self) -> Result<(), Failure> {
-        if !self.current.signs_as(&self.new) {
-            return Err(self.out_of_order("this node does not use that CA yet", "use"));
+    /// Step 3 of a CA rotation: the node trusts only the new CA, and closes the connections that have presented a certificate of another. Fails unless every running node uses the new one.
+    async fn drop_old_ca(&self) -> Result<(), Failure> {
+        if !self.current_ca.signs_as(&self.new_ca) {
+            return Err(self.missing_step_failure("this node does not use that CA yet", "use"));
         }
-        if let Some(node) = self.first_refusal(&self.new).await? {
-            return Err(self.out_of_order(&format!("{node} does not use that CA"), "use"));
+        if let Some(node) = self.first_rejecting_node(&self.new_ca).await? {
+            return Err(self.missing_step_failure(&format!("{node} does not use that CA"), "use"));
         }
 
-        let next = format!(
+        let next_step = format!(
             "run this on every node, give all clients the new {}, and delete {}",
-            self.folder.trusted().display(),
-            self.file
+            self.security_dir.trusted().display(),
+            self.new_ca_file
         );
-        self.save(&self.new, &next)
+        self.save(&self.new_ca, &next_step)
     }
 
-    fn save(&self, authority: &Authority, next: &str) -> Result<(), Failure> {
-        authority.save(&self.env, &self.folder)?;
+    fn save(&self, authority: &Authority, next_step: &str) -> Result<(), Failure> {
+        authority.save(&self.env, &self.security_dir)?;
         show(authority, OutputFormat::Table)?;
-        Ok(output::print(&format!("\nnext: {next}\n"))?)
+        Ok(output::print(&format!("\nnext: {next_step}\n"))?)
     }
 
-    fn out_of_order(&self, problem: &str, missing_step: &str) -> Failure {
+    fn missing_step_failure(&self, problem: &str, missing_step: &str) -> Failure {
         Failure::failed(format!(
             "{problem}, so nothing was changed; run 'walser cert authority {missing_step} {}' on every node first",
-            self.file
+            self.new_ca_file
         ))
     }
 
-    /// Connects to each running node as a node with this authority would. Returns the first one that refuses it, and why.
-    async fn first_refusal(&self, authority: &Authority) -> Result<Option<String>, Failure> {
-        if !self.checks_nodes {
+    /// Connects to each running node with a node certificate of `authority`. Returns the first node whose TLS handshake fails, with the reason. Returns `None` if all succeed, if this node is down, or with `--force`.
+    async fn first_rejecting_node(&self, authority: &Authority) -> Result<Option<String>, Failure> {
+        if !self.verifies_other_nodes {
             return Ok(None);
         }
 
         let options = ClientOptions::default();
-        let own = self.env.disk.read(&self.folder.address(), STORE_BYTES_MAX)?;
-        let own = String::from_utf8_lossy(&own);
-        let as_today = self.dial_with(&self.current)?;
-        let Ok(cluster) = Cluster::connect(&as_today, &own, options.clone()).await else {
+        let local_address = self.env.disk.read(&self.security_dir.address(), STORE_BYTES_MAX)?;
+        let local_address = String::from_utf8_lossy(&local_address);
+        let current_env = self.env_for_authority(&self.current_ca)?;
+        let Ok(cluster) = Cluster::connect(&current_env, &local_address, options.clone()).await
+        else {
             output::print("this node does not answer, so the other nodes were not checked\n")?;
             return Ok(None);
         };
 
-        // A node reads its files only every few seconds, and the operator may have been quicker.
+        // A node reloads its certificate files only every few seconds, and the operator may have been quicker.
         let deadline = Deadline::after(3 * RELOAD_EVERY);
-        let as_planned = self.dial_with(authority)?;
+        let planned_env = self.env_for_authority(authority)?;
         for node in cluster.info().brokers {
-            while let Err(error) = Connection::connect(&as_planned, &node.address(), &options).await
+            while let Err(error) =
+                Connection::connect(&planned_env, &node.address(), &options).await
             {
                 if !deadline.has_passed() {
                     env::clock::sleep(RELOAD_EVERY / 4).await;
@@ -174,8 +184,8 @@ impl Replacement {
         Ok(None)
     }
 
-    /// An `Env` that dials as a node with this authority. Its key exists only in memory.
-    fn dial_with(&self, authority: &Authority) -> Result<Env, Failure> {
+    /// Returns an `Env` whose connections authenticate as a cluster node, with a fresh certificate of `authority`, and trust only that authority. The key exists only in memory.
+    fn env_for_authority(&self, authority: &Authority) -> Result<Env, Failure> {
         let keys = authority.issue_for_node(&self.env, &["localhost".to_owned()])?;
         let settings = TlsSettings {
             keys: Some(Store::Text(keys)),

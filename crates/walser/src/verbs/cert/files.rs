@@ -1,4 +1,4 @@
-//! Opens a node's `security` folder, writes new secrets, and prints certificates.
+//! Opens a node's `security` directory, writes new secrets, and prints certificates.
 
 use std::path::Path;
 
@@ -8,59 +8,67 @@ use broker::security::{Authority, Certificate, Folder};
 use env::Env;
 use serde_json::json;
 
-use crate::cli::{Local, OutputFormat};
+use crate::cli::{DataDirArgs, OutputFormat};
 use crate::failure::Failure;
 use crate::output::Rows;
 use crate::verbs::credentials;
 
-/// The `security` folder of a node that issues its own certificate.
-pub(super) struct NodeFiles {
-    pub(super) folder: Folder,
+/// The `security` directory of a node that issues its own certificate, and the certificate authority in it.
+pub(super) struct NodeSecurityFiles {
+    pub(super) security_dir: Folder,
     pub(super) authority: Authority,
 }
 
-pub(super) fn open(env: &Env, local: &Local) -> Result<NodeFiles, Failure> {
-    let folder = Folder::of(&local.data_dir);
-    let authority = Authority::load(env, &folder)?.ok_or_else(|| {
+/// Loads the certificate authority from the `security` directory in a node's data directory. Fails if there is none.
+pub(super) fn load_security_files(
+    env: &Env,
+    args: &DataDirArgs,
+) -> Result<NodeSecurityFiles, Failure> {
+    let security_dir = Folder::of(&args.data_dir);
+    let authority = Authority::load(env, &security_dir)?.ok_or_else(|| {
         Failure::not_found(format!(
             "{} has no certificate authority; name the --data-dir of a node that was started with --secure or \
              --listen. Nodes with your own certificates need none",
-            local.data_dir.display()
+            args.data_dir.display()
         ))
     })?;
-    Ok(NodeFiles { folder, authority })
+    Ok(NodeSecurityFiles { security_dir, authority })
 }
 
-/// Writes a file that only its owner may read. It never replaces one.
+/// Writes a file that only its owner may read. Fails if the file exists.
 pub(super) fn create_secret(env: &Env, file: &Path, content: &Secret) -> Result<(), Failure> {
-    let whole_path = std::path::absolute(file)?;
-    if env.disk.exists(&whole_path) {
+    let absolute_path = std::path::absolute(file)?;
+    if env.disk.exists(&absolute_path) {
         return Err(Failure::failed(format!(
             "{} exists; remove it, or name another file",
             file.display()
         )));
     }
 
-    let written = env.disk.replace_secret(&whole_path, content.expose());
-    written.map_err(|error| Failure::failed(format!("cannot write {}: {error}", file.display())))
+    let result = env.disk.replace_secret(&absolute_path, content.expose());
+    result.map_err(|error| Failure::failed(format!("cannot write {}: {error}", file.display())))
 }
 
 /// The certificates in a file. `WALSER_PASSWORD` opens a protected one.
-pub(super) fn certificates(env: &Env, file: &Path) -> Result<Vec<Certificate>, Failure> {
-    Ok(Certificate::in_file(env, file, &credentials::password().unwrap_or_default())?)
+pub(super) fn read_certificates(env: &Env, file: &Path) -> Result<Vec<Certificate>, Failure> {
+    Ok(Certificate::in_file(env, file, &credentials::password_from_env().unwrap_or_default())?)
 }
 
 /// Prints a row for each certificate in `file`.
-pub(super) fn show(env: &Env, file: &Path, format: OutputFormat) -> Result<(), Failure> {
+pub(super) fn print_certificates(
+    env: &Env,
+    file: &Path,
+    format: OutputFormat,
+) -> Result<(), Failure> {
     let mut rows = Rows::new(&["subject", "issuer", "hosts", "expires", "days left", "key"]);
-    for certificate in certificates(env, file)? {
-        let days = (certificate.expires_ms - env.clock.wall_ms()).div_euclid(DAY_MS);
+    for certificate in read_certificates(env, file)? {
+        let days_left = (certificate.expires_ms - env.clock.wall_ms()).div_euclid(DAY_MS);
         rows.push([
             json!(certificate.subject),
             json!(certificate.issuer),
             json!(certificate.hosts),
-            json!(expiry(&certificate)),
-            json!(days),
+            json!(format_expiry(&certificate)),
+            json!(days_left),
             json!(certificate.key_id),
         ]);
     }
@@ -68,7 +76,7 @@ pub(super) fn show(env: &Env, file: &Path, format: OutputFormat) -> Result<(), F
 }
 
 /// When a certificate expires, as a time in UTC.
-pub(super) fn expiry(certificate: &Certificate) -> String {
+pub(super) fn format_expiry(certificate: &Certificate) -> String {
     let time = jiff::Timestamp::from_millisecond(certificate.expires_ms);
     time.unwrap_or(jiff::Timestamp::MAX).to_string()
 }

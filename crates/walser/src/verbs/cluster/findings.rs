@@ -5,29 +5,28 @@ use insight::health::{Finding, Health, Severity};
 use insight::request::InsightRequest;
 
 use crate::failure::Failure;
-use crate::verbs::insight::VIEW_WITHIN;
-use crate::verbs::recover::Node;
+use crate::verbs::insight::VIEW_TIMEOUT;
+use crate::verbs::recover::NodeClient;
 
-/// Asks `node` for all findings with `request`. A node that cannot judge its cluster would answer
-/// late or not at all, and its `condition` is all that it knows.
-pub(super) async fn ask(
-    node: &Node,
-    condition: Option<&Condition>,
+/// Fetches the cluster's health findings from `node` with `request`. A node without a majority, or with a hung disk, would respond late or not at all, so the findings then come from the `health` that it has already reported.
+pub(super) async fn fetch_findings(
+    node: &NodeClient,
+    health: Option<&Condition>,
     request: InsightRequest,
 ) -> Result<Vec<Finding>, Failure> {
-    match condition {
-        Some(condition) if !condition.can_judge() => Ok(of(condition)),
-        _ => node.administer_within(request, VIEW_WITHIN).await,
+    match health {
+        Some(health) if !health.can_judge() => Ok(from_health(health)),
+        _ => node.call_admin_with_wait(request, VIEW_TIMEOUT).await,
     }
 }
 
 /// The findings that a node has in memory.
-pub(super) fn of(condition: &Condition) -> Vec<Finding> {
-    Health::of_condition(condition.problems.clone()).findings
+pub(super) fn from_health(health: &Condition) -> Vec<Finding> {
+    Health::of_condition(health.problems.clone()).findings
 }
 
 /// The word with which a finding's line begins.
-pub(super) fn label(finding: &Finding) -> &'static str {
+pub(super) fn severity_label(finding: &Finding) -> &'static str {
     match finding.severity {
         Severity::Critical => "problem",
         Severity::Warning => "warning",

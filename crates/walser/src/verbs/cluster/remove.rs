@@ -9,20 +9,20 @@ use crate::failure::Failure;
 use crate::output;
 use crate::verbs::balance;
 use crate::verbs::connect;
-use crate::verbs::recover::Node;
+use crate::verbs::recover::NodeClient;
 
-/// How long all nodes may take to learn of a removal.
-const KNOWN_WITHIN: std::time::Duration = std::time::Duration::from_secs(10);
+/// How long all nodes may take to learn that a removal has begun.
+const REMOVAL_START_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 /// The time in which all nodes learn of a removal, so that none still lists the removed node.
-const REMOVAL_SPREADS_WITHIN: std::time::Duration = std::time::Duration::from_secs(2);
+const REMOVAL_PROPAGATION_DELAY: std::time::Duration = std::time::Duration::from_secs(2);
 
-/// Removes a node from the cluster. A live node first hands its replicas to the others, unless `--force` is given.
+/// Removes a node from the cluster. With `--and-higher`, removes all nodes with that id or a higher one, the highest first.
 pub(super) async fn run(args: &RemoveNodeArgs) -> Result<(), Failure> {
     if !args.and_higher {
-        return remove(args).await;
+        return remove_node(args).await;
     }
 
-    let mut nodes = nodes_from(args).await?;
+    let mut nodes = nodes_to_remove(args).await?;
     if nodes.is_empty() {
         eprintln!("the cluster has no node with the id {} or a higher one", args.node);
     }
@@ -30,17 +30,17 @@ pub(super) async fn run(args: &RemoveNodeArgs) -> Result<(), Failure> {
     // A removed node can join anew while the next one is drained, so the list is read again.
     while !nodes.is_empty() {
         for node in nodes {
-            remove(&RemoveNodeArgs { node, ..args.clone() }).await?;
+            remove_node(&RemoveNodeArgs { node, ..args.clone() }).await?;
         }
-        env::clock::sleep(REMOVAL_SPREADS_WITHIN).await;
-        nodes = nodes_from(args).await?;
+        env::clock::sleep(REMOVAL_PROPAGATION_DELAY).await;
+        nodes = nodes_to_remove(args).await?;
     }
     Ok(())
 }
 
-/// The members whose ids are at least that in `args`, the highest first.
-async fn nodes_from(args: &RemoveNodeArgs) -> Result<Vec<i32>, Failure> {
-    let cluster = connect(&args.remote).await?;
+/// Returns the ids of the nodes from `args.node` upwards, the highest first. Fails if that is the whole cluster.
+async fn nodes_to_remove(args: &RemoveNodeArgs) -> Result<Vec<i32>, Failure> {
+    let cluster = connect(&args.connection).await?;
     let admin = Admin::new(&cluster);
     let members = admin.nodes().await?.brokers;
     let mut nodes: Vec<i32> =
@@ -53,44 +53,47 @@ async fn nodes_from(args: &RemoveNodeArgs) -> Result<Vec<i32>, Failure> {
     Ok(nodes)
 }
 
-/// Removes a node from the cluster. The replicas of a live node move away first. With `--force`, for a dead node, or in a cluster that is
-/// not known to be upgraded, the node is unregistered at once.
-async fn remove(args: &RemoveNodeArgs) -> Result<(), Failure> {
-    let cluster = connect(&args.remote).await?;
+/// Removes a node from the cluster. The replicas of a live node move away first. With `--force`, for a dead node, or on a broker that is not Walser, the node is unregistered at once.
+async fn remove_node(args: &RemoveNodeArgs) -> Result<(), Failure> {
+    let cluster = connect(&args.connection).await?;
     let node = args.node;
     let admin = Admin::new(&cluster);
-    let others = balance::addresses(&admin, Some(node)).await?;
+    let other_addresses = balance::node_addresses(&admin, Some(node)).await?;
     let nodes = admin.nodes().await?.brokers;
     if nodes.len() == 1 {
         return Err(Failure::usage(format!("node {node} is the only node of its cluster")));
     }
 
     let is_alive = nodes.iter().any(|(broker, is_alive)| broker.id == node && *is_alive);
-    let is_walser = Node::reach(&args.remote).await?.is_walser();
+    let is_walser = NodeClient::connect(&args.connection).await?.is_walser();
     if is_alive && is_walser && !args.force {
-        let is_there = |it: &broker::Overview| it.nodes.iter().any(|it| it.node.0 == node);
-        let is_leaving = |it: &broker::Overview| {
-            it.nodes.iter().any(|it| it.node.0 == node && it.service == Service::Leaving)
+        let is_member =
+            |overview: &broker::Overview| overview.nodes.iter().any(|status| status.node.0 == node);
+        let is_leaving = |overview: &broker::Overview| {
+            overview
+                .nodes
+                .iter()
+                .any(|status| status.node.0 == node && status.service == Service::Leaving)
         };
         let command = BalanceCommand::Serve(NodeId(node), Service::Leaving);
-        balance::steer_balancer(&args.remote, command).await?;
+        balance::send_balancer_command(&args.connection, command).await?;
 
         if args.no_wait {
-            return print(
+            return print_outcome(
                 args,
                 "leaving",
                 &format!("node {node} leaves once its replicas have moved\n"),
             );
         }
 
-        // Another node may learn of the command a moment later.
+        // Another node may learn of the command a moment later. So a node that is not leaving counts as a cancelled removal only once the removal has begun.
         let has_begun = std::cell::Cell::new(false);
-        let begins = env::clock::Deadline::after(KNOWN_WITHIN);
-        let is_over = async |it: &broker::Overview| {
-            has_begun.set(has_begun.get() || is_leaving(it) || begins.has_passed());
-            !is_there(it) || (has_begun.get() && !is_leaving(it))
+        let start_deadline = env::clock::Deadline::after(REMOVAL_START_TIMEOUT);
+        let is_over = async |overview: &broker::Overview| {
+            has_begun.set(has_begun.get() || is_leaving(overview) || start_deadline.has_passed());
+            !is_member(overview) || (has_begun.get() && !is_leaving(overview))
         };
-        if is_there(&balance::follow(&args.remote, &others, is_over).await?) {
+        if is_member(&balance::wait_for_moves(&args.connection, &other_addresses, is_over).await?) {
             return Err(Failure::failed(format!("somebody has ended the removal of node {node}")));
         }
     } else if args.and_higher && !args.force {
@@ -107,11 +110,11 @@ async fn remove(args: &RemoveNodeArgs) -> Result<(), Failure> {
             "warning: fewer than three nodes are left, so one more failure can stop the cluster"
         );
     }
-    print(args, "removed", &format!("removed node {node}\n"))
+    print_outcome(args, "removed", &format!("removed node {node}\n"))
 }
 
-fn print(args: &RemoveNodeArgs, state: &str, text: &str) -> Result<(), Failure> {
-    Ok(match args.remote.output {
+fn print_outcome(args: &RemoveNodeArgs, state: &str, text: &str) -> Result<(), Failure> {
+    Ok(match args.connection.output {
         OutputFormat::Json => output::print_json(&json!({ state: args.node })),
         OutputFormat::Table => output::print(text),
     }?)
@@ -121,20 +124,23 @@ fn print(args: &RemoveNodeArgs, state: &str, text: &str) -> Result<(), Failure> 
 async fn unregister_now(admin: &Admin, args: &RemoveNodeArgs) -> Result<(), Failure> {
     let topics = admin.list_topics().await?;
     let node = args.node;
-    let partitions =
-        topics.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)));
+    let partitions = topics
+        .iter()
+        .flat_map(|topic| topic.partitions.iter().map(move |partition| (topic, partition)));
 
     // A partition without any in-sync replica counts too: this node's replica may be the last eligible one, or the longest.
-    let only_there: Vec<_> = partitions
-        .filter(|(_, it)| it.replicas.contains(&node) && it.isr.iter().all(|other| *other == node))
+    let at_risk: Vec<_> = partitions
+        .filter(|(_, partition)| {
+            partition.replicas.contains(&node) && partition.isr.iter().all(|other| *other == node)
+        })
         .collect();
-    if let Some((topic, first)) = only_there.first()
+    if let Some((topic, first)) = at_risk.first()
         && !args.force
     {
         return Err(Failure::failed(format!(
             "nothing was changed: no other node than {node} is in sync for {} partitions, such as {}-{}. Let other replicas catch up, \
              or move these partitions. With --force they lose their leader, and need 'walser topic recover'",
-            only_there.len(),
+            at_risk.len(),
             topic.name,
             first.id
         )));

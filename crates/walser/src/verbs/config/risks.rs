@@ -3,13 +3,13 @@
 use client::{Admin, Cluster, ConfigChange, ConfigEntry, ConfigResource, ConfigResourceKind};
 use insight::Backlog;
 
-use crate::cli::preview::LossConsent;
-use crate::cli::remote::Remote;
+use crate::cli::connection::ConnectionArgs;
+use crate::cli::loss_consent::LossConsent;
 use crate::failure::Failure;
-use crate::verbs::waiting::Backlogs;
+use crate::verbs::backlogs::Backlogs;
 
 /// Settings with which a lower value retains fewer messages. A negative value sets no limit.
-const LIMITS: [&str; 9] = [
+const RETENTION_LIMITS: [&str; 9] = [
     "mqtt.max.queued.ms",
     "retention.ms",
     "retention.bytes",
@@ -21,69 +21,82 @@ const LIMITS: [&str; 9] = [
     "share.delivery.count.limit",
 ];
 
-/// For each of `changes` that can drop messages, prints the consumers of `resource` that still have such messages waiting, and
-/// asks for consent if there are any.
+/// Asks for confirmation before config `changes` to `resource` can drop unconsumed messages. For each such change, prints the consumers that still have a backlog there.
 #[env::boxed(?Send)]
-pub(crate) async fn confirm(
-    remote: &Remote,
+pub(crate) async fn confirm_message_loss(
+    connection: &ConnectionArgs,
     cluster: &Cluster,
     resource: &ConfigResource,
     changes: &[(&str, ConfigChange)],
     consent: LossConsent,
 ) -> Result<(), Failure> {
     // The defaults for all brokers list only what was set at run time.
-    let described = match cluster.info().brokers.first() {
+    let described_resource = match cluster.info().brokers.first() {
         Some(broker) if resource.name.is_empty() => &ConfigResource::broker(broker.id),
         _ => resource,
     };
     let with_documentation = false;
     let entries = Admin::new(cluster)
-        .describe_configs(described, None, with_documentation)
+        .describe_configs(described_resource, None, with_documentation)
         .await
         .unwrap_or_default();
 
     for (key, change) in changes {
         let Some(entry) = entries.iter().find(|entry| entry.name == *key) else { continue };
-        let new = if let ConfigChange::Set(value) = change { Some(value.trim()) } else { None };
-        let unmapped = metadata::unmapped_topics(
+        let new_value =
+            if let ConfigChange::Set(value) = change { Some(value.trim()) } else { None };
+        // A change of the MQTT topic mappings can cut topics off from their MQTT subscribers.
+        let unmapped_topics = metadata::unmapped_topics(
             key,
             entry.value.as_deref().unwrap_or_default(),
-            new.unwrap_or_default(),
+            new_value.unwrap_or_default(),
         );
-        if unmapped.is_empty() && !keeps_less(entry, new) {
+        if unmapped_topics.is_empty() && !may_retain_less(entry, new_value) {
             continue;
         }
 
-        let is_affected = |it: &Backlog| match resource.kind {
-            ConfigResourceKind::Topic => it.topic.as_ref() == Some(&resource.name),
-            ConfigResourceKind::Group => it.reader == resource.name && it.kind.ends_with("group"),
-            _ if !unmapped.is_empty() => {
-                it.kind.starts_with("mqtt-")
-                    && it.topic.as_deref().is_some_and(|topic| unmapped.contains(&topic))
+        let is_affected = |backlog: &Backlog| match resource.kind {
+            ConfigResourceKind::Topic => backlog.topic.as_ref() == Some(&resource.name),
+            ConfigResourceKind::Group => {
+                backlog.reader == resource.name && backlog.kind.ends_with("group")
             }
-            _ if key.starts_with("mqtt.") => it.kind.starts_with("mqtt-"),
-            _ if *key == "log.retention.hold" => it.topic.is_some(),
+            _ if !unmapped_topics.is_empty() => {
+                backlog.kind.starts_with("mqtt-")
+                    && backlog
+                        .topic
+                        .as_deref()
+                        .is_some_and(|topic| unmapped_topics.contains(&topic))
+            }
+            _ if key.starts_with("mqtt.") => backlog.kind.starts_with("mqtt-"),
+            _ if *key == "log.retention.hold" => backlog.topic.is_some(),
             // The default retention spares what waits for AMQP's queues and for MQTT.
-            _ => it.topic.is_some() && it.kind != "queue" && !it.kind.starts_with("mqtt-"),
+            _ => {
+                backlog.topic.is_some()
+                    && backlog.kind != "queue"
+                    && !backlog.kind.starts_with("mqtt-")
+            }
         };
-        let old = entry.value.as_deref().unwrap_or_default();
-        Backlogs::all(remote)
+        let old_value = entry.value.as_deref().unwrap_or_default();
+        Backlogs::fetch_all(connection)
             .await
             .filter(is_affected)
             .with_messages()
-            .confirm(&format!("changing {key} from '{old}' can drop messages of"), consent)?;
+            .warn_and_confirm(
+                &format!("changing {key} from '{old_value}' can drop messages of"),
+                consent,
+            )?;
     }
     Ok(())
 }
 
-/// Whether changing the setting `entry` to `new` can retain fewer messages than now. `new` is `None` for a return to the default, which
-/// may be any value.
-fn keeps_less(entry: &ConfigEntry, new: Option<&str>) -> bool {
+/// Whether changing the setting `entry` to `new` can retain fewer messages than now. `new` is `None` for a return to the default, which may be any value.
+fn may_retain_less(entry: &ConfigEntry, new: Option<&str>) -> bool {
     let old = entry.value.as_deref().unwrap_or_default();
+    // A negative value does not parse, and means no limit.
     let limit = |text: &str| text.parse::<u64>().unwrap_or(u64::MAX);
 
     match entry.name.as_str() {
-        name if LIMITS.contains(&name) => new.is_none_or(|new| limit(new) < limit(old)),
+        name if RETENTION_LIMITS.contains(&name) => new.is_none_or(|new| limit(new) < limit(old)),
         "cleanup.policy" | "log.cleanup.policy" => {
             new.is_none_or(|new| new.split(',').any(|policy| !old.contains(policy.trim())))
         }

@@ -12,31 +12,34 @@ use regex::Regex;
 use super::select;
 use crate::failure::Failure;
 use crate::verbs::decoded::Decoder;
-use crate::verbs::ranges::{RangeReader, Ranges};
+use crate::verbs::ranges::{OffsetRanges, RangeReader};
 
-/// The newest `count` records that match, oldest first.
-pub(super) async fn newest(
+/// Returns the newest `count` records in `offset_ranges` that match `grep`, over all partitions together, oldest first.
+///
+/// The last `count` offsets may hold fewer records, because of compaction, transaction markers and `grep`. So each partition is read backwards, in windows that grow.
+pub(super) async fn read_newest(
     mut reader: RangeReader,
-    extents: &Ranges,
+    offset_ranges: &OffsetRanges,
     count: u32,
     grep: Option<&Regex>,
     decoder: &mut Decoder,
 ) -> Result<Vec<ConsumedRecord>, Failure> {
-    let wanted = count as usize;
+    let limit = count as usize;
     let mut newest = Vec::new();
-    for (topic_partition, extent) in extents {
-        let mut found = Vec::new();
-        let mut end = extent.end;
-        let mut width = i64::from(count);
-        while found.len() < wanted && end > extent.start {
-            let start = end.plus(-width.min(end - extent.start));
+    for (topic_partition, range) in offset_ranges {
+        let mut partition_records = Vec::new();
+        let mut end = range.end;
+        let mut window_size = i64::from(count);
+        while partition_records.len() < limit && end > range.start {
+            let start = end.plus(-window_size.min(end - range.start));
             reader.assign([(topic_partition.clone(), start..end)].into()).await?;
-            let window = last_matches(&mut reader, wanted - found.len(), grep, decoder).await?;
-            found.extend(window.into_iter().rev());
+            let window =
+                last_matches(&mut reader, limit - partition_records.len(), grep, decoder).await?;
+            partition_records.extend(window.into_iter().rev());
             end = start;
-            width = width.saturating_mul(4);
+            window_size = window_size.saturating_mul(4);
         }
-        newest = merge(newest, found).take(wanted).collect();
+        newest = merge_newest_first(newest, partition_records).take(limit).collect();
     }
 
     newest.reverse();
@@ -51,7 +54,7 @@ async fn last_matches(
     decoder: &mut Decoder,
 ) -> Result<VecDeque<ConsumedRecord>, Failure> {
     let mut last = VecDeque::new();
-    while let Some(records) = reader.next().await? {
+    while let Some(records) = reader.next_records().await? {
         for record in records {
             if grep.is_some()
                 && !select::matches_decoded(grep, &record, &decoder.decode(&record).await?)
@@ -61,14 +64,14 @@ async fn last_matches(
             if last.len() == count {
                 last.pop_front();
             }
-            last.push_back(detached(record));
+            last.push_back(detach_from_response(record));
         }
     }
     Ok(last)
 }
 
-/// Copies the bytes of a record, which would otherwise keep a whole response in memory.
-fn detached(mut record: ConsumedRecord) -> ConsumedRecord {
+/// Copies the bytes of a record, which would otherwise keep a whole fetch response in memory.
+fn detach_from_response(mut record: ConsumedRecord) -> ConsumedRecord {
     let headers = record.headers.iter_mut().map(|header| &mut header.value);
     for bytes in headers.chain([&mut record.key, &mut record.value]).flatten() {
         *bytes = Bytes::copy_from_slice(bytes);
@@ -76,15 +79,15 @@ fn detached(mut record: ConsumedRecord) -> ConsumedRecord {
     record
 }
 
-/// Merges two lists that begin with their newest record. Each keeps its order, whatever its timestamps say.
-fn merge(
-    one: Vec<ConsumedRecord>,
-    other: Vec<ConsumedRecord>,
+/// Merges two lists that each begin with their newest record, by timestamp. Each keeps its own order, whatever its timestamps say.
+fn merge_newest_first(
+    left: Vec<ConsumedRecord>,
+    right: Vec<ConsumedRecord>,
 ) -> impl Iterator<Item = ConsumedRecord> {
-    let mut one = one.into_iter().peekable();
-    let mut other = other.into_iter().peekable();
+    let mut left = left.into_iter().peekable();
+    let mut right = right.into_iter().peekable();
     std::iter::from_fn(move || {
-        one.next_if(|it| other.peek().is_none_or(|other| it.timestamp > other.timestamp))
-            .or_else(|| other.next())
+        left.next_if(|record| right.peek().is_none_or(|other| record.timestamp > other.timestamp))
+            .or_else(|| right.next())
     })
 }

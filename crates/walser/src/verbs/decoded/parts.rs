@@ -11,45 +11,49 @@ use serde_json::{Map, Value};
 
 /// What could be decoded of one record.
 #[derive(Debug, Default)]
-pub(crate) struct Decoded {
-    pub(crate) key: Option<Part>,
-    pub(crate) value: Option<Part>,
+pub(crate) struct DecodedRecord {
+    pub(crate) key: Option<DecodedField>,
+    pub(crate) value: Option<DecodedField>,
 }
 
+/// A key or a value, decoded with its schema.
 #[derive(Debug)]
-pub(crate) struct Part {
+pub(crate) struct DecodedField {
     /// The schema's id, or its GUID if the registry tells no id.
-    pub(crate) id: Value,
+    pub(crate) schema_id: Value,
     pub(crate) json: Box<RawValue>,
 }
 
 /// A record for output as JSON: its plain fields, followed by its decoded key and value.
-pub(crate) struct Document(pub(crate) Map<String, Value>, pub(crate) Decoded);
+pub(crate) struct RecordDocument(pub(crate) Map<String, Value>, pub(crate) DecodedRecord);
 
-impl Decoded {
-    /// The record with its key and value replaced by their JSON, as far as they were decoded.
-    pub(crate) fn readable<'a>(&self, record: &'a ConsumedRecord) -> Cow<'a, ConsumedRecord> {
-        let text = |it: &Part| Bytes::from(crate::output::harmless(it.json.get()));
+impl DecodedRecord {
+    /// Returns `record` with its key and value replaced by their JSON, as far as they were decoded. Copies the record only if something was.
+    pub(crate) fn apply_to<'a>(&self, record: &'a ConsumedRecord) -> Cow<'a, ConsumedRecord> {
+        let to_bytes = |field: &DecodedField| {
+            Bytes::from(crate::output::escape_control_chars(field.json.get()))
+        };
         let mut record = Cow::Borrowed(record);
         if let Some(key) = &self.key {
-            record.to_mut().key = Some(text(key));
+            record.to_mut().key = Some(to_bytes(key));
         }
         if let Some(value) = &self.value {
-            record.to_mut().value = Some(text(value));
+            record.to_mut().value = Some(to_bytes(value));
         }
         record
     }
 }
 
-impl Serialize for Document {
-    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        let Document(fields, Decoded { key, value }) = self;
-        let mut object = out.serialize_map(None)?;
+impl Serialize for RecordDocument {
+    /// Writes the record's plain fields, and then the schema id and the decoded JSON of its key and of its value, if they were decoded.
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let RecordDocument(fields, DecodedRecord { key, value }) = self;
+        let mut object = serializer.serialize_map(None)?;
         fields.iter().try_for_each(|(name, value)| object.serialize_entry(name, value))?;
-        for (side, part) in [("key", key), ("value", value)] {
-            if let Some(Part { id, json }) = part {
-                object.serialize_entry(&format!("{side}_schema_id"), id)?;
-                object.serialize_entry(&format!("{side}_decoded"), json)?;
+        for (prefix, field) in [("key", key), ("value", value)] {
+            if let Some(DecodedField { schema_id, json }) = field {
+                object.serialize_entry(&format!("{prefix}_schema_id"), schema_id)?;
+                object.serialize_entry(&format!("{prefix}_decoded"), json)?;
             }
         }
         object.end()

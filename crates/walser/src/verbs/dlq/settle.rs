@@ -12,101 +12,107 @@ use futures_util::FutureExt;
 use gateway::admin::GetStampPolicy;
 use serde_json::json;
 
-use super::letters::Letters;
-use super::turns::Turns;
+use super::batch::SettleBatch;
+use super::reader::DeadLetterReader;
 use crate::cli::{Credentials, OutputFormat, SettleArgs};
 use crate::failure::Failure;
-use crate::output::{self, thousands};
-use crate::verbs::recover::Node;
-use crate::verbs::topics::existing;
+use crate::output::{self, format_count};
+use crate::verbs::recover::NodeClient;
+use crate::verbs::topics::require_topic;
 use crate::verbs::{StopSignals, connect};
 
-/// How often the ledger is written and the progress is printed.
-const SAVE_EACH: Duration = Duration::from_secs(1);
+/// How often the settled dead letters are saved and the progress is printed.
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 const INTERRUPTED: &str = "interrupted; run the command again to continue";
 
+/// One run of `redrive` or `discard`. Both settle a dead letter: it is no longer open afterwards.
 struct SettleRun<'a> {
     args: &'a SettleArgs,
     action: Action<'a>,
-    letters: Letters<'a>,
+    dead_letters: DeadLetterReader<'a>,
     signals: StopSignals,
     /// When the progress is printed next.
-    progress_at: Deadline,
+    next_progress: Deadline,
 }
 
+/// Redrives or discards the selected dead letters, and prints the totals even after a failure. A Walser broker does the work itself. For another broker, and for a dry run, this command does it.
 pub(super) async fn run(args: &SettleArgs, action: Action<'_>) -> Result<(), Failure> {
-    let cluster = connect(&args.remote).await?;
+    let cluster = connect(&args.connection).await?;
     if let Action::Redrive { to: Some(topic) } = action {
-        existing(&cluster, topic).await?;
+        require_topic(&cluster, topic).await?;
     }
-    let node = Node::reach(&args.remote).await?;
-    let letters = Letters::open(&cluster, &node, &args.target, &args.letters).await?;
-    let (signals, progress_at) = (StopSignals::listen()?, Deadline::after(SAVE_EACH));
-    let mut run = SettleRun { args, action, letters, signals, progress_at };
+    let node = NodeClient::connect(&args.connection).await?;
+    let dead_letters = DeadLetterReader::open(&cluster, &node, &args.target, &args.letters).await?;
+    let (signals, next_progress) = (StopSignals::listen()?, Deadline::after(SAVE_INTERVAL));
+    let mut run = SettleRun { args, action, dead_letters, signals, next_progress };
 
-    let outcomes = if node.is_walser() && !args.dry_run {
-        let mut turns = Turns::new(&node, args, action);
-        vec![run.settle_at_broker(&mut turns).await, run.report(turns.counts)]
+    let results = if node.is_walser() && !args.dry_run {
+        let mut batch = SettleBatch::new(&node, args, action);
+        vec![run.settle_on_broker(&mut batch).await, run.print_totals(batch.counts)]
     } else {
-        let stamps = stamp_policy(&node, &args.remote.credentials).await?;
-        let mut settlement = Settlement::begin(&cluster, action, stamps, args.dry_run).await?;
+        let policy = stamp_policy(&node, &args.connection.credentials).await?;
+        let mut settlement = Settlement::begin(&cluster, action, policy, args.dry_run).await?;
         vec![
-            run.settle_here(&cluster, &mut settlement).await,
-            settlement.save(&mut run.letters.all).await.map_err(Failure::from),
-            run.report(settlement.counts),
+            run.settle_locally(&cluster, &mut settlement).await,
+            settlement.save(&mut run.dead_letters.unfiltered).await.map_err(Failure::from),
+            run.print_totals(settlement.counts),
         ]
     };
-    Failure::all(outcomes.into_iter().filter_map(Result::err).collect())
+    Failure::combine(results.into_iter().filter_map(Result::err).collect())
 }
 
-/// Asks the broker whether a dead letter needs its stamp. Another kind of broker cannot answer, and
-/// counts as checking permissions if the command has credentials.
-async fn stamp_policy(node: &Node, credentials: &Credentials) -> Result<StampPolicy, Failure> {
+/// Asks the broker whether a redrive requires its stamp on a dead letter, which proves that no client has forged it. Another kind of broker cannot tell, so the stamp is required if the command has credentials, which suggests that the broker has ACLs.
+async fn stamp_policy(
+    node: &NodeClient,
+    credentials: &Credentials,
+) -> Result<StampPolicy, Failure> {
     let Credentials { user, cert, command_config, .. } = credentials;
     let has_credentials = user.is_some() || cert.is_some() || command_config.is_some();
     let assumed = if has_credentials { StampPolicy::Required } else { StampPolicy::Optional };
-    Ok(node.administer_if_walser(GetStampPolicy).await?.unwrap_or(assumed))
+    Ok(node.call_admin_if_walser(GetStampPolicy).await?.unwrap_or(assumed))
 }
 
 impl SettleRun<'_> {
-    /// Chooses the dead letters, within `--max`, and passes them to the broker.
-    async fn settle_at_broker(&mut self, turns: &mut Turns<'_>) -> Result<(), Failure> {
+    /// Selects dead letters up to `--max`, and sends them to the broker in batches. The broker redrives or discards them.
+    async fn settle_on_broker(&mut self, batch: &mut SettleBatch<'_>) -> Result<(), Failure> {
         loop {
-            while !turns.is_full()
-                && self.is_below_max(turns.counts.settled + turns.chosen_count())
-                && let Some(letter) = self.next().await?
+            while !batch.is_full()
+                && self.is_below_max(batch.counts.settled + batch.pending_count())
+                && let Some(dead_letter) = self.next_dead_letter().await?
             {
-                turns.choose(&letter);
+                batch.add(&dead_letter);
             }
-            if turns.chosen_count() == 0 {
+            if batch.pending_count() == 0 {
                 return Ok(());
             }
 
-            turns.run().await?;
-            if self.signals.asked().now_or_never().is_some() {
+            batch.send().await?;
+            if self.signals.recv().now_or_never().is_some() {
                 return Err(Failure::failed(INTERRUPTED));
             }
-            self.print_progress(turns.counts, turns.chosen_count());
-            // Another run may be waiting for its turn.
+            self.print_progress(batch.counts, batch.pending_count());
+            // The broker settles one batch at a time, and another run may be waiting to send one.
             env::clock::sleep(2 * gateway::admin::TURN_PAUSE).await;
         }
     }
 
-    /// Redrives or discards the selected dead letters, within `--max` and `--rate`. Saves every [`SAVE_EACH`].
-    async fn settle_here(
+    /// Redrives or discards the selected dead letters from this process, within `--max` and `--rate`. Every [`SAVE_INTERVAL`], it saves which ones are done, so that an interrupted run can continue.
+    async fn settle_locally(
         &mut self,
         cluster: &Cluster,
         settlement: &mut Settlement<'_>,
     ) -> Result<(), Failure> {
-        let mut pace = Pace::new(cluster.env(), self.args.rate.filter(|_| !self.args.dry_run));
+        let mut rate_limiter =
+            Pace::new(cluster.env(), self.args.rate.filter(|_| !self.args.dry_run));
         while self.is_below_max(settlement.taken())
-            && let Some(letter) = self.next().await?
+            && let Some(dead_letter) = self.next_dead_letter().await?
         {
-            pace.wait().await;
-            settlement.take(letter, &|_| {}).await?;
-            if self.progress_at.has_passed() {
-                settlement.save(&mut self.letters.all).await?;
+            rate_limiter.wait().await;
+            // The empty callback leaves a redriven record unchanged.
+            settlement.take(dead_letter, &|_| {}).await?;
+            if self.next_progress.has_passed() {
+                settlement.save(&mut self.dead_letters.unfiltered).await?;
                 self.print_progress(settlement.counts, 0);
             }
         }
@@ -118,33 +124,33 @@ impl SettleRun<'_> {
     }
 
     /// The next selected dead letter. Fails after a signal to stop.
-    async fn next(&mut self) -> Result<Option<DeadLetter>, Failure> {
+    async fn next_dead_letter(&mut self) -> Result<Option<DeadLetter>, Failure> {
         tokio::select! {
             biased;
-            () = self.signals.asked() => Err(Failure::failed(INTERRUPTED)),
-            next = self.letters.next() => next,
+            () = self.signals.recv() => Err(Failure::failed(INTERRUPTED)),
+            next = self.dead_letters.next() => next,
         }
     }
 
-    /// Prints the progress if that is due. `waiting` letters are read, but not yet settled.
-    fn print_progress(&mut self, counts: Counts, waiting: u64) {
-        if self.progress_at.has_passed() {
-            let left = thousands(self.letters.all.left() + waiting);
-            eprintln!("{}, {left} left to read", self.summary(counts));
-            self.progress_at = Deadline::after(SAVE_EACH);
+    /// Prints the progress if that is due. `unsettled_count` dead letters are read, but not yet redriven or discarded.
+    fn print_progress(&mut self, counts: Counts, unsettled_count: u64) {
+        if self.next_progress.has_passed() {
+            let remaining = format_count(self.dead_letters.unfiltered.left() + unsettled_count);
+            eprintln!("{}, {remaining} left to read", self.summary(counts));
+            self.next_progress = Deadline::after(SAVE_INTERVAL);
         }
     }
 
     fn summary(&self, Counts { settled, .. }: Counts) -> String {
         let noun = if settled == 1 { "letter" } else { "letters" };
         let would = if self.args.dry_run { "would be " } else { "" };
-        format!("{} {noun} {would}{}", thousands(settled), self.action.outcome())
+        format!("{} {noun} {would}{}", format_count(settled), self.action.outcome())
     }
 
-    /// Prints how many dead letters were settled. Fails if some stay open, because their record is deleted or they lack the stamp.
-    fn report(&self, counts: Counts) -> Result<(), Failure> {
+    /// Prints how many dead letters were redriven or discarded. Fails if some stay open: their original record is deleted, or they lack the stamp which proves that the broker has written them.
+    fn print_totals(&self, counts: Counts) -> Result<(), Failure> {
         let Counts { settled, skipped, unstamped } = counts;
-        match self.args.remote.output {
+        match self.args.connection.output {
             OutputFormat::Table => output::print(&(self.summary(counts) + "\n"))?,
             OutputFormat::Json => output::print_json(&json!({
                 self.action.outcome(): settled,
@@ -154,21 +160,23 @@ impl SettleRun<'_> {
         }
 
         let topic = &self.args.target.topic;
-        let deleted = (skipped > 0).then(|| {
+        let deleted_message = (skipped > 0).then(|| {
             format!(
                 "dead letters whose record or source partition is deleted stay open: {}; \
                  'walser dlq show {topic}' lists them",
-                thousands(skipped)
+                format_count(skipped)
             )
         });
 
-        let unproven = (unstamped > 0).then(|| {
+        let unstamped_message = (unstamped > 0).then(|| {
             format!(
                 "dead letters without the broker's stamp stay open: {}; look at them with \
                  'walser dlq show {topic}', and send those that you trust with --source TOPIC --to TOPIC",
-                thousands(unstamped)
+                format_count(unstamped)
             )
         });
-        Failure::all(deleted.into_iter().chain(unproven).map(Failure::failed).collect())
+        Failure::combine(
+            deleted_message.into_iter().chain(unstamped_message).map(Failure::failed).collect(),
+        )
     }
 }

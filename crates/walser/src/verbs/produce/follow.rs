@@ -14,34 +14,33 @@ use wire::ErrorCode;
 
 use super::sending::Encoder;
 use crate::cli::ProduceArgs;
-use crate::failure::{ExitMeaning, Failure};
-use crate::output::harmless;
+use crate::failure::{Failure, FailureKind};
+use crate::output::escape_control_chars;
 use crate::verbs::{StopSignals, connect};
 
 /// The pause while the broker or the directory is missing.
-const RETRY_AFTER: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The pause at the end of the file.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// After this long without an acknowledgement the user hears of it, and a stop no longer waits.
 const ACK_WARNING_AFTER: Duration = Duration::from_secs(5);
 
 const POSITION_BYTES_MAX: u64 = 1 << 20;
 
-/// Sends the lines of `file` as it grows, and saves the position after each acknowledged chunk. Runs until it is interrupted. Returns
-/// the number of records and their bytes.
+/// Sends the lines of `file` as it grows, each at least once: the read position is saved after each acknowledged chunk. Runs until it is interrupted. Returns the number of records and their bytes.
 pub(super) async fn run(args: &ProduceArgs, file: &Path) -> Result<(u64, u64), Failure> {
     let mut signals = StopSignals::listen()?;
     let (file, cluster, encoder) = tokio::select! {
-        found = wait_for_directory_and_cluster(args, file) => found?,
-        () = signals.asked() => return Ok((0, 0)),
+        result = wait_for_directory_and_cluster(args, file) => result?,
+        () = signals.recv() => return Ok((0, 0)),
     };
-    let (cluster, producer) = (&cluster, &super::sending::producer(args, &cluster));
+    let (cluster, producer) = (&cluster, &super::sending::new_producer(args, &cluster));
     let disk = cluster.env().disk.clone();
     let position_file = match &args.position_file {
         Some(path) => std::path::absolute(path)?,
-        None => usual_position_file(&file, cluster, &args.topic)?,
+        None => default_position_file(&file, cluster, &args.topic)?,
     };
     let unusable =
         |error| Failure::failed(format!("cannot use {}: {error}", position_file.display()));
@@ -58,12 +57,12 @@ pub(super) async fn run(args: &ProduceArgs, file: &Path) -> Result<(u64, u64), F
         })?;
 
     let unreadable = |error| Failure::failed(format!("cannot read {}: {error}", file.display()));
-    let mut saved = load(&*disk, &position_file)?;
-    if saved.is_none() && !disk.exists(&file) {
+    let mut saved_position = load_position(&*disk, &position_file)?;
+    if saved_position.is_none() && !disk.exists(&file) {
         eprintln!("waiting for {} to appear", file.display());
     }
 
-    let mut tail = Tail::new(cluster.env(), &file, saved.clone()).map_err(unreadable)?;
+    let mut tail = Tail::new(cluster.env(), &file, saved_position.clone()).map_err(unreadable)?;
     if !args.quiet {
         eprintln!("following {}; its position is in {}", file.display(), position_file.display());
     }
@@ -73,119 +72,121 @@ pub(super) async fn run(args: &ProduceArgs, file: &Path) -> Result<(u64, u64), F
     let mut is_stopping = false;
     while !is_stopping {
         let lines = tail.read().map_err(unreadable)?;
-        let pause = if lines.is_empty() { PAUSE } else { Duration::ZERO };
+        let pause = if lines.is_empty() { POLL_INTERVAL } else { Duration::ZERO };
         bytes += lines.iter().map(|line| line.len() as u64 + 1).sum::<u64>();
-        let mut sending = std::pin::pin!(send(args, &encoder, producer, lines));
+        let mut sending = std::pin::pin!(send_lines(args, &encoder, producer, lines));
         let warn_at = Deadline::after(ACK_WARNING_AFTER);
         let mut has_warned = false;
         records += loop {
             tokio::select! {
-                sent = &mut sending => break sent?,
-                () = signals.asked(), if has_warned => return Ok((records, bytes)),
-                // Rotation goes on while the cluster is down.
-                () = sleep(PAUSE) => tail.look().map_err(unreadable)?,
+                result = &mut sending => break result?,
+                () = signals.recv(), if has_warned => return Ok((records, bytes)),
+                // Keeps track of log rotation while the cluster is down.
+                () = sleep(POLL_INTERVAL) => tail.look().map_err(unreadable)?,
             };
-            if warn_at.has_passed() && !std::mem::replace(&mut has_warned, true) {
+            if warn_at.has_passed() && !has_warned {
+                has_warned = true;
                 eprintln!("waiting for the cluster to acknowledge records");
             }
         };
 
         let position = tail.position();
-        if saved.as_ref() != Some(&position) {
+        if saved_position.as_ref() != Some(&position) {
             let json = serde_json::to_vec(&position).map_err(std::io::Error::from)?;
             disk.replace(&position_file, &json).map_err(unusable)?;
-            saved = Some(position);
+            saved_position = Some(position);
         }
 
         is_stopping = tokio::select! {
             biased;
-            () = signals.asked() => true,
+            () = signals.recv() => true,
             () = sleep(pause) => false,
         };
     }
     Ok((records, bytes))
 }
 
-/// Waits until the file's directory exists and the cluster answers, because a machine that boots may start this command first. Returns
-/// the file's path with a canonical directory, the cluster and the encoder.
+/// Waits until the file's directory exists and the cluster responds, because a machine that boots may start this command first. Returns the file's path with a canonical directory, the cluster and the schema encoder.
 async fn wait_for_directory_and_cluster(
     args: &ProduceArgs,
     file: &Path,
 ) -> Result<(PathBuf, Cluster, Encoder), Failure> {
     let file = std::path::absolute(file)?;
-    let mut said = Vec::new();
-    let folder = file.parent().unwrap_or(&file);
+    let mut last_messages = Vec::new();
+    let directory = file.parent().unwrap_or(&file);
     let name = file.file_name().unwrap_or_default();
     loop {
         let attempt = async {
-            let folder = folder.canonicalize().map_err(|error| {
+            let directory = directory.canonicalize().map_err(|error| {
                 let is_missing = error.kind() == ErrorKind::NotFound;
-                let meaning =
-                    if is_missing { ExitMeaning::Unreachable } else { ExitMeaning::Failed };
-                Failure::new(meaning, format!("{}: {error}", folder.display()))
+                // A missing directory counts as unreachable, so that it is retried like a missing broker.
+                let kind = if is_missing { FailureKind::Unreachable } else { FailureKind::Failed };
+                Failure::new(kind, format!("{}: {error}", directory.display()))
             })?;
-            let cluster = connect(&args.remote).await?;
+            let cluster = connect(&args.connection).await?;
             let encoder = Box::pin(Encoder::new(args)).await?;
-            super::sending::find_or_create(&cluster, &args.topic).await?;
-            Ok::<_, Failure>((folder.join(name), cluster, encoder))
+            super::sending::find_or_create_topic(&cluster, &args.topic).await?;
+            Ok::<_, Failure>((directory.join(name), cluster, encoder))
         };
         match attempt.await {
-            Err(failure) if failure.meaning == ExitMeaning::Unreachable => {
-                if failure.lines != said {
-                    eprintln!("waiting: {}", harmless(&failure.lines.join("; ")));
+            Err(failure) if failure.kind == FailureKind::Unreachable => {
+                if failure.messages != last_messages {
+                    eprintln!("waiting: {}", escape_control_chars(&failure.messages.join("; ")));
                 }
-                said = failure.lines;
+                last_messages = failure.messages;
             }
-            outcome => return outcome,
+            result => return result,
         }
-        sleep(RETRY_AFTER).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
-/// Sends lines as records, and returns how many were acknowledged. Skips an invalid or refused line with a warning, because it would
-/// otherwise stop every restart too.
-async fn send(
+/// Sends lines as records, and returns how many were acknowledged. Skips an invalid or rejected line with a warning, because it would otherwise stop every restart too.
+async fn send_lines(
     args: &ProduceArgs,
     encoder: &Encoder,
     producer: &Producer,
     lines: Vec<Vec<u8>>,
 ) -> Result<u64, ClientError> {
-    let leave_out = |why: &str| eprintln!("left out a line: {}", harmless(why));
-    let records = lines.into_iter().map(|line| super::sending::record(args, encoder, line));
-    let records = records.filter_map(|it| it.map_err(|why| leave_out(&why)).ok()).collect();
+    let warn_skipped =
+        |reason: &str| eprintln!("left out a line: {}", escape_control_chars(reason));
+    let records = lines.into_iter().map(|line| super::sending::line_to_record(args, encoder, line));
+    let records =
+        records.filter_map(|record| record.map_err(|reason| warn_skipped(&reason)).ok()).collect();
     let mut count = 0;
-    let mut parts = Vec::<Vec<NewRecord>>::from([records]);
-    while let Some(part) = parts.pop() {
-        let mut deliveries = Vec::with_capacity(part.len());
-        for record in &part {
+    let mut batches = Vec::<Vec<NewRecord>>::from([records]);
+    while let Some(batch) = batches.pop() {
+        let mut deliveries = Vec::with_capacity(batch.len());
+        for record in &batch {
             deliveries.push(producer.send(record.clone()).await);
         }
 
         // Each delivery has its own outcome.
         let _ = producer.flush().await;
-        let is_alone = part.len() == 1;
-        let mut refused = Vec::new();
-        for (record, delivery) in part.into_iter().zip(deliveries) {
+        let is_single_record = batch.len() == 1;
+        let mut rejected = Vec::new();
+        for (record, delivery) in batch.into_iter().zip(deliveries) {
             match async { delivery?.wait().await }.await {
                 Ok(_) => count += 1,
-                Err(error) if !is_fault_of_a_line(args, &error) => return Err(error),
-                Err(error) if is_alone => leave_out(&error.to_string()),
-                Err(_) => refused.push(record),
+                Err(error) if !is_caused_by_line(args, &error) => return Err(error),
+                Err(error) if is_single_record => warn_skipped(&error.to_string()),
+                Err(_) => rejected.push(record),
             }
         }
 
-        // A refusal hits a whole batch. Halving finds the line that caused it.
-        let second = refused.split_off(refused.len() / 2);
-        parts.extend([second, refused].into_iter().filter(|it| !it.is_empty()));
+        // The broker rejects a whole batch. Halving finds the line that caused it.
+        let second_half = rejected.split_off(rejected.len() / 2);
+        batches.extend([second_half, rejected].into_iter().filter(|half| !half.is_empty()));
     }
     Ok(count)
 }
 
 /// Whether `error` is caused by the content of single lines, so that skipping them helps.
-fn is_fault_of_a_line(args: &ProduceArgs, error: &ClientError) -> bool {
+fn is_caused_by_line(args: &ProduceArgs, error: &ClientError) -> bool {
     use ErrorCode::{InvalidRecord, InvalidTimestamp, MessageTooLarge, RecordListTooLarge};
     match error {
         ClientError::RecordTooLarge { .. } => true,
+        // A partition from `--partition` is wrong for every line. One from a line's JSON is wrong for that line alone.
         ClientError::UnknownPartition { partition, .. } => args.partition != Some(*partition),
         // Without `--json`, an invalid record means that all lines are invalid in the same way, such as by lacking a key.
         _ => error.code().is_some_and(|code| {
@@ -195,23 +196,27 @@ fn is_fault_of_a_line(args: &ProduceArgs, error: &ClientError) -> bool {
     }
 }
 
-/// The default path for the saved position, in the user's state directory. It differs for each file, cluster and topic.
-fn usual_position_file(file: &Path, cluster: &Cluster, topic: &str) -> Result<PathBuf, Failure> {
-    let folder = |name| std::env::var_os(name).filter(|it| !it.is_empty()).map(PathBuf::from);
-    let state = folder("XDG_STATE_HOME").or_else(|| Some(folder("HOME")?.join(".local/state")));
-    let state = state.ok_or_else(|| Failure::usage("HOME is not set; give --position-file"))?;
-    let whole = format!("{:?} {topic} {}", cluster.info().cluster_id, file.display());
+/// Returns the default file for the saved read position of `--follow`, in the user's XDG state directory. Its name differs for each followed file, cluster and topic.
+fn default_position_file(file: &Path, cluster: &Cluster, topic: &str) -> Result<PathBuf, Failure> {
+    let dir_from_env =
+        |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let state_dir =
+        dir_from_env("XDG_STATE_HOME").or_else(|| Some(dir_from_env("HOME")?.join(".local/state")));
+    let state_dir =
+        state_dir.ok_or_else(|| Failure::usage("HOME is not set; give --position-file"))?;
+    let identity = format!("{:?} {topic} {}", cluster.info().cluster_id, file.display());
     let name = file.file_name().unwrap_or_default().to_string_lossy();
-    Ok(state.join(format!("walser/{name:.40}-{:08x}.json", records::crc::crc32c(whole.as_bytes()))))
+    Ok(state_dir
+        .join(format!("walser/{name:.40}-{:08x}.json", records::crc::crc32c(identity.as_bytes()))))
 }
 
-/// Reads the saved position. `None` if the file does not exist.
-fn load(disk: &dyn Disk, path: &Path) -> Result<Option<Position>, Failure> {
+/// Reads the saved read position of `--follow`. `None` if the file does not exist.
+fn load_position(disk: &dyn Disk, path: &Path) -> Result<Option<Position>, Failure> {
     if !disk.exists(path) {
         return Ok(None);
     }
     let position =
-        disk.read(path, POSITION_BYTES_MAX).and_then(|it| Ok(serde_json::from_slice(&it)?));
+        disk.read(path, POSITION_BYTES_MAX).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
     position.map(Some).map_err(|error| {
         Failure::usage(format!(
             "{} holds no position ({error}); name another --position-file to start from the beginning",

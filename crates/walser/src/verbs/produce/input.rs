@@ -18,27 +18,27 @@ const CHUNKS_AHEAD: usize = 4;
 pub(super) struct Chunk {
     pub lines: Vec<Vec<u8>>,
     /// Number of blank lines dropped at the end of the input.
-    pub blank: usize,
+    pub trailing_blank_lines: usize,
     /// Why reading stopped early.
     pub failure: Option<String>,
     /// Whether the operating system failed to read, so that the input itself may be valid.
-    pub is_unreadable: bool,
+    pub is_io_error: bool,
 }
 
-/// Reads standard input in a separate thread, because reading blocks.
+/// Reads standard input on a separate thread, because reading blocks. Returns the channel that gets its lines, in chunks.
 pub(super) fn read_lines() -> mpsc::Receiver<Chunk> {
-    let (give, chunks) = mpsc::channel(CHUNKS_AHEAD);
+    let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
     std::thread::spawn(move || {
-        let mut lines = match Lines::new(io::stdin().lock()) {
+        let mut lines = match LineReader::new(io::stdin().lock()) {
             Ok(lines) => lines,
             Err(error) => {
-                let _ = give.blocking_send(Chunk::failed(&error));
+                let _ = sender.blocking_send(Chunk::failed(&error));
                 return;
             }
         };
         loop {
-            let (chunk, is_last) = lines.chunk();
-            if give.blocking_send(chunk).is_err() || is_last {
+            let (chunk, is_last) = lines.read_chunk();
+            if sender.blocking_send(chunk).is_err() || is_last {
                 return;
             }
         }
@@ -49,50 +49,53 @@ pub(super) fn read_lines() -> mpsc::Receiver<Chunk> {
 impl Chunk {
     fn failed(error: &io::Error) -> Chunk {
         let failure = Some(format!("cannot read standard input: {error}"));
-        let is_unreadable = error.raw_os_error().is_some();
-        Chunk { failure, is_unreadable, ..Chunk::default() }
+        let is_io_error = error.raw_os_error().is_some();
+        Chunk { failure, is_io_error, ..Chunk::default() }
     }
 }
 
-struct Lines<'a> {
+struct LineReader<'a> {
     input: BufReader<Box<dyn Read + 'a>>,
     /// Blank lines seen since the last other line. They count only if another line follows.
-    blank: usize,
+    pending_blank_lines: usize,
 }
 
-impl<'a> Lines<'a> {
-    fn new(input: impl Read + 'a) -> io::Result<Lines<'a>> {
-        Ok(Lines { input: BufReader::with_capacity(CHUNK_BYTES, decoded(input)?), blank: 0 })
+impl<'a> LineReader<'a> {
+    fn new(input: impl Read + 'a) -> io::Result<LineReader<'a>> {
+        Ok(LineReader {
+            input: BufReader::with_capacity(CHUNK_BYTES, decode_text(input)?),
+            pending_blank_lines: 0,
+        })
     }
 
-    /// Reads the lines that are available, at least one, without waiting for more. The flag is true if this is the last chunk.
-    fn chunk(&mut self) -> (Chunk, bool) {
+    /// Reads the lines that are available, at least one, without waiting for more. Returns them with whether the input has ended or failed. Blank lines are held back until another line follows, so that those at the end are dropped.
+    fn read_chunk(&mut self) -> (Chunk, bool) {
         let mut chunk = Chunk::default();
         let mut bytes = 0;
         loop {
             let mut line = Vec::new();
             match self.input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line) {
                 Ok(0) => {
-                    chunk.blank = self.blank;
+                    chunk.trailing_blank_lines = self.pending_blank_lines;
                     return (chunk, true);
                 }
-                Ok(read) => {
-                    bytes += read;
+                Ok(line_bytes) => {
+                    bytes += line_bytes;
                     if line.last() == Some(&b'\n') {
                         line.pop();
                         if line.last() == Some(&b'\r') {
                             line.pop();
                         }
-                    } else if read as u64 == LINE_BYTES_MAX {
+                    } else if line_bytes as u64 == LINE_BYTES_MAX {
                         let text = "a line is longer than 32 MiB; is the input text?";
                         chunk.failure = Some(text.to_owned());
                         return (chunk, true);
                     }
                     if line.is_empty() {
-                        self.blank += 1;
+                        self.pending_blank_lines += 1;
                     } else {
-                        let blank = std::mem::take(&mut self.blank);
-                        chunk.lines.extend(std::iter::repeat_n(Vec::new(), blank));
+                        let blank_count = std::mem::take(&mut self.pending_blank_lines);
+                        chunk.lines.extend(std::iter::repeat_n(Vec::new(), blank_count));
                         chunk.lines.push(line);
                     }
                 }
@@ -109,8 +112,10 @@ impl<'a> Lines<'a> {
 }
 
 /// Removes a byte-order mark, and converts the input to UTF-8 if the mark stands for UTF-16.
-pub(in crate::verbs) fn decoded<'a>(mut input: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
-    const MARKS: [&[u8]; 5] = [UTF_8, UTF_32_LE, UTF_32_BE, UTF_16_LE, UTF_16_BE];
+pub(in crate::verbs) fn decode_text<'a>(
+    mut input: impl Read + 'a,
+) -> io::Result<Box<dyn Read + 'a>> {
+    const BYTE_ORDER_MARKS: [&[u8]; 5] = [UTF_8, UTF_32_LE, UTF_32_BE, UTF_16_LE, UTF_16_BE];
     const UTF_8: &[u8] = b"\xef\xbb\xbf";
     const UTF_16_LE: &[u8] = b"\xff\xfe";
     const UTF_16_BE: &[u8] = b"\xfe\xff";
@@ -123,17 +128,19 @@ pub(in crate::verbs) fn decoded<'a>(mut input: impl Read + 'a) -> io::Result<Box
 
     // The user may be typing, so read only until it is clear whether there is a mark.
     loop {
-        let read = input.read(head.get_mut(len..).unwrap_or_default())?;
-        len += read;
-        let begun = head.get(..len).unwrap_or_default();
-        if read == 0 || !MARKS.iter().any(|mark| mark.len() > len && mark.starts_with(begun)) {
-            has_ended = read == 0;
+        let read_bytes = input.read(head.get_mut(len..).unwrap_or_default())?;
+        len += read_bytes;
+        let prefix = head.get(..len).unwrap_or_default();
+        if read_bytes == 0
+            || !BYTE_ORDER_MARKS.iter().any(|mark| mark.len() > len && mark.starts_with(prefix))
+        {
+            has_ended = read_bytes == 0;
             break;
         }
     }
 
     head.truncate(len);
-    let mark = MARKS.into_iter().find(|mark| head.starts_with(mark)).unwrap_or_default();
+    let mark = BYTE_ORDER_MARKS.into_iter().find(|mark| head.starts_with(mark)).unwrap_or_default();
     // On a terminal, reading past the end would wait for another Ctrl-D.
     let rest = input.take(if has_ended { 0 } else { u64::MAX });
     let body = Cursor::new(head.split_off(mark.len())).chain(rest);
@@ -146,20 +153,22 @@ pub(in crate::verbs) fn decoded<'a>(mut input: impl Read + 'a) -> io::Result<Box
         _ => return Ok(Box::new(body)),
     };
     let decoder = encoding.new_decoder_without_bom_handling();
-    let text = Utf16 { input: BufReader::new(body), decoder: Some(decoder), has_failed: false };
+    let text =
+        Utf16Reader { input: BufReader::new(body), decoder: Some(decoder), has_failed: false };
     // The decoder needs room for a whole character.
     Ok(Box::new(BufReader::new(text)))
 }
 
 /// Converts UTF-16 to UTF-8. The readers of `encoding_rs_io` would replace what is malformed, and so change a record.
-struct Utf16<R> {
+struct Utf16Reader<R> {
     input: R,
     /// `None` after the end of the input.
     decoder: Option<encoding_rs::Decoder>,
     has_failed: bool,
 }
 
-impl<R: BufRead> Read for Utf16<R> {
+impl<R: BufRead> Read for Utf16Reader<R> {
+    /// Reads UTF-16 input as UTF-8. Malformed input fails on the next call, after the valid text before it has been returned.
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         loop {
             if self.has_failed {
@@ -168,11 +177,13 @@ impl<R: BufRead> Read for Utf16<R> {
             let Some(decoder) = &mut self.decoder else { return Ok(0) };
             let bytes = self.input.fill_buf()?;
             let is_last = bytes.is_empty();
-            let (result, read, written) =
+            let (result, consumed, written) =
                 decoder.decode_to_utf8_without_replacement(bytes, out, is_last);
-            self.input.consume(read);
+            self.input.consume(consumed);
             self.has_failed = matches!(result, encoding_rs::DecoderResult::Malformed(..));
-            self.decoder.take_if(|_| is_last);
+            if is_last {
+                self.decoder = None;
+            }
             if written > 0 {
                 return Ok(written);
             }

@@ -1,7 +1,7 @@
-//! `walser notify ...`. As JSON, an answer is that of the HTTP API.
+//! `walser notify ...`. The JSON output is that of the HTTP API.
 
 pub(crate) mod args;
-mod asking;
+mod requests;
 mod templates;
 mod users;
 
@@ -14,140 +14,158 @@ use notify::{
 use serde_json::json;
 
 use self::args::{AppArgs, MessageArgs, NotifyVerb, RecipientArgs, TemplateArgs};
-use self::asking::{ask, change, confirm, data, list, messages_table, show, word};
+use self::requests::{
+    call_notify_api, confirm_deletion, messages_table, print_paged, print_response, send_change,
+    template_values, variant_name,
+};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
 
+/// Runs a `walser notify` subcommand, which manages notifications to the end users of an application.
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: NotifyVerb) -> Result<(), Failure> {
     match verb {
-        NotifyVerb::Apps(remote) => {
-            show(&remote, NotifyRequest::Apps, |apps: &Vec<App>| apps_table(apps)).await
+        NotifyVerb::Apps(connection) => {
+            print_response(&connection, NotifyRequest::Apps, |apps: &Vec<App>| apps_table(apps))
+                .await
         }
         NotifyVerb::Template(verb) => templates::run(verb).await,
         NotifyVerb::User(verb) => users::run(verb).await,
-        NotifyVerb::Token { of: RecipientArgs { app, recipient, remote }, lifetime } => {
-            show(&remote, NotifyRequest::Token(app, recipient, lifetime.map(ms)), |it: &Token| {
-                format!("{}\n", it.token)
-            })
+        NotifyVerb::Token { of: RecipientArgs { app, recipient, connection }, lifetime } => {
+            print_response(
+                &connection,
+                NotifyRequest::Token(app, recipient, lifetime.map(to_millis)),
+                |token: &Token| format!("{}\n", token.token),
+            )
             .await
         }
-        NotifyVerb::EndTokens(AppArgs { app, remote }) => {
-            change(&remote, NotifyRequest::EndTokens(app), "ended").await
+        NotifyVerb::EndTokens(AppArgs { app, connection }) => {
+            send_change(&connection, NotifyRequest::EndTokens(app), "ended").await
         }
         NotifyVerb::Import {
-            of: RecipientArgs { app, recipient, remote },
+            of: RecipientArgs { app, recipient, connection },
             accept,
             reject,
             item,
             always,
             key,
         } => {
-            let lines = |it: &Results| {
-                it.results
+            let format_results = |outcome: &Results| {
+                outcome
+                    .results
                     .iter()
-                    .map(|(template, answer)| format!("{template}: {}\n", word(answer)))
+                    .map(|(template, decision)| format!("{template}: {}\n", variant_name(decision)))
                     .collect()
             };
-            show(
-                &remote,
+            print_response(
+                &connection,
                 NotifyRequest::Import(
                     app,
                     recipient,
                     Prompted { accept, reject, item, always },
                     key,
                 ),
-                lines,
+                format_results,
             )
             .await
         }
-        NotifyVerb::Send { of: RecipientArgs { app, recipient, remote }, message } => {
-            let request =
-                NotifyRequest::Send(app, sending(Some(recipient), &message)?, message.key);
-            let (message, _): (Message, bool) = ask(&remote, request).await?;
-            Ok(output::report(
-                remote.output,
+        NotifyVerb::Send { of: RecipientArgs { app, recipient, connection }, message } => {
+            let request = NotifyRequest::Send(
+                app,
+                build_notification(Some(recipient), &message)?,
+                message.key,
+            );
+            let (message, _): (Message, bool) = call_notify_api(&connection, request).await?;
+            Ok(output::print_json_or_text(
+                connection.output,
                 &json!(message),
                 &messages_table(std::slice::from_ref(&message)),
             )?)
         }
-        NotifyVerb::Broadcast { of: AppArgs { app, remote }, message } => {
-            let line = |it: &Broadcast| {
-                format!("sent {}, repeated {}, refused {}\n", it.sent, it.repeated, it.refused)
+        NotifyVerb::Broadcast { of: AppArgs { app, connection }, message } => {
+            let format_counts = |counts: &Broadcast| {
+                format!(
+                    "sent {}, repeated {}, refused {}\n",
+                    counts.sent, counts.repeated, counts.refused
+                )
             };
-            show(
-                &remote,
-                NotifyRequest::Broadcast(app, sending(None, &message)?, message.key),
-                line,
+            print_response(
+                &connection,
+                NotifyRequest::Broadcast(app, build_notification(None, &message)?, message.key),
+                format_counts,
             )
             .await
         }
         NotifyVerb::Cancel {
-            of: TemplateArgs { app, template, remote },
+            of: TemplateArgs { app, template, connection },
             item,
             recipient,
             all_users,
         } => {
-            let line = |it: &Cancelled| {
-                format!("cancelled {}, too late for {}\n", it.cancelled, it.too_late)
+            let format_counts = |counts: &Cancelled| {
+                format!("cancelled {}, too late for {}\n", counts.cancelled, counts.too_late)
             };
-            show(
-                &remote,
+            print_response(
+                &connection,
                 NotifyRequest::Cancel(app, Cancel { template, item, user: recipient, all_users }),
-                line,
+                format_counts,
             )
             .await
         }
-        NotifyVerb::Messages { of: AppArgs { app, remote }, state, max } => {
-            list(
-                &remote,
+        NotifyVerb::Messages { of: AppArgs { app, connection }, state, max } => {
+            print_paged(
+                &connection,
                 max,
                 |cursor| NotifyRequest::Messages(app.clone(), state, cursor),
                 messages_table,
             )
             .await
         }
-        NotifyVerb::Resend { of: RecipientArgs { app, recipient, remote }, id, channel } => {
-            show(&remote, NotifyRequest::Resend(app, recipient, id, channel), |it| {
-                messages_table(std::slice::from_ref(it))
-            })
+        NotifyVerb::Resend { of: RecipientArgs { app, recipient, connection }, id, channel } => {
+            print_response(
+                &connection,
+                NotifyRequest::Resend(app, recipient, id, channel),
+                |message| messages_table(std::slice::from_ref(message)),
+            )
             .await
         }
-        NotifyVerb::Delete { of: AppArgs { app, remote }, yes } => {
-            crate::verbs::waiting::Backlogs::named(&remote, "notices", &app)
+        NotifyVerb::Delete { of: AppArgs { app, connection }, yes } => {
+            crate::verbs::backlogs::Backlogs::fetch_for_consumer(&connection, "notices", &app)
                 .await
                 .with_messages()
                 .warn("this drops");
-            confirm(
-                yes,
-                &format!("Delete the application {app} with its templates, users and messages?"),
-            )?;
-            change(&remote, NotifyRequest::DeleteApp(app), "deleted").await
+            if !yes {
+                confirm_deletion(&format!(
+                    "Delete the application {app} with its templates, users and messages?"
+                ))?;
+            }
+            send_change(&connection, NotifyRequest::DeleteApp(app), "deleted").await
         }
     }
 }
 
-fn ms(time: Duration) -> u64 {
+fn to_millis(time: Duration) -> u64 {
     time.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
 /// Builds the request to send a notification. `user` is its recipient, or `None` for a broadcast.
-fn sending(user: Option<String>, args: &MessageArgs) -> Result<Box<Sending>, Failure> {
+fn build_notification(user: Option<String>, args: &MessageArgs) -> Result<Box<Sending>, Failure> {
     Ok(Box::new(Sending {
         user,
         template: args.template.clone(),
         version: None,
         item: args.item.clone(),
-        data: data(&args.values)?,
+        data: template_values(&args.values)?,
         page: args.page.clone(),
         at: args.at.clone().map(Moment::Date),
-        delay_ms: args.delay.map(ms),
+        delay_ms: args.delay.map(to_millis),
         expires_at: None,
-        expires_in_ms: args.expires_in.map(ms),
-        channels: Some(args.channel.clone()).filter(|it| !it.is_empty()),
+        expires_in_ms: args.expires_in.map(to_millis),
+        channels: Some(args.channel.clone()).filter(|channels| !channels.is_empty()),
     }))
 }
 
+/// Formats the notification applications as a table, with their counts of templates, users, messages and deliveries.
 fn apps_table(apps: &[App]) -> String {
     let mut rows = Rows::new(&[
         "name",
@@ -159,18 +177,18 @@ fn apps_table(apps: &[App]) -> String {
         "failed deliveries",
         "memory",
     ]);
-    for App { name, templates, figures: it } in apps {
-        let memory = output::size(it.bytes as u64);
+    for App { name, templates, figures: stats } in apps {
+        let memory = output::format_size(stats.bytes as u64);
         rows.push([
             json!(name),
             json!(templates),
-            json!(it.users),
-            json!(it.waiting),
-            json!(it.ended),
-            json!(it.open_deliveries),
-            json!(it.failed_deliveries),
+            json!(stats.users),
+            json!(stats.waiting),
+            json!(stats.ended),
+            json!(stats.open_deliveries),
+            json!(stats.failed_deliveries),
             json!(memory),
         ]);
     }
-    rows.table()
+    rows.to_table()
 }

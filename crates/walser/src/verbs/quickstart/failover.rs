@@ -14,31 +14,31 @@ use client::{
 use env::Env;
 use wire::ErrorCode;
 
-use super::nodes::Nodes;
+use super::nodes::LocalCluster;
 use crate::cli::QuickstartArgs;
 use crate::failure::Failure;
-use crate::output::{self, thousands};
+use crate::output::{self, format_count};
 use crate::verbs::StopSignals;
 
 const TOPIC: &str = "failover";
 /// How long records are written before the kill, and after it.
-const BEFORE: Duration = Duration::from_secs(2);
-const AFTER: Duration = Duration::from_secs(4);
+const WRITE_BEFORE_KILL: Duration = Duration::from_secs(2);
+const WRITE_AFTER_KILL: Duration = Duration::from_secs(4);
 /// How long the replicas may take to be in sync, and the records to come back.
-const WITHIN: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts a local cluster, and demonstrates that it survives the loss of a leader. The nodes then keep serving until a stop signal arrives,
 /// unless `--exit` is given.
 pub(super) async fn run(args: &QuickstartArgs) -> Result<(), Failure> {
     let env = Env::system();
     let mut signals = StopSignals::listen()?;
-    let mut nodes = Nodes::new(&env, args).await?;
-    let shown = async {
+    let mut nodes = LocalCluster::new(&env, args).await?;
+    let demo = async {
         nodes.start_all().await?;
         let count = nodes.count();
-        let data = nodes.data_dir.display();
+        let data_dir = nodes.data_dir.display();
         output::print(&format!(
-            "{count} brokers are ready: {}\ntheir data and logs are in {data}\n",
+            "{count} brokers are ready: {}\ntheir data and logs are in {data_dir}\n",
             nodes.addresses()
         ))?;
         output::print(crate::verbs::start::BUILD_NOTICE)?;
@@ -46,12 +46,12 @@ pub(super) async fn run(args: &QuickstartArgs) -> Result<(), Failure> {
     };
 
     tokio::select! {
-        done = shown => done?,
-        () = signals.asked() => return nodes.stop_all().await,
+        result = demo => result?,
+        () = signals.recv() => return nodes.stop_all().await,
     }
     if !args.exit {
         output::print(&nodes.examples())?;
-        let walser = output::program();
+        let walser = output::program_name();
         let addresses = nodes.addresses();
         output::print(&format!(
             "\nThe brokers keep serving; Ctrl-C stops them. In another terminal:\n\
@@ -59,13 +59,13 @@ pub(super) async fn run(args: &QuickstartArgs) -> Result<(), Failure> {
              Any Kafka client connects to {addresses}.\n"
         ))?;
         super::nodes::print_console(nodes.console())?;
-        signals.asked().await;
+        signals.recv().await;
     }
     nodes.stop_all().await
 }
 
 /// Writes records while it kills their leader, checks that every acknowledged record can be read, and starts the node again.
-async fn demonstrate(env: &Env, nodes: &mut Nodes) -> Result<(), Failure> {
+async fn demonstrate(env: &Env, nodes: &mut LocalCluster) -> Result<(), Failure> {
     let options = ClientOptions::named("walser-quickstart");
     let cluster = Cluster::connect(env, &nodes.addresses(), options).await?;
     let admin = Admin::new(&cluster);
@@ -77,26 +77,28 @@ async fn demonstrate(env: &Env, nodes: &mut Nodes) -> Result<(), Failure> {
         }
         _ => {}
     }
-    let (leader, copies) = in_sync(env, &admin, nodes.count()).await?;
-    output::print(&format!("topic '{TOPIC}' has {copies} copies, node {leader} leads it\n"))?;
+    let (leader, replica_count) = wait_until_in_sync(env, &admin, nodes.count()).await?;
+    output::print(&format!(
+        "topic '{TOPIC}' has {replica_count} copies, node {leader} leads it\n"
+    ))?;
 
     let producer = Producer::new(&cluster, ProducerOptions::default());
     let clock = &env.clock;
-    let mark = format!("{:x}", u128::from_be_bytes(env.random.id()));
-    let began = clock.monotonic();
-    let mut last = clock.monotonic();
-    let mut longest = Duration::ZERO;
+    let run_id = format!("{:x}", u128::from_be_bytes(env.random.id()));
+    let start_time = clock.monotonic();
+    let mut last_ack = clock.monotonic();
+    let mut longest_pause = Duration::ZERO;
     let mut killed_at = None;
     let mut sent: u64 = 0;
-    while clock.monotonic() - began < BEFORE + AFTER {
-        if killed_at.is_none() && clock.monotonic() - began > BEFORE {
+    while clock.monotonic() - start_time < WRITE_BEFORE_KILL + WRITE_AFTER_KILL {
+        if killed_at.is_none() && clock.monotonic() - start_time > WRITE_BEFORE_KILL {
             nodes.kill(leader)?;
             killed_at = Some(sent);
-            output::print(&format!("killed node {leader} after {} records\n", thousands(sent)))?;
+            output::print(&format!("killed node {leader} after {} records\n", format_count(sent)))?;
         }
 
         // One at a time, so that every pause shows.
-        let record = NewRecord::new(TOPIC, Bytes::from(format!("{mark} {sent}")));
+        let record = NewRecord::new(TOPIC, Bytes::from(format!("{run_id} {sent}")));
         let delivery = producer.send(record).await?;
         producer.flush().await?;
         delivery.wait().await?;
@@ -104,39 +106,43 @@ async fn demonstrate(env: &Env, nodes: &mut Nodes) -> Result<(), Failure> {
 
         let now = clock.monotonic();
         if killed_at.is_some() {
-            longest = longest.max(now - last);
+            longest_pause = longest_pause.max(now - last_ack);
         }
-        last = now;
+        last_ack = now;
     }
     output::print(&format!(
         "acknowledged {} records in all; writing paused for {} ms\n",
-        thousands(sent),
-        longest.as_millis()
+        format_count(sent),
+        longest_pause.as_millis()
     ))?;
-    let missing = missing(env, &cluster, &mark, sent).await?;
-    if missing > 0 {
+    let missing_count = count_missing(env, &cluster, &run_id, sent).await?;
+    if missing_count > 0 {
         return Err(Failure::failed(format!(
             "{} acknowledged records are missing; please report this as a fault",
-            thousands(missing)
+            format_count(missing_count)
         )));
     }
     output::print("read them all back: none is missing\n")?;
     nodes.start_all().await?;
-    in_sync(env, &admin, nodes.count()).await?;
+    wait_until_in_sync(env, &admin, nodes.count()).await?;
     output::print(&format!("started node {leader} again; it has caught up\n"))?;
     Ok(())
 }
 
-/// Waits until all replicas of the topic are in sync. Returns the leader and the number of replicas.
-async fn in_sync(env: &Env, admin: &Admin, nodes: usize) -> Result<(i32, usize), Failure> {
-    let deadline = env.clock.monotonic() + WITHIN;
+/// Waits until the demonstration topic has a replica in sync on every node, up to three. Returns the leader and the size of the ISR.
+async fn wait_until_in_sync(
+    env: &Env,
+    admin: &Admin,
+    node_count: usize,
+) -> Result<(i32, usize), Failure> {
+    let deadline = env.clock.monotonic() + WAIT_TIMEOUT;
     loop {
-        // The node that answers may not know the topic yet.
+        // The node that responds may not know the topic yet.
         let topic = admin.describe_topic(TOPIC).await;
-        let wanted = nodes.min(3);
-        if let Some(partition) = topic.as_ref().ok().and_then(|it| it.partition(0))
+        let required_isr = node_count.min(3);
+        if let Some(partition) = topic.as_ref().ok().and_then(|topic| topic.partition(0))
             && let Some(leader) = partition.leader
-            && partition.isr.len() >= wanted
+            && partition.isr.len() >= required_isr
         {
             return Ok((leader, partition.isr.len()));
         }
@@ -145,27 +151,32 @@ async fn in_sync(env: &Env, admin: &Admin, nodes: usize) -> Result<(i32, usize),
             topic?;
             return Err(Failure::failed(format!(
                 "the copies of '{TOPIC}' were not in sync within {} s",
-                WITHIN.as_secs()
+                WAIT_TIMEOUT.as_secs()
             )));
         }
         env::clock::sleep(Duration::from_millis(50)).await;
     }
 }
 
-/// Reads the topic from its start. Returns how many of the `sent` records that begin with `mark` are missing.
-async fn missing(env: &Env, cluster: &Cluster, mark: &str, sent: u64) -> Result<u64, Failure> {
+/// Reads the topic from its start. Returns how many of the `sent` records are missing. Each value is `run_id` followed by a sequence number.
+async fn count_missing(
+    env: &Env,
+    cluster: &Cluster,
+    run_id: &str,
+    sent: u64,
+) -> Result<u64, Failure> {
     let mut consumer = Consumer::new(cluster, ConsumerOptions::default());
     consumer.assign_topic(TOPIC, OffsetSpec::Earliest).await?;
-    let mut found = BTreeSet::new();
-    let deadline = env.clock.monotonic() + WITHIN;
-    while (found.len() as u64) < sent && env.clock.monotonic() < deadline {
+    let mut seen = BTreeSet::new();
+    let deadline = env.clock.monotonic() + WAIT_TIMEOUT;
+    while (seen.len() as u64) < sent && env.clock.monotonic() < deadline {
         for record in consumer.poll(Duration::from_millis(500)).await? {
             let value = record.value.unwrap_or_default();
             let text = String::from_utf8_lossy(&value);
-            let number =
-                text.strip_prefix(mark).and_then(|number| number.trim().parse::<u64>().ok());
-            found.extend(number);
+            let sequence =
+                text.strip_prefix(run_id).and_then(|sequence| sequence.trim().parse::<u64>().ok());
+            seen.extend(sequence);
         }
     }
-    Ok(sent - found.len() as u64)
+    Ok(sent - seen.len() as u64)
 }

@@ -4,15 +4,15 @@
 
 use std::net::SocketAddr;
 
-use crate::verbs::start::Served;
+use crate::verbs::start::ProtocolListener;
 
 /// The quickstart's value of the setting `protocols`. `all` alone leaves RabbitMQ's management API off.
-pub(super) const SETTING: &str =
+pub(super) const PROTOCOLS_SETTING: &str =
     if cfg!(all(feature = "amqp", feature = "http")) { "all,amqp-management" } else { "all" };
 
 /// How to try one protocol.
 struct Example {
-    /// Its label in [`Served`].
+    /// Its label in [`ProtocolListener`].
     label: &'static str,
     title: &'static str,
     /// What the user has to have.
@@ -81,12 +81,19 @@ const EXAMPLES: [Example; 9] = [
     },
 ];
 
-/// Two lines for each protocol of one broker. `console` is the URL of its console.
-pub(super) fn examples(kafka: SocketAddr, console: Option<&str>, others: &[Served]) -> String {
+/// Formats an example command for each protocol that one broker serves, with its address filled in. `console_url` is the URL of its web console.
+pub(super) fn format_examples(
+    kafka_address: SocketAddr,
+    console_url: Option<&str>,
+    other_listeners: &[ProtocolListener],
+) -> String {
     let address_of = |label: &str| match label {
-        "kafka" => Some(kafka),
-        "http" => console?.split('/').nth(2)?.parse().ok(),
-        _ => others.iter().find(|served| served.label == label).map(|served| served.address),
+        "kafka" => Some(kafka_address),
+        "http" => console_url?.split('/').nth(2)?.parse().ok(),
+        _ => other_listeners
+            .iter()
+            .find(|listener| listener.label == label)
+            .map(|listener| listener.address),
     };
 
     let mut text = String::from("\nTry a protocol:\n");

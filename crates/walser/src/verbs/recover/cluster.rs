@@ -7,68 +7,67 @@ use broker::{ClusterPlan, PartitionRisk, Risk};
 use env::clock::{Deadline, sleep};
 use serde_json::json;
 
-use super::{Node, named, with_delayed_records};
-use crate::cli::remote::Remote;
+use super::{DELAYED_RECORDS_WARNING, NodeClient, format_nodes};
+use crate::cli::connection::ConnectionArgs;
 use crate::cli::{OutputFormat, RecoverClusterArgs};
-use crate::failure::{ExitMeaning, Failure};
+use crate::failure::{Failure, FailureKind};
 use crate::output::{self, Rows};
-use crate::verbs::has_consent;
+use crate::verbs::confirm_change;
 
 /// How long the survivors may take to start and to elect their leaders.
-const WORKS_WITHIN: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Recovers a cluster that has lost its majority, on the nodes that survive. Prints the plan and asks for consent first, and then waits
-/// until the cluster works.
+/// Recovers a cluster that has lost the majority of its metadata quorum, on the nodes that survive. Prints the plan and asks for confirmation first, and then waits until the cluster works.
 pub(crate) async fn run(args: &RecoverClusterArgs) -> Result<(), Failure> {
-    let node = Node::reach(&args.remote).await?;
-    let plan: ClusterPlan = node.ask(&Question::PlanCluster).await?;
-    let is_json = args.remote.output == OutputFormat::Json;
+    let node = NodeClient::connect(&args.connection).await?;
+    let plan: ClusterPlan = node.call_broker(&Question::PlanCluster).await?;
+    let is_json = args.connection.output == OutputFormat::Json;
     if is_json {
-        let partitions = rows(&plan).json();
+        let partitions = risk_rows(&plan).to_json();
         output::print_json(
             &json!({ "survivors": plan.survivors, "gone": plan.gone, "partitions": partitions }),
         )?;
     } else {
-        output::print(&text(&plan))?;
+        output::print(&format_plan(&plan))?;
     }
 
     let question = match plan.gone[..] {
         [] => "go on with what these nodes have?".to_owned(),
-        _ => format!("give up {} for good?", named(&plan.gone)),
+        _ => format!("give up {} for good?", format_nodes(&plan.gone)),
     };
-    if !has_consent(&args.consent, &question)? {
+    if !confirm_change(&args.consent, &question)? {
         return Ok(());
     }
 
     let recovery =
         Question::RecoverCluster { survivors: plan.survivors.clone(), newest: plan.newest };
-    match node.ask::<()>(&recovery).await {
+    match node.call_broker::<()>(&recovery).await {
         // A node that was waiting ends its connections as soon as it can start.
-        Err(failure) if failure.meaning != ExitMeaning::Unreachable => return Err(failure),
-        Ok(()) | Err(_) => until_working(&args.remote).await?,
+        Err(failure) if failure.kind != FailureKind::Unreachable => return Err(failure),
+        Ok(()) | Err(_) => wait_until_healthy(&args.connection).await?,
     }
 
     if !is_json {
-        let survivors = named(&plan.survivors);
-        let next = if plan.gone.is_empty() {
+        let survivors = format_nodes(&plan.survivors);
+        let next_step = if plan.gone.is_empty() {
             "wait for the replicas with 'walser cluster check --in-sync --wait 600'"
         } else {
             "add empty nodes with 'walser start --join'"
         };
-        output::print(&format!("recovered the cluster on {survivors}; {next}\n"))?;
+        output::print(&format!("recovered the cluster on {survivors}; {next_step}\n"))?;
     }
     Ok(())
 }
 
-/// Waits until a node answers and reports no critical problem. Fails after [`WORKS_WITHIN`].
-async fn until_working(remote: &Remote) -> Result<(), Failure> {
-    let until = Deadline::after(WORKS_WITHIN);
-    while !until.has_passed() {
-        if let Ok(node) = Node::reach(remote).await
-            && let Some(condition) = node.condition().await
-            && !condition.problems.iter().any(|problem| problem.is_critical)
+/// Waits until a node responds and reports no critical problem. Fails after [`RECOVERY_TIMEOUT`].
+async fn wait_until_healthy(connection: &ConnectionArgs) -> Result<(), Failure> {
+    let deadline = Deadline::after(RECOVERY_TIMEOUT);
+    while !deadline.has_passed() {
+        if let Ok(node) = NodeClient::connect(connection).await
+            && let Some(health) = node.fetch_health().await
+            && !health.problems.iter().any(|problem| problem.is_critical)
         {
             return Ok(());
         }
@@ -79,46 +78,55 @@ async fn until_working(remote: &Remote) -> Result<(), Failure> {
     ))
 }
 
-/// A table with the node that keeps each partition, and what the partition may lose.
-fn rows(plan: &ClusterPlan) -> Rows {
+/// Builds a table for a cluster recovery: the surviving nodes that have a replica of each partition, and which records the partition may lose.
+fn risk_rows(plan: &ClusterPlan) -> Rows {
     let mut rows = Rows::new(&["topic", "partition", "kept by", "may lose"]);
-    for PartitionRisk { topic, partition, kept_by, kept_end, risk, delays_delivery, .. } in
-        &plan.partitions
+    for PartitionRisk {
+        topic,
+        partition,
+        kept_by: surviving_replicas,
+        kept_end: surviving_end,
+        risk,
+        delays_delivery,
+        ..
+    } in &plan.partitions
     {
+        let delayed_records_warning = if *delays_delivery { DELAYED_RECORDS_WARNING } else { "" };
         let risk = match risk {
             Risk::Nothing => "nothing".to_owned(),
-            Risk::Latest => with_delayed_records(
-                format!("records from offset {kept_end} or later, if the others went on alone"),
-                *delays_delivery,
-            ),
-            Risk::Behind => with_delayed_records(
+            Risk::Latest => {
+                format!("records from offset {surviving_end} or later, if the others went on alone")
+                    + delayed_records_warning
+            }
+            Risk::Behind => {
                 format!(
-                    "records from offset {kept_end} or later; no survivor is known to be in sync"
-                ),
-                *delays_delivery,
-            ),
+                    "records from offset {surviving_end} or later; no survivor is known to be in sync"
+                ) + delayed_records_warning
+            }
             Risk::Everything => "all records".to_owned(),
         };
-        rows.push([json!(topic), json!(partition), json!(kept_by), json!(risk)]);
+        rows.push([json!(topic), json!(partition), json!(surviving_replicas), json!(risk)]);
     }
     rows
 }
 
 /// Formats a cluster's recovery plan for a person: the surviving and the lost nodes, the partitions, and the consequences.
-fn text(plan: &ClusterPlan) -> String {
-    let survivors = named(&plan.survivors);
-    let gone = named(&plan.gone);
-    let mut text = format!("survivors  {survivors}\ngone       {gone}\n\n{}\n", rows(plan).table());
+fn format_plan(plan: &ClusterPlan) -> String {
+    let survivors = format_nodes(&plan.survivors);
+    let gone = format_nodes(&plan.gone);
+    let mut text =
+        format!("survivors  {survivors}\ngone       {gone}\n\n{}\n", risk_rows(plan).to_table());
     text += &format!(
         "Topics, settings, users and permissions go back to what node {} last heard.\n",
         plan.newest
     );
-    text = text + super::OPEN_TRANSACTIONS + "\n";
+    text = text + super::TRANSACTION_WARNING + "\n";
 
-    let lacking = plan.partitions.iter().filter(|it| it.lacks_replicas).count();
-    if lacking > 0 {
+    let below_min_isr_count =
+        plan.partitions.iter().filter(|partition| partition.lacks_replicas).count();
+    if below_min_isr_count > 0 {
         text += &format!(
-            "Partitions that refuse acks=all until more nodes join, for their min.insync.replicas: {lacking}.\n"
+            "Partitions that refuse acks=all until more nodes join, for their min.insync.replicas: {below_min_isr_count}.\n"
         );
     }
 

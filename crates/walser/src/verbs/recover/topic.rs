@@ -4,44 +4,49 @@ use broker::questions::{Choice, Question};
 use broker::{NodeId, PartitionPlan, ReplicaState};
 use serde_json::json;
 
-use super::{Node, named, with_delayed_records};
+use super::{DELAYED_RECORDS_WARNING, NodeClient, format_nodes};
 use crate::cli::{OutputFormat, RecoverTopicArgs};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
-use crate::verbs::{connect, has_consent, topics};
+use crate::verbs::{confirm_change, connect, topics};
 
-/// Elects leaders for partitions that have none: the node `--node`, or the replica with the longest log. Prints what each may lose, and
-/// asks for consent first.
+/// Runs an unclean leader election for partitions without a leader. It elects the node `--node`, or else the replica with the longest log. Prints what each partition may lose, and asks for confirmation first.
 pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
-    let node = Node::reach(&args.remote).await?;
+    let node = NodeClient::connect(&args.connection).await?;
     let mut plans: Vec<PartitionPlan> =
-        node.ask(&Question::PlanPartitions { topic: args.name.clone() }).await?;
-    plans.retain(|plan| args.partition.is_none_or(|number| number == plan.of.partition));
+        node.call_broker(&Question::PlanPartitions { topic: args.name.clone() }).await?;
+    plans.retain(|plan| {
+        args.partition.is_none_or(|partition_index| partition_index == plan.of.partition)
+    });
 
-    let is_json = args.remote.output == OutputFormat::Json;
+    let is_json = args.connection.output == OutputFormat::Json;
+    // An empty plan may only mean that the topic or the partition does not exist.
     if let Some(name) = &args.name
         && plans.is_empty()
     {
-        let topic = topics::existing(&connect(&args.remote).await?, name).await?;
-        if let Some(number) =
-            args.partition.filter(|number| topic.partitions.iter().all(|it| it.id != *number))
-        {
-            return Err(Failure::not_found(format!("topic {name} has no partition {number}")));
+        let topic = topics::require_topic(&connect(&args.connection).await?, name).await?;
+        if let Some(partition_index) = args.partition.filter(|partition_index| {
+            topic.partitions.iter().all(|partition| partition.id != *partition_index)
+        }) {
+            return Err(Failure::not_found(format!(
+                "topic {name} has no partition {partition_index}"
+            )));
         }
     }
 
     let mut rows = Rows::new(&["topic", "partition", "replicas", "new leader", "may lose"]);
-    let mut choices = Vec::new();
+    let mut elections = Vec::new();
     let mut failures = Vec::new();
     for plan in &plans {
-        let leader = args.node.map(NodeId).or_else(|| plan.longest());
-        let loss = match loss(plan, leader, args.node.is_some()) {
+        let requested_leader = args.node.map(NodeId);
+        let leader = requested_leader.or_else(|| plan.longest());
+        let loss = match describe_loss(plan, leader, requested_leader) {
             Ok(loss) => {
-                choices.push((plan, Choice { of: plan.of, leader }));
+                elections.push((plan, Choice { of: plan.of, leader }));
                 Some(loss)
             }
             Err(reason) => {
-                failures.push(failure(plan, &reason));
+                failures.push(not_recovered(plan, &reason));
                 None
             }
         };
@@ -50,47 +55,50 @@ pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
         rows.push([
             json!(plan.topic),
             json!(plan.of.partition),
-            json!(replicas(plan)),
+            json!(describe_replicas(plan)),
             json!(leader),
             json!(loss),
         ]);
     }
 
     match (is_json, plans.is_empty()) {
-        (true, _) => output::print_json(&json!({ "partitions": rows.json() }))?,
+        (true, _) => output::print_json(&json!({ "partitions": rows.to_json() }))?,
         (false, true) => {
             output::print("every partition has a leader; there is nothing to recover\n")?;
         }
-        (false, false) => output::print(&rows.table())?,
+        (false, false) => output::print(&rows.to_table())?,
     }
 
-    if !choices.is_empty() && !is_json {
-        eprintln!("{}", super::OPEN_TRANSACTIONS);
+    if !elections.is_empty() && !is_json {
+        eprintln!("{}", super::TRANSACTION_WARNING);
     }
 
-    if !choices.is_empty() && has_consent(&args.consent, "elect these leaders?")? {
+    if !elections.is_empty() && confirm_change(&args.consent, "elect these leaders?")? {
         let recovery = broker::admin::RecoverPartitions(
-            choices.iter().map(|(_, choice)| choice.clone()).collect(),
+            elections.iter().map(|(_, election)| election.clone()).collect(),
         );
-        let refusals: Vec<Option<String>> = node.administer(recovery).await?;
-        let recovered = refusals.iter().filter(|refusal| refusal.is_none()).count();
+        let errors: Vec<Option<String>> = node.call_admin(recovery).await?;
+        let recovered = errors.iter().filter(|error| error.is_none()).count();
         failures.extend(
-            choices.iter().zip(refusals).filter_map(|((plan, _), it)| Some(failure(plan, &it?))),
+            elections
+                .iter()
+                .zip(errors)
+                .filter_map(|((plan, _), error)| Some(not_recovered(plan, &error?))),
         );
         if !is_json {
             output::print(&format!("partitions recovered: {recovered}\n"))?;
         }
     }
-    Failure::all(failures)
+    Failure::combine(failures)
 }
 
-fn failure(plan: &PartitionPlan, reason: &str) -> Failure {
+fn not_recovered(plan: &PartitionPlan, reason: &str) -> Failure {
     Failure::failed(format!("{}-{} is not recovered: {reason}", plan.topic, plan.of.partition))
 }
 
 /// Describes the state of each replica of a partition, in one line.
-fn replicas(plan: &PartitionPlan) -> String {
-    let told = plan.replicas.iter().map(|(node, state)| match state {
+fn describe_replicas(plan: &PartitionPlan) -> String {
+    let descriptions = plan.replicas.iter().map(|(node, state)| match state {
         ReplicaState::Holds { last_epoch: ..0, log_end, .. } => {
             format!("{node}: empty at {log_end}")
         }
@@ -102,21 +110,28 @@ fn replicas(plan: &PartitionPlan) -> String {
         ReplicaState::Down => format!("{node}: down"),
         ReplicaState::Removed => format!("{node}: removed"),
     });
-    told.collect::<Vec<_>>().join("; ")
+    descriptions.collect::<Vec<_>>().join("; ")
 }
 
-/// Describes which records the election of `leader` may lose. The error says why there can be no election. Known acknowledged records
-/// are discarded only if the user has named the leader, which `is_chosen` tells.
-fn loss(plan: &PartitionPlan, leader: Option<NodeId>, is_chosen: bool) -> Result<String, String> {
-    let nodes = |is_meant: fn(&ReplicaState) -> bool| -> Vec<NodeId> {
-        plan.replicas.iter().filter(|(_, state)| is_meant(state)).map(|(node, _)| *node).collect()
+/// Describes which records an unclean election of `leader` may lose. The error says why there can be no election. Records that are known to be acknowledged are given up only if the operator has named a `requested_leader`.
+fn describe_loss(
+    plan: &PartitionPlan,
+    leader: Option<NodeId>,
+    requested_leader: Option<NodeId>,
+) -> Result<String, String> {
+    let nodes_where = |predicate: fn(&ReplicaState) -> bool| -> Vec<NodeId> {
+        plan.replicas.iter().filter(|(_, state)| predicate(state)).map(|(node, _)| *node).collect()
     };
-    let silent = nodes(|state| *state == ReplicaState::Silent);
-    if !silent.is_empty() {
-        return Err(format!("no answer yet from {}; run the command again", named(&silent)));
+    let unresponsive = nodes_where(|state| *state == ReplicaState::Silent);
+    if !unresponsive.is_empty() {
+        return Err(format!(
+            "no answer yet from {}; run the command again",
+            format_nodes(&unresponsive)
+        ));
     }
 
-    let Some((node, epoch, end, _)) = plan.holders().find(|(node, ..)| Some(*node) == leader)
+    // Each responding replica comes with its last leader epoch, its log end offset and its high watermark.
+    let Some((node, epoch, log_end, _)) = plan.holders().find(|(node, ..)| Some(*node) == leader)
     else {
         return match leader {
             None if plan.is_abandoned() => {
@@ -130,31 +145,38 @@ fn loss(plan: &PartitionPlan, leader: Option<NodeId>, is_chosen: bool) -> Result
         };
     };
 
-    let given_up = plan.given_up(node).map(|(other, offsets)| {
+    let delayed_records_warning = if plan.delays_delivery { DELAYED_RECORDS_WARNING } else { "" };
+    let lost_ranges = plan.given_up(node).map(|(other, offsets)| {
         format!("acknowledged offsets {} to {} of node {other}", offsets.start, offsets.end - 1)
     });
-    match given_up.collect::<Vec<_>>().join(", ") {
-        known if known.is_empty() => {}
-        known if is_chosen => {
-            let lost = format!("{known}; they are set aside there");
-            return Ok(with_delayed_records(lost, plan.delays_delivery));
+    match lost_ranges.collect::<Vec<_>>().join(", ") {
+        lost_offsets if lost_offsets.is_empty() => {}
+        lost_offsets if requested_leader.is_some() => {
+            let lost = format!("{lost_offsets}; they are set aside there");
+            return Ok(lost + delayed_records_warning);
         }
-        known => {
+        lost_offsets => {
             return Err(format!(
-                "the replicas have different histories, and node {node} lacks the {known}; choose one with --node"
+                "the replicas have different histories, and node {node} lacks the {lost_offsets}; choose one with --node"
             ));
         }
     }
 
     let is_longer = |&(_, other_epoch, other_end, _): &(NodeId, i32, i64, i64)| {
-        other_epoch == epoch && other_end > end
+        other_epoch == epoch && other_end > log_end
     };
-    let others: Vec<NodeId> = plan.holders().filter(is_longer).map(|(node, ..)| node).collect();
-    let absent = nodes(|state| !matches!(state, ReplicaState::Holds { .. }));
-    let lost = match (others.is_empty(), absent.is_empty()) {
-        (false, _) => format!("records that only {} had; they are set aside there", named(&others)),
-        (true, false) => format!("records from offset {end} on, if {} had any", named(&absent)),
-        (true, true) => format!("records from offset {end} on, if a lost disk had any"),
+    let longer_replicas: Vec<NodeId> =
+        plan.holders().filter(is_longer).map(|(node, ..)| node).collect();
+    let unavailable = nodes_where(|state| !matches!(state, ReplicaState::Holds { .. }));
+    let lost = match (longer_replicas.is_empty(), unavailable.is_empty()) {
+        (false, _) => format!(
+            "records that only {} had; they are set aside there",
+            format_nodes(&longer_replicas)
+        ),
+        (true, false) => {
+            format!("records from offset {log_end} on, if {} had any", format_nodes(&unavailable))
+        }
+        (true, true) => format!("records from offset {log_end} on, if a lost disk had any"),
     };
-    Ok(with_delayed_records(lost, plan.delays_delivery))
+    Ok(lost + delayed_records_warning)
 }

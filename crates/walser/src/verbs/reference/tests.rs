@@ -11,7 +11,7 @@ use crate::cli::top_level::Cli;
 fn committed_pages_are_up_to_date() {
     let guide = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/guide");
     let disk = env::Env::system().disk;
-    for (name, page) in pages::all() {
+    for (name, page) in pages::all_pages() {
         let committed = disk.read(&guide.join(name), 1 << 20).unwrap_or_default();
         assert!(
             committed == page.as_bytes(),

@@ -1,6 +1,5 @@
 //! `walser schema diff`. The command compares the schemas itself, so the subject's level does not matter.
 
-use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use registry::{Format, Reference, Version, Which};
@@ -11,89 +10,108 @@ use similar::udiff::UnifiedHunkHeader;
 
 use super::file;
 use super::server::Server;
-use super::subjects::{open, pretty, version};
+use super::subjects::{fetch_version, open_target, pretty_print};
 use crate::cli::OutputFormat;
 use crate::cli::schema::DiffArgs;
 use crate::failure::Failure;
-use crate::output::{self, harmless};
+use crate::output::{self, escape_control_chars};
 
 /// After this time the difference is still right, but no longer the shortest.
-const SEARCH_FOR: Duration = Duration::from_secs(2);
+const DIFF_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Unchanged lines around a change.
 const CONTEXT_LINES: usize = 3;
 
 /// One of the two schemas.
-struct Side {
+struct ComparedSchema {
     name: String,
     schema: Schema,
     /// As Walser writes it, so that the layout of a file makes no difference.
     text: String,
 }
 
-/// Prints the differences between two versions of a subject, or between a version and `--file`. The older version defaults to the last live
-/// one before the newer.
+/// Prints the differences between two versions of a subject, or between a version and `--file`. The older version defaults to the last one before the newer that is not soft-deleted.
 pub(super) async fn run(args: &DiffArgs) -> Result<(), Failure> {
-    let server = &open(&args.target)?;
+    let registry = &open_target(&args.target)?;
     let subject = &args.subject;
-    let stored = async |Version { version, definition: it, .. }: Version| {
+    let load_version = async |Version { version, definition, .. }: Version| {
         let name = format!("{subject}:{version}");
-        side(server, args, name, it.schema_type, &it.schema, &it.references).await
+        prepare_schema(
+            registry,
+            args,
+            name,
+            definition.schema_type,
+            &definition.schema,
+            &definition.references,
+        )
+        .await
     };
     let (old, new) = if let Some(path) = &args.file {
-        let it = file::submission(server, path, &args.how).await?;
+        let from_file = file::load_schema_file(registry, path, &args.how).await?;
         let name = path.display().to_string();
-        let format = it.schema_type.parse()?;
-        let new = side(server, args, name, format, &it.schema, &it.references).await?;
-        (version(server, subject, args.old).await?, new)
+        let format = from_file.schema_type.parse()?;
+        let new =
+            prepare_schema(registry, args, name, format, &from_file.schema, &from_file.references)
+                .await?;
+        (fetch_version(registry, subject, args.old).await?, new)
     } else {
-        let new = version(server, subject, args.new).await?;
-        let earlier = server.numbers(subject).await?;
-        let before = earlier.range(..new.version).rfind(|(_, is_deleted)| !**is_deleted);
-        let old = args.old.or(before.map(|(it, _)| Which::Number(*it))).ok_or_else(|| {
-            Failure::not_found(format!(
-                "{subject} has only one version; --file compares it with a file"
-            ))
-        })?;
-        (version(server, subject, Some(old)).await?, stored(new).await?)
+        let new = fetch_version(registry, subject, args.new).await?;
+        let is_deleted_by_version = registry.numbers(subject).await?;
+        let previous =
+            is_deleted_by_version.range(..new.version).rfind(|(_, is_deleted)| !**is_deleted);
+        let old =
+            args.old.or(previous.map(|(version, _)| Which::Number(*version))).ok_or_else(|| {
+                Failure::not_found(format!(
+                    "{subject} has only one version; --file compares it with a file"
+                ))
+            })?;
+        (fetch_version(registry, subject, Some(old)).await?, load_version(new).await?)
     };
-    report(args.target.remote.output, &stored(old).await?, &new)
+    print_comparison(args.target.connection.output, &load_version(old).await?, &new)
 }
 
 /// Parses one of the two schemas with its references, and formats it for the comparison.
-async fn side(
-    server: &Server,
+async fn prepare_schema(
+    registry: &Server,
     args: &DiffArgs,
     name: String,
     format: Format,
     text: &str,
     references: &[Reference],
-) -> Result<Side, Failure> {
-    let name = harmless(&name);
-    let schema = Schema::parse(format, text, &server.imports(references).await?)
-        .map_err(|why| Failure::usage(format!("{name} is no valid {format} schema: {why}")))?;
+) -> Result<ComparedSchema, Failure> {
+    let name = escape_control_chars(&name);
+    let schema = Schema::parse(format, text, &registry.imports(references).await?)
+        .map_err(|error| Failure::usage(format!("{name} is no valid {format} schema: {error}")))?;
     let mut text =
-        pretty(format, &if args.how.normalize { schema.normalized() } else { schema.text() });
-    text.extend(
-        references.iter().map(|it| format!("uses {}={}:{}\n", it.name, it.subject, it.version)),
-    );
-    Ok(Side { name, schema, text })
+        pretty_print(format, &if args.how.normalize { schema.normalized() } else { schema.text() });
+    text.extend(references.iter().map(|reference| {
+        format!("uses {}={}:{}\n", reference.name, reference.subject, reference.version)
+    }));
+    Ok(ComparedSchema { name, schema, text })
 }
 
-/// The difference in the unified format. `similar::TextDiff` would put all of its algorithms into the binary: 1.5 MB.
-fn unified(old: &Side, new: &Side) -> String {
-    let [before, after] = [old, new].map(|it| similar::DiffableStr::tokenize_lines(&*it.text));
+/// Formats the difference of two schemas as a unified diff. `similar::TextDiff` would put all of its algorithms into the binary: 1.5 MB.
+fn unified_diff(old: &ComparedSchema, new: &ComparedSchema) -> String {
+    let [old_lines, new_lines] =
+        [old, new].map(|schema| similar::DiffableStr::tokenize_lines(&*schema.text));
     #[expect(clippy::disallowed_methods, reason = "the library takes an Instant")]
-    let until = Some(Instant::now() + SEARCH_FOR);
-    let mut changes = Compact::new(Replace::new(Capture::new()), &before, &after);
-    let Ok(()) =
-        myers::diff_deadline(&mut changes, &before, 0..before.len(), &after, 0..after.len(), until);
+    let deadline = Some(Instant::now() + DIFF_TIMEOUT);
+    let mut changes = Compact::new(Replace::new(Capture::new()), &old_lines, &new_lines);
+    let Ok(()) = myers::diff_deadline(
+        &mut changes,
+        &old_lines,
+        0..old_lines.len(),
+        &new_lines,
+        0..new_lines.len(),
+        deadline,
+    );
 
     let mut text = String::new();
     for hunk in similar::group_diff_ops(changes.into_inner().into_inner().into_ops(), CONTEXT_LINES)
     {
         text += &format!("{}\n", UnifiedHunkHeader::new(&hunk));
-        for line in hunk.iter().flat_map(|it| it.iter_changes(&before, &after)) {
+        for line in hunk.iter().flat_map(|operation| operation.iter_changes(&old_lines, &new_lines))
+        {
             text += &format!("{}{}", line.tag(), line.value());
         }
     }
@@ -101,38 +119,48 @@ fn unified(old: &Side, new: &Side) -> String {
 }
 
 /// Prints the difference of the schemas, and whether they are backward and forward compatible.
-fn report(format: OutputFormat, old: &Side, new: &Side) -> Result<(), Failure> {
-    let diff = unified(old, new);
+fn print_comparison(
+    format: OutputFormat,
+    old: &ComparedSchema,
+    new: &ComparedSchema,
+) -> Result<(), Failure> {
+    let diff = unified_diff(old, new);
     let mut value = json!({"old": old.name, "new": new.name, "diff": diff});
     let mut verdicts = if diff.is_empty() { "no difference\n" } else { "\n" }.to_owned();
     for (direction, reader, writer) in [("backward", new, old), ("forward", old, new)] {
-        let breaks = reader.schema.breaks(&writer.schema, &mut Budget::default());
-        let breaks = breaks.map_err(|why| Failure::failed(why.to_string()))?;
-        let messages = Vec::from_iter(breaks.iter().map(ToString::to_string));
-        let (answer, verb) =
-            if breaks.is_empty() { ("yes", "reads") } else { ("no", "cannot read") };
+        let incompatibilities = reader.schema.breaks(&writer.schema, &mut Budget::default());
+        let incompatibilities =
+            incompatibilities.map_err(|error| Failure::failed(error.to_string()))?;
+        let messages = Vec::from_iter(incompatibilities.iter().map(ToString::to_string));
+        let (yes_or_no, verb) =
+            if incompatibilities.is_empty() { ("yes", "reads") } else { ("no", "cannot read") };
         verdicts.push_str(&format!(
-            "{direction} compatible: {answer}, {} {verb} what {} writes\n",
+            "{direction} compatible: {yes_or_no}, {} {verb} what {} writes\n",
             reader.name, writer.name
         ));
-        verdicts.extend(messages.iter().map(|it| format!("  {}\n", harmless(it))));
-        value[direction] = json!({"is_compatible": breaks.is_empty(), "messages": messages});
+        verdicts.extend(
+            messages.iter().map(|message| format!("  {}\n", escape_control_chars(message))),
+        );
+        value[direction] =
+            json!({"is_compatible": incompatibilities.is_empty(), "messages": messages});
     }
 
-    if format == OutputFormat::Json || !output::has_colour(std::io::stdout().is_terminal()) {
-        return Ok(output::report(format, &value, &(diff + &verdicts))?);
+    if format == OutputFormat::Json || !output::should_use_colour(&std::io::stdout()) {
+        return Ok(output::print_json_or_text(format, &value, &(diff + &verdicts))?);
     }
 
     for line in diff.lines() {
-        output::print_in(line.chars().next().and_then(colour), line)?;
+        output::print_coloured(line.chars().next().and_then(diff_line_colour), line)?;
     }
     Ok(output::print(&verdicts)?)
 }
 
 /// The ANSI colour for a line of a diff that begins with `sign`.
-fn colour(sign: char) -> Option<u8> {
-    [('-', 31), ('+', 32), ('@', 36)]
-        .into_iter()
-        .find(|(prefix, _)| *prefix == sign)
-        .map(|(_, colour)| colour)
+fn diff_line_colour(sign: char) -> Option<u8> {
+    match sign {
+        '-' => Some(31), // Red.
+        '+' => Some(32), // Green.
+        '@' => Some(36), // Cyan.
+        _ => None,
+    }
 }

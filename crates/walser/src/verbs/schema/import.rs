@@ -7,10 +7,10 @@ use schema_client::import::{Contents, Plan, Step, carry_out, read, restore};
 use serde_json::{Value, json};
 
 use super::server;
-use super::subjects::open;
+use super::subjects::open_target;
 use crate::cli::schema::ImportArgs;
 use crate::failure::Failure;
-use crate::output::{self, harmless};
+use crate::output::{self, escape_control_chars};
 use crate::verbs::StopSignals;
 
 /// Copies the schemas of another registry with their ids, and prints a summary. Changes nothing if the plan has problems. Even after a
@@ -19,27 +19,27 @@ pub(super) async fn run(args: &ImportArgs) -> Result<(), Failure> {
     let user = args.from_user.as_deref();
     let ca = args.from_ca.as_deref();
     let cert = args.from_cert.as_deref();
-    let source = server::access("--from", &args.from, user, ca, cert);
-    let source = server::with_login_of(
-        &crate::verbs::credentials::file(&args.target.remote.credentials)?,
+    let source = server::registry_access("--from", &args.from, user, ca, cert);
+    let source = server::merge_file_credentials(
+        &crate::verbs::credentials::read_command_config(&args.target.connection.credentials)?,
         source,
     )?;
     let source = server::Server::at(&env::Env::system(), "--from", &source)?;
-    let target = open(&args.target)?;
+    let target = open_target(&args.target)?;
     let (contents, last_id) = read(&source, &args.skip).await?;
     let plan = Plan::make(&contents, &target, args.without_rules).await?;
     for note in &plan.notes {
-        eprintln!("{}", harmless(note));
+        eprintln!("{}", escape_control_chars(note));
     }
 
     if !plan.problems.is_empty() {
-        let end = "nothing was changed; --skip SUBJECT leaves a subject out".to_owned();
-        let lines = plan.problems.iter().cloned().chain([end]);
-        return Failure::all(lines.map(Failure::failed).collect());
+        let advice = "nothing was changed; --skip SUBJECT leaves a subject out".to_owned();
+        let messages = plan.problems.iter().cloned().chain([advice]);
+        return Failure::combine(messages.map(Failure::failed).collect());
     }
 
     if !args.dry_run {
-        // Reserves all ids of the source, because records may name ids that are not copied, or not yet.
+        // Walser's own registry reserves all ids of the source, because records may name ids that are not copied, or not yet.
         if target.is_own() {
             target
                 .get::<Value>(Call::Reserve { id: last_id.max(args.last_id.unwrap_or(0)) })
@@ -47,33 +47,33 @@ pub(super) async fn run(args: &ImportArgs) -> Result<(), Failure> {
         }
 
         let mut signals = StopSignals::listen()?;
-        let mut importing = plan.unfinished.clone();
-        let done = tokio::select! {
-            done = carry_out(&plan, &target, &mut importing) => done.map_err(Failure::from),
-            () = signals.asked() => Err(Failure::failed("stopped")),
+        let mut subjects_in_import_mode = plan.unfinished.clone();
+        let import_result = tokio::select! {
+            import_result = carry_out(&plan, &target, &mut subjects_in_import_mode) => import_result.map_err(Failure::from),
+            () = signals.recv() => Err(Failure::failed("stopped")),
         };
-        let restored = tokio::select! {
-            restored = restore(&plan, &target, &importing) => restored.map_err(Failure::from),
-            () = signals.asked() => Err(Failure::failed("stopped; subjects may still be in the mode IMPORT")),
+        let mode_result = tokio::select! {
+            mode_result = restore(&plan, &target, &subjects_in_import_mode) => mode_result.map_err(Failure::from),
+            () = signals.recv() => Err(Failure::failed("stopped; subjects may still be in the mode IMPORT")),
         };
 
-        let mut failures = Vec::from_iter(done.err().into_iter().chain(restored.err()));
+        let mut failures = Vec::from_iter(import_result.err().into_iter().chain(mode_result.err()));
         if !failures.is_empty() {
             failures.push(Failure::failed(
                 "the import is incomplete; the same command goes on with it",
             ));
         }
-        Failure::all(failures)?;
+        Failure::combine(failures)?;
     }
-    report(args, &contents, &plan)
+    print_summary(args, &contents, &plan)
 }
 
-/// Prints the totals of a schema import. A dry run also lists each step.
-fn report(args: &ImportArgs, contents: &Contents, plan: &Plan<'_>) -> Result<(), Failure> {
-    let count = |is: fn(&&Step<'_>) -> bool| plan.steps.iter().filter(is).count();
-    let copied = count(|it| matches!(it, Step::Register(_)));
-    let deleted = count(|it| matches!(it, Step::Delete(_)));
-    let levels = count(|it| matches!(it, Step::Configure(..)));
+/// Prints the totals of a schema import, including the changed compatibility levels. A dry run also lists each step.
+fn print_summary(args: &ImportArgs, contents: &Contents, plan: &Plan<'_>) -> Result<(), Failure> {
+    let count = |predicate: fn(&&Step<'_>) -> bool| plan.steps.iter().filter(predicate).count();
+    let copied = count(|step| matches!(step, Step::Register(_)));
+    let deleted = count(|step| matches!(step, Step::Delete(_)));
+    let levels = count(|step| matches!(step, Step::Configure(..)));
     let subjects = contents.configs.len();
     let versions = contents.versions.len();
     let value = json!({
@@ -86,13 +86,14 @@ fn report(args: &ImportArgs, contents: &Contents, plan: &Plan<'_>) -> Result<(),
         "notes": plan.notes,
     });
 
-    let shown = plan.steps.iter().filter(|_| args.dry_run);
-    let mut text =
-        String::from_iter(shown.map(|it| format!("would {}\n", harmless(&it.to_string()))));
-    let [copy, delete] =
+    let listed_steps = plan.steps.iter().filter(|_| args.dry_run);
+    let mut text = String::from_iter(
+        listed_steps.map(|step| format!("would {}\n", escape_control_chars(&step.to_string()))),
+    );
+    let [copy_label, delete_label] =
         if args.dry_run { ["to copy", "to soft-delete"] } else { ["copied", "soft-deleted"] };
     text.push_str(&format!(
-        "subjects: {subjects}, versions: {versions}, {copy}: {copied}, {delete}: {deleted}, changed levels: {levels}\n"
+        "subjects: {subjects}, versions: {versions}, {copy_label}: {copied}, {delete_label}: {deleted}, changed levels: {levels}\n"
     ));
-    Ok(output::report(args.target.remote.output, &value, &text)?)
+    Ok(output::print_json_or_text(args.target.connection.output, &value, &text)?)
 }

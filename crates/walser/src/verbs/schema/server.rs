@@ -10,70 +10,81 @@ use schema_client::RegistryFailureKind;
 pub(super) use schema_client::Server;
 
 use crate::cli::RegistryArgs;
-use crate::cli::remote::Remote;
-use crate::failure::{ExitMeaning, Failure};
+use crate::cli::connection::ConnectionArgs;
+use crate::failure::{Failure, FailureKind};
 use crate::verbs::credentials;
 
-/// Chooses the registry: the one at `--registry`, or else the broker's own. It checks the arguments, and does not connect yet.
+/// Chooses the schema registry: the one at `--registry`, or else the broker's built-in one. It checks the arguments, and does not connect yet.
 ///
-/// The registry in `--command-config` counts only for a broker without one. A file from before a move still names the old registry.
-pub(super) fn open(remote: &Remote, args: &RegistryArgs) -> Result<Server, Failure> {
+/// The registry in `--command-config` is only the fallback for a broker without one, because a file from before a migration still names the old registry.
+pub(super) fn open_registry(
+    connection: &ConnectionArgs,
+    args: &RegistryArgs,
+) -> Result<Server, Failure> {
     let env = Env::system();
-    let file = credentials::file(&remote.credentials)?;
+    let file = credentials::read_command_config(&connection.credentials)?;
     let access_to = |url: &str| {
         let ca = args.registry_ca.as_deref();
         let cert = args.registry_cert.as_deref();
-        with_login_of(&file, access("--registry", url, args.registry_user.as_deref(), ca, cert))
+        merge_file_credentials(
+            &file,
+            registry_access("--registry", url, args.registry_user.as_deref(), ca, cert),
+        )
     };
     if let Some(url) = args.registry.as_deref().filter(|url| !url.trim().is_empty()) {
         return Ok(Server::at(&env, "--registry", &access_to(url)?)?);
     }
 
-    let remote = remote.clone();
-    let own = Server::of_cluster(move || {
-        let remote = remote.clone();
-        async move { Ok(crate::verbs::connect(&remote).await?) }
+    let connection = connection.clone();
+    let built_in = Server::of_cluster(move || {
+        let connection = connection.clone();
+        async move { Ok(crate::verbs::connect(&connection).await?) }
     });
     Ok(match file.registry_url() {
-        Some(url) => own.or_at(&env, "--registry", access_to(url).map_err(Into::into)),
-        None => own,
+        Some(url) => built_in.or_at(&env, "--registry", access_to(url).map_err(Into::into)),
+        None => built_in,
     })
 }
 
-/// Completes `given` with the credentials and TLS settings of the client `file`, if that names the same registry. The file's credentials
-/// go to no other registry.
-pub(super) fn with_login_of(
+/// Completes `access` with the credentials and TLS settings of the client properties `file`, if that names the same registry. The file's credentials go to no other registry.
+pub(super) fn merge_file_credentials(
     file: &ClientFile,
-    given: RegistryAccess,
+    access: RegistryAccess,
 ) -> Result<RegistryAccess, Failure> {
-    let base = |url: &str| url.trim().trim_end_matches('/').to_owned();
-    if file.registry_url().map(base) != Some(base(&given.url)) {
-        return Ok(given);
+    let normalize = |url: &str| url.trim().trim_end_matches('/').to_owned();
+    if file.registry_url().map(normalize) != Some(normalize(&access.url)) {
+        return Ok(access);
     }
 
-    let of_file = file.registry(&Env::system())?.unwrap_or_default();
+    let file_access = file.registry(&Env::system())?.unwrap_or_default();
     let tls = TlsSettings {
-        trust: given.tls.trust.clone().or(of_file.tls.trust.clone()),
-        keys: given.tls.keys.clone().or(of_file.tls.keys.clone()),
-        ..of_file.tls.clone()
+        trust: access.tls.trust.clone().or(file_access.tls.trust.clone()),
+        keys: access.tls.keys.clone().or(file_access.tls.keys.clone()),
+        ..file_access.tls.clone()
     };
-    let has_login = |access: &RegistryAccess| access.user.is_some() || access.token.is_some();
-    let login = if has_login(&given) || !has_login(&of_file) { given } else { of_file };
-    Ok(RegistryAccess { tls, ..login })
+    let has_credentials =
+        |candidate: &RegistryAccess| candidate.user.is_some() || candidate.token.is_some();
+    let credentials = if has_credentials(&access) || !has_credentials(&file_access) {
+        access
+    } else {
+        file_access
+    };
+    Ok(RegistryAccess { tls, ..credentials })
 }
 
-/// Builds the access to the registry that the command-line `option` names. Its password or token comes from the environment variables
-/// for that option.
-pub(super) fn access(
+/// Builds the connection settings for the registry that the command-line `option`, such as `--registry`, names. Its password or token comes from the environment variables for that option.
+pub(super) fn registry_access(
     option: &str,
     url: &str,
     user: Option<&str>,
     ca: Option<&Path>,
     cert: Option<&Path>,
 ) -> RegistryAccess {
-    let secret = |end| {
-        let value = std::env::var(schema_client::variable(option, end)).ok()?;
-        Some(value.trim_end_matches(['\r', '\n'])).filter(|it| !it.is_empty()).map(Secret::new)
+    let secret = |suffix| {
+        let value = std::env::var(schema_client::variable(option, suffix)).ok()?;
+        Some(value.trim_end_matches(['\r', '\n']))
+            .filter(|value| !value.is_empty())
+            .map(Secret::new)
     };
     let store = |path: &Path| Store::File(path.to_owned(), Secret::default());
 
@@ -87,38 +98,42 @@ pub(super) fn access(
 }
 
 impl From<schema_client::Failure> for Failure {
-    fn from(schema_client::Failure { meaning, mut lines }: schema_client::Failure) -> Failure {
-        let meaning = match meaning {
-            RegistryFailureKind::Failed => ExitMeaning::Failed,
-            RegistryFailureKind::Usage => ExitMeaning::Usage,
-            RegistryFailureKind::Unreachable => ExitMeaning::Unreachable,
-            RegistryFailureKind::Denied => ExitMeaning::Denied,
-            RegistryFailureKind::NotFound => ExitMeaning::NotFound,
+    /// Maps a failure of the schema registry client to an exit code. A broker's error adds its own messages.
+    fn from(
+        schema_client::Failure { meaning: kind, lines: mut messages }: schema_client::Failure,
+    ) -> Failure {
+        let kind = match kind {
+            RegistryFailureKind::Failed => FailureKind::Failed,
+            RegistryFailureKind::Usage => FailureKind::Usage,
+            RegistryFailureKind::Unreachable => FailureKind::Unreachable,
+            RegistryFailureKind::Denied => FailureKind::Denied,
+            RegistryFailureKind::NotFound => FailureKind::NotFound,
             RegistryFailureKind::Broker(error) => {
                 let cause = Failure::from(*error);
-                lines.extend(cause.lines);
-                cause.meaning
+                messages.extend(cause.messages);
+                cause.kind
             }
         };
-        Failure { meaning, lines }
+        Failure { kind, messages }
     }
 }
 
 impl From<Failure> for schema_client::Failure {
-    fn from(Failure { meaning, lines }: Failure) -> schema_client::Failure {
-        let meaning = match meaning {
-            ExitMeaning::Usage => RegistryFailureKind::Usage,
-            ExitMeaning::Unreachable => RegistryFailureKind::Unreachable,
-            ExitMeaning::Denied => RegistryFailureKind::Denied,
-            ExitMeaning::NotFound => RegistryFailureKind::NotFound,
+    /// Converts a command's failure, such as that of connecting to the broker, for the schema registry client.
+    fn from(Failure { kind, messages }: Failure) -> schema_client::Failure {
+        let kind = match kind {
+            FailureKind::Usage => RegistryFailureKind::Usage,
+            FailureKind::Unreachable => RegistryFailureKind::Unreachable,
+            FailureKind::Denied => RegistryFailureKind::Denied,
+            FailureKind::NotFound => RegistryFailureKind::NotFound,
             _ => RegistryFailureKind::Failed,
         };
-        schema_client::Failure { meaning, lines }
+        schema_client::Failure { meaning: kind, lines: messages }
     }
 }
 
 impl From<registry::Refusal> for Failure {
-    fn from(refusal: registry::Refusal) -> Failure {
-        schema_client::Failure::from(refusal).into()
+    fn from(error: registry::Refusal) -> Failure {
+        schema_client::Failure::from(error).into()
     }
 }

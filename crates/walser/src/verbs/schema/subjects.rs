@@ -6,50 +6,56 @@ use serde_json::Value;
 use super::server::Server;
 use crate::cli::schema::RegistryTarget;
 use crate::failure::Failure;
-use crate::verbs::similar;
+use crate::verbs::suggestions;
 
-pub(super) fn open(target: &RegistryTarget) -> Result<Server, Failure> {
-    super::server::open(&target.remote, &target.registry)
+pub(super) fn open_target(target: &RegistryTarget) -> Result<Server, Failure> {
+    super::server::open_registry(&target.connection, &target.registry)
 }
 
-/// A schema's text for people, with a line end.
-pub(super) fn pretty(format: Format, text: &str) -> String {
+/// Formats a schema's text for people, with a line end. JSON is indented.
+pub(super) fn pretty_print(format: Format, text: &str) -> String {
     match serde_json::from_str::<Value>(text) {
         Ok(json) if format != Format::Protobuf => format!("{json:#}\n"),
         _ => format!("{}\n", text.replace("\r\n", "\n").trim_end()),
     }
 }
 
-/// A version by its number, also a soft-deleted one, or else the latest live one.
-pub(super) async fn version(
-    server: &Server,
+/// Fetches a version of `subject` by its number, even a soft-deleted one, or else the latest one that is not deleted.
+pub(super) async fn fetch_version(
+    registry: &Server,
     subject: &str,
     which: Option<Which>,
 ) -> Result<Version, Failure> {
     let which = which.unwrap_or(Which::Latest);
-    let shown = if which == Which::Latest { Shown::Live } else { Shown::All };
-    match server.call(Call::Version { subject: subject.to_owned(), which, shown }).await? {
-        Err(it) if it.error_code == Code::NO_SUBJECT => Err(no_subject(server, subject).await),
-        answer => Ok(answer?),
+    let visibility = if which == Which::Latest { Shown::Live } else { Shown::All };
+    match registry
+        .call(Call::Version { subject: subject.to_owned(), which, shown: visibility })
+        .await?
+    {
+        Err(error) if error.error_code == Code::NO_SUBJECT => {
+            Err(unknown_subject(registry, subject).await)
+        }
+        response => Ok(response?),
     }
 }
 
-/// The failure for a subject that does not exist. It suggests a similar subject if there is one.
-pub(super) async fn no_subject(server: &Server, subject: &str) -> Failure {
+/// Builds the failure for a subject that does not exist. It suggests the subject of a topic with that name, one whose name only looks like `SUBJECT:VERSION`, or a similar one.
+pub(super) async fn unknown_subject(registry: &Server, subject: &str) -> Failure {
     // This is only a hint, so a failure to list the subjects does not matter.
     let call = Call::Subjects { prefix: String::new(), shown: Shown::Live };
-    let names: Vec<String> = server.get(call).await.unwrap_or_default();
+    let names: Vec<String> = registry.get(call).await.unwrap_or_default();
     let names = names.iter().map(String::as_str);
-    let of_topic = names.clone().find(|it| it.strip_suffix("-value") == Some(subject));
-    let has_number = |it: &&str| it.rsplit_once(':').is_some_and(|it| it.0 == subject);
+    let value_subject = names.clone().find(|name| name.strip_suffix("-value") == Some(subject));
+    let has_colon_suffix =
+        |name: &&str| name.rsplit_once(':').is_some_and(|(stem, _)| stem == subject);
 
-    if let Some(whole) = names.clone().find(has_number) {
+    if let Some(full_name) = names.clone().find(has_colon_suffix) {
         return Failure::not_found(format!(
-            "there is no subject '{subject}'; for '{whole}', write '{whole}:latest'"
+            "there is no subject '{subject}'; for '{full_name}', write '{full_name}:latest'"
         ));
     }
 
-    Failure::not_found(match of_topic.or_else(|| similar::nearest(subject, names)) {
+    Failure::not_found(match value_subject.or_else(|| suggestions::most_similar(subject, names)) {
         Some(other) => format!("there is no subject '{subject}'; did you mean '{other}'?"),
         None => {
             format!("there is no subject '{subject}'; 'walser schema list' lists the existing ones")

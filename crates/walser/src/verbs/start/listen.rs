@@ -2,7 +2,7 @@
 
 use std::net::Ipv6Addr;
 
-use broker::config::{BrokerConfig, Listener};
+use broker::config::{BrokerConfig, Listener, Settings};
 use broker::security::Folder;
 
 use crate::cli::StartArgs;
@@ -15,12 +15,23 @@ pub(super) fn is_token(text: &str) -> bool {
         || (text.starts_with("walser-") && text.len() > 64 && !text.contains([':', '.']))
 }
 
-/// The value for `listeners`, if the options ask for one. `is_configured` says whether settings name listeners.
-pub(super) fn listener(
+/// Whether the node joins its cluster with a token, which only a secured cluster issues.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Join {
+    WithToken,
+    WithoutToken,
+}
+
+/// Builds the value of the setting `listeners` from `--listen` and `--secure`. Returns `None` if the options ask for no listener of their own.
+///
+/// The listener is SASL_SSL with `--secure` or a join token, and also on any address other than loopback unless `--insecure` is given.
+pub(super) fn listener_from_flags(
     args: &StartArgs,
-    has_token: bool,
-    is_configured: bool,
+    join: Join,
+    settings: &Settings,
 ) -> Result<Option<String>, Failure> {
+    let has_token = join == Join::WithToken;
+    let is_configured = !settings.explicit("listeners").is_empty();
     let address = match args.listen.as_deref().map(str::trim) {
         Some(address) => address,
         None if (args.secure || has_token) && !is_configured => "127.0.0.1",
@@ -30,7 +41,8 @@ pub(super) fn listener(
         if address.parse::<Ipv6Addr>().is_ok() { &format!("[{address}]") } else { address };
     let parsed = Listener::parse(&format!("PLAINTEXT://{address}"))
         .or_else(|| Listener::parse(&format!("PLAINTEXT://{address}:9092")));
-    let Some(mut listener) = parsed.filter(|it| it.host.parse::<u16>().is_err()) else {
+    // A host that is a number is a port that the user has given without a host.
+    let Some(mut listener) = parsed.filter(|listener| listener.host.parse::<u16>().is_err()) else {
         return Err(Failure::usage(format!("--listen takes HOST or HOST:PORT, not '{address}'")));
     };
     if args.secure || has_token || !(args.insecure || listener.is_loopback()) {
@@ -39,8 +51,8 @@ pub(super) fn listener(
     Ok(Some(listener.to_string()))
 }
 
-/// The lines after a start that tell how clients log in. Empty if they need not.
-pub(super) fn how_to_connect(config: &BrokerConfig, running: &Running) -> String {
+/// Formats the lines after a start that tell how clients authenticate: the generated admin password, and the CA file of the broker's own certificates. Empty if clients need neither.
+pub(super) fn format_login_help(config: &BrokerConfig, running: &Running) -> String {
     let admin = config.security.admin().unwrap_or("NAME");
     let mut text = String::new();
     if let Some(password) = &running.admin_password {
@@ -50,15 +62,19 @@ pub(super) fn how_to_connect(config: &BrokerConfig, running: &Running) -> String
         );
     }
 
-    if config.security.listeners.first().is_some_and(|it| it.is_managed() && it.protocol.has_sasl())
+    if config
+        .security
+        .listeners
+        .first()
+        .is_some_and(|listener| listener.is_managed() && listener.protocol.has_sasl())
     {
-        let file = Folder::of(&config.metadata_log_dir).trusted();
-        let file = file.canonicalize().unwrap_or(file).display().to_string();
+        let ca_file = Folder::of(&config.metadata_log_dir).trusted();
+        let ca_file = ca_file.canonicalize().unwrap_or(ca_file).display().to_string();
         let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
         text += &format!(
-            "clients    SASL_SSL with SCRAM-SHA-512; they have to trust {file}\n\
+            "clients    SASL_SSL with SCRAM-SHA-512; they have to trust {ca_file}\n\
              login      export WALSER_CA={} WALSER_USER={} WALSER_PASSWORD=...\n",
-            quoted(&file),
+            quoted(&ca_file),
             quoted(admin),
         );
     }

@@ -3,20 +3,23 @@
 use broker::config::{BrokerConfig, Protocol};
 use walser::serve::Running;
 
-/// A line for each protocol whose first listener found its default port taken.
-pub(crate) fn moved_ports(config: &BrokerConfig, running: &Running) -> String {
+/// Formats a warning line for each protocol whose default port was in use, so that its first listener has taken another one.
+pub(crate) fn format_port_warnings(config: &BrokerConfig, running: &Running) -> String {
     let console_port = running.urls.first().and_then(|url| port_of_url(url));
     let mut ports = Vec::from_iter(console_port.map(|port| (Protocol::HTTP, port)));
-    ports.extend(running.listeners().iter().map(|it| (it.protocol, it.address.port())));
+    ports.extend(
+        running.listeners().iter().map(|listener| (listener.protocol, listener.address.port())),
+    );
     ports.dedup_by_key(|(protocol, _)| *protocol);
 
     let mut lines = String::new();
     for (protocol, port) in ports {
-        let usual =
+        let default_port =
             config.beside_kafka(protocol).map_or(protocol.port, |(listener, _)| listener.port);
-        if port != usual && !config.has_listeners_of(protocol) {
+        if port != default_port && !config.has_listeners_of(protocol) {
             let name = protocol.name;
-            lines += &format!("attention  port {usual} is taken, so {name} listens on {port}\n");
+            lines +=
+                &format!("attention  port {default_port} is taken, so {name} listens on {port}\n");
         }
     }
     lines

@@ -11,37 +11,44 @@ use client::{
 };
 use serde_json::json;
 
-use crate::cli::remote::Remote;
+use crate::cli::connection::ConnectionArgs;
 use crate::cli::{CopyArgs, Credentials, OutputFormat};
 use crate::failure::Failure;
-use crate::output::{self, thousands};
+use crate::output::{self, format_count};
 use crate::verbs::consume::select;
 use crate::verbs::ranges::{self, RangeReader};
-use crate::verbs::topics::existing;
+use crate::verbs::topics::require_topic;
 use crate::verbs::{config, connect};
 
-const SIZE_LIMIT: &str = "max.message.bytes";
-/// Without these settings, a new target could refuse or expire records that the source keeps.
-const INHERITED: [&str; 4] = ["cleanup.policy", "retention.ms", "retention.bytes", SIZE_LIMIT];
+const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
+/// Without these settings, a new target could reject or expire records that the source keeps.
+const INHERITED_SETTINGS: [&str; 4] =
+    ["cleanup.policy", "retention.ms", "retention.bytes", MAX_MESSAGE_BYTES];
 
 /// Copies a range of a topic's committed records to another topic, in this cluster or in `--target-server`.
 pub(super) async fn run(args: &CopyArgs) -> Result<(), Failure> {
-    let cluster = connect(&args.remote).await?;
-    let other = match args.target_server.clone() {
+    let cluster = connect(&args.connection).await?;
+    let target_cluster = match args.target_server.clone() {
         Some(bootstrap_server) => {
             let credentials =
                 Credentials { command_config: args.target_config.clone(), ..Default::default() };
-            connect(&Remote { bootstrap_server, credentials, ..args.remote.clone() }).await?
+            connect(&ConnectionArgs { bootstrap_server, credentials, ..args.connection.clone() })
+                .await?
         }
         None => cluster.clone(),
     };
-    if args.source == args.target && cluster.info().cluster_id == other.info().cluster_id {
+    if args.source == args.target && cluster.info().cluster_id == target_cluster.info().cluster_id {
         return Err(Failure::usage("source and target are the same topic; name another target"));
     }
 
-    let source = existing(&cluster, &args.source).await?;
-    if let Some(number) = args.partition.iter().find(|it| source.partition(**it).is_none()) {
-        return Err(Failure::not_found(format!("{} has no partition {number}", args.source)));
+    let source = require_topic(&cluster, &args.source).await?;
+    if let Some(partition_index) =
+        args.partition.iter().find(|index| source.partition(**index).is_none())
+    {
+        return Err(Failure::not_found(format!(
+            "{} has no partition {partition_index}",
+            args.source
+        )));
     }
 
     let mut topic_partitions: Vec<_> = crate::verbs::topics::topic_partitions(&source).collect();
@@ -53,23 +60,26 @@ pub(super) async fn run(args: &CopyArgs) -> Result<(), Failure> {
     // If retention deletes records before they are read, the copy fails instead of having a gap.
     let options = ConsumerOptions { isolation, reset: OffsetReset::Fail, ..Default::default() };
     let mut reader = RangeReader::new(&cluster, options);
-    let extents =
-        ranges::between(&cluster, isolation, &topic_partitions, args.from..args.before).await?;
-    reader.assign(extents).await?;
+    let offset_ranges =
+        ranges::resolve_ranges(&cluster, isolation, &topic_partitions, args.from..args.before)
+            .await?;
+    reader.assign(offset_ranges).await?;
 
     let target = if args.dry_run {
         None
     } else {
-        Some(Target::open(args, &cluster, &source, &other).await?)
+        Some(TargetTopic::open(args, &cluster, &source, &target_cluster).await?)
     };
     let mut copied = 0;
-    if let Err(mut failure) = copy(args, reader, target, &mut copied).await {
-        failure.lines.push(format!("the copy is incomplete after {} records", thousands(copied)));
+    if let Err(mut failure) = copy_records(args, reader, target, &mut copied).await {
+        failure
+            .messages
+            .push(format!("the copy is incomplete after {} records", format_count(copied)));
         return Err(failure);
     }
 
     let CopyArgs { source, target, dry_run, .. } = args;
-    match args.remote.output {
+    match args.connection.output {
         OutputFormat::Json => output::print_json(
             &json!({ "source": source, "target": target, "records": copied, "dry_run": dry_run }),
         )?,
@@ -78,7 +88,7 @@ pub(super) async fn run(args: &CopyArgs) -> Result<(), Failure> {
             let noun = if copied == 1 { "record" } else { "records" };
             output::print(&format!(
                 "{verb} {} {noun} from {source} to {target}\n",
-                thousands(copied)
+                format_count(copied)
             ))?;
         }
     }
@@ -87,52 +97,58 @@ pub(super) async fn run(args: &CopyArgs) -> Result<(), Failure> {
 
 /// Appends the reader's records that pass `--grep` to `target`, and counts them in `copied`. Without a target, in a dry run, it only
 /// counts.
-async fn copy(
+async fn copy_records(
     args: &CopyArgs,
     mut reader: RangeReader,
-    target: Option<Target>,
+    target: Option<TargetTopic>,
     copied: &mut u64,
 ) -> Result<(), Failure> {
-    let total = reader.left();
-    let bar = output::progress(Some(total));
-    while let Some(mut records) = reader.next().await? {
-        records.retain(|record| select::matches(args.grep.as_ref(), record));
+    let total = reader.remaining_offsets();
+    let bar = output::record_progress_bar(Some(total));
+    while let Some(mut records) = reader.next_records().await? {
+        records.retain(|record| select::matches_grep(args.grep.as_ref(), record));
         match &target {
             Some(target) => target.append(records, copied).await?,
             None => *copied += records.len() as u64,
         }
-        bar.set_position(total - reader.left());
+        bar.set_position(total - reader.remaining_offsets());
     }
     Ok(())
 }
 
-struct Target {
+struct TargetTopic {
     producer: Producer,
     name: Arc<str>,
     keeps_partitions: bool,
 }
 
-impl Target {
-    /// Creates a producer for the target topic in the cluster `to`. A missing topic is created like `source`.
+impl TargetTopic {
+    /// Creates a producer for the target topic in `target_cluster`. A missing topic is created like `source`. Records keep their partition if both topics have as many.
     async fn open(
         args: &CopyArgs,
-        from: &Cluster,
+        source_cluster: &Cluster,
         source: &Topic,
-        to: &Cluster,
-    ) -> Result<Target, Failure> {
-        let topic = match to.topic(&args.target).await {
+        target_cluster: &Cluster,
+    ) -> Result<TargetTopic, Failure> {
+        let topic = match target_cluster.topic(&args.target).await {
             Ok(topic) => topic,
             Err(_) => {
-                crate::verbs::topics::ensure(to, &topic_like(from, source, &args.target).await?)
-                    .await?
+                crate::verbs::topics::ensure_topic(
+                    target_cluster,
+                    &new_topic_like(source_cluster, source, &args.target).await?,
+                )
+                .await?
             }
         };
 
         let defaults = ProducerOptions::default();
         // A user who may write need not be allowed to see settings.
         let limits =
-            config::topic_values(to, &[&args.target], SIZE_LIMIT).await.unwrap_or_default();
-        let limit = limits.get(&args.target).and_then(|it| it.parse().ok()).unwrap_or(usize::MAX);
+            config::fetch_topic_setting(target_cluster, &[&args.target], MAX_MESSAGE_BYTES)
+                .await
+                .unwrap_or_default();
+        let limit =
+            limits.get(&args.target).and_then(|limit| limit.parse().ok()).unwrap_or(usize::MAX);
         let options = ProducerOptions {
             codec: args.compression,
             batch_bytes: defaults.batch_bytes.min(limit / 2),
@@ -140,8 +156,8 @@ impl Target {
             ..defaults
         };
 
-        Ok(Target {
-            producer: Producer::new(to, options),
+        Ok(TargetTopic {
+            producer: Producer::new(target_cluster, options),
             name: topic.name.clone(),
             keeps_partitions: topic.partitions.len() == source.partitions.len(),
         })
@@ -170,14 +186,23 @@ impl Target {
     }
 }
 
-/// Describes a new topic that can hold what `source` holds.
-async fn topic_like(cluster: &Cluster, source: &Topic, name: &str) -> Result<NewTopic, Failure> {
+/// Describes a new topic `name` that can hold what `source` holds: it has the same partition count, cleanup policy, retention and size limit.
+async fn new_topic_like(
+    cluster: &Cluster,
+    source: &Topic,
+    name: &str,
+) -> Result<NewTopic, Failure> {
     let resource = ConfigResource::topic(&*source.name);
-    let settings = Admin::new(cluster).describe_configs(&resource, Some(&INHERITED), false).await?;
+    let settings = Admin::new(cluster)
+        .describe_configs(&resource, Some(&INHERITED_SETTINGS), /* with_documentation */ false)
+        .await?;
     Ok(NewTopic {
         name: name.to_owned(),
         partitions: i32::try_from(source.partitions.len()).ok(),
         replication_factor: None,
-        configs: settings.into_iter().filter_map(|it| Some((it.name, it.value?))).collect(),
+        configs: settings
+            .into_iter()
+            .filter_map(|setting| Some((setting.name, setting.value?)))
+            .collect(),
     })
 }

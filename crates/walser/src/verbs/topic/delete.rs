@@ -6,37 +6,36 @@ use client::{Admin, Cluster};
 use insight::request::InsightRequest;
 use serde_json::json;
 
-use crate::cli::remote::Remote;
+use crate::cli::connection::ConnectionArgs;
 use crate::cli::{DeleteTopicsArgs, OutputFormat};
 use crate::failure::Failure;
 use crate::output;
-use crate::verbs::waiting::{self, Backlogs};
-use crate::verbs::{agrees, connect, similar, topics};
+use crate::verbs::backlogs::{self, Backlogs};
+use crate::verbs::{connect, prompt_yes_no, suggestions, topics};
 
-const LOSS: &str =
+const LOSS_WARNING: &str =
     "these consumers lose their messages, and a queue is deleted with its topic and its bindings";
 
-/// Deletes the named topics or all with `--prefix`, after a warning about their consumers. A failure for one topic does not stop the
-/// others.
+/// Deletes the named topics or all with `--prefix`, after a warning about their consumers. A prefix, or a topic with unconsumed messages, needs confirmation. A failure for one topic does not stop the others.
 pub(super) async fn run(args: &DeleteTopicsArgs) -> Result<(), Failure> {
-    let cluster = connect(&args.remote).await?;
+    let cluster = connect(&args.connection).await?;
     let names = match &args.prefix {
-        Some(prefix) => beginning_with(&cluster, prefix).await?,
-        None => crate::verbs::topics::names(&args.names).map(str::to_owned).collect(),
+        Some(prefix) => topics_with_prefix(&cluster, prefix).await?,
+        None => crate::verbs::topics::split_names(&args.names).map(str::to_owned).collect(),
     };
-    let readers = Backlogs::all(&args.remote)
+    let backlogs = Backlogs::fetch_all(&args.connection)
         .await
-        .filter(|it| it.topic.as_ref().is_some_and(|topic| names.contains(topic)));
-    readers.warn(LOSS);
-    let letters = dead_letter_losses(&args.remote, &names).await;
-    let drops_letters = !letters.is_empty();
-    waiting::warn("this affects dead letters", letters);
+        .filter(|backlog| backlog.topic.as_ref().is_some_and(|topic| names.contains(topic)));
+    backlogs.warn(LOSS_WARNING);
+    let dead_letter_warnings = dead_letter_losses(&args.connection, &names).await;
+    let drops_dead_letters = !dead_letter_warnings.is_empty();
+    backlogs::warn_with_list("this affects dead letters", dead_letter_warnings);
     if args.dry_run {
-        return preview(&cluster, &names, &readers, args.remote.output).await;
+        return print_dry_run(&cluster, &names, &backlogs, args.connection.output).await;
     }
-    let drops_messages = drops_letters || readers.may_have_messages();
+    let drops_messages = drops_dead_letters || backlogs.may_have_messages();
     if (args.prefix.is_some() || drops_messages) && !args.yes {
-        confirm(&names)?;
+        confirm_deletion(&names)?;
     }
 
     let admin = Admin::new(&cluster);
@@ -45,19 +44,21 @@ pub(super) async fn run(args: &DeleteTopicsArgs) -> Result<(), Failure> {
     for name in &names {
         match admin.delete_topic(name).await {
             Ok(()) => deleted.push(name.as_str()),
-            Err(error) => failures.push(similar::explain(&cluster, error).await),
+            Err(error) => failures.push(suggestions::suggest_similar_topic(&cluster, error).await),
         }
     }
 
-    print_deleted("topic", &deleted, args.remote.output)?;
-    Failure::all(failures)
+    print_deleted("topic", &deleted, args.connection.output)?;
+    Failure::combine(failures)
 }
 
-/// Says what the deletion of these topics does to dead letters.
-async fn dead_letter_losses(remote: &Remote, names: &[String]) -> Vec<String> {
-    let open = waiting::ask::<BTreeMap<String, i64>>(remote, InsightRequest::OpenLetters).await;
-    let open = open.unwrap_or_default();
-    let loss = |name: &String| match open.get(name) {
+/// Returns a warning for each of the topics `names` whose deletion affects dead letters: it has open ones, or it is the ledger topic that records which were redriven or discarded.
+async fn dead_letter_losses(connection: &ConnectionArgs, names: &[String]) -> Vec<String> {
+    let open_counts =
+        backlogs::try_fetch_view::<BTreeMap<String, i64>>(connection, InsightRequest::OpenLetters)
+            .await;
+    let open_counts = open_counts.unwrap_or_default();
+    let loss = |name: &String| match open_counts.get(name) {
         _ if name == dead_letters::LEDGER => Some(format!(
             "without {name}, all redriven and discarded dead letters are open again, and a redrive repeats them"
         )),
@@ -69,7 +70,8 @@ async fn dead_letter_losses(remote: &Remote, names: &[String]) -> Vec<String> {
     names.iter().filter_map(loss).collect()
 }
 
-async fn beginning_with(cluster: &Cluster, prefix: &str) -> Result<Vec<String>, Failure> {
+/// Returns the names of the topics that begin with `prefix`, without internal ones. Fails if there is none.
+async fn topics_with_prefix(cluster: &Cluster, prefix: &str) -> Result<Vec<String>, Failure> {
     let mut topics = cluster.topics().await?;
     topics.retain(|topic| !topic.is_internal && topic.name.starts_with(prefix));
     if topics.is_empty() {
@@ -78,39 +80,43 @@ async fn beginning_with(cluster: &Cluster, prefix: &str) -> Result<Vec<String>, 
     Ok(topics.iter().map(|topic| topic.name.to_string()).collect())
 }
 
-/// Prints the topics and queues that would be deleted, for `--dry-run`. Fails if a topic does not exist.
-async fn preview(
+/// Prints the topics that would be deleted, for `--dry-run`, and the AMQP queues among `backlogs` that would go with them. Fails if a topic does not exist.
+async fn print_dry_run(
     cluster: &Cluster,
     names: &[String],
-    readers: &Backlogs,
+    backlogs: &Backlogs,
     format: OutputFormat,
 ) -> Result<(), Failure> {
     let mut text = String::new();
     for name in names {
-        topics::existing(cluster, name).await?;
+        topics::require_topic(cluster, name).await?;
         text.push_str(&format!("would delete topic {name}\n"));
     }
-    for queue in readers.items.iter().filter(|reader| reader.kind.ends_with("queue")) {
+    for queue in backlogs.items.iter().filter(|backlog| backlog.kind.ends_with("queue")) {
         text.push_str(&format!("would delete queue {}\n", queue.reader.escape_debug()));
     }
 
     let mut document = json!({ "would_delete": names });
-    if !readers.items.is_empty() {
-        document["readers"] = json!(readers.items);
+    if !backlogs.items.is_empty() {
+        document["readers"] = json!(backlogs.items);
     }
-    Ok(output::report(format, &document, &text)?)
+    Ok(output::print_json_or_text(format, &document, &text)?)
 }
 
-fn confirm(names: &[String]) -> Result<(), Failure> {
+/// Lists the topics, and asks whether to delete them. Fails after a no, or without a terminal.
+fn confirm_deletion(names: &[String]) -> Result<(), Failure> {
     eprintln!("{}", names.join("\n"));
-    match agrees(&format!("delete the topics above ({}) and all their records?", names.len()))? {
+    match prompt_yes_no(&format!(
+        "delete the topics above ({}) and all their records?",
+        names.len()
+    ))? {
         Some(true) => Ok(()),
         Some(false) => Err(Failure::failed("nothing was deleted")),
         None => Err(Failure::usage("nothing was deleted; give --yes to delete the topics above")),
     }
 }
 
-/// Prints the names that were deleted.
+/// Prints the names that were deleted. `kind` is "topic" or "group".
 pub(crate) fn print_deleted(
     kind: &str,
     names: &[&str],

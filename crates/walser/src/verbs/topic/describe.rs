@@ -18,115 +18,119 @@ use serde_json::{Value, json};
 use crate::cli::{DescribeTopicsArgs, OutputFormat};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
-use crate::verbs::topics::names;
-use crate::verbs::waiting::Backlogs;
-use crate::verbs::{connect, similar};
+use crate::verbs::backlogs::Backlogs;
+use crate::verbs::topics::split_names;
+use crate::verbs::{connect, suggestions};
 
 /// Prints a description of each named topic. A failure for one topic does not stop the others.
 pub(super) async fn run(args: &DescribeTopicsArgs) -> Result<(), Failure> {
-    let cluster = connect(&args.remote).await?;
+    let cluster = connect(&args.connection).await?;
     let mut failures = Vec::new();
     let mut documents = Vec::new();
-    for name in names(&args.names) {
-        match describe(&args.remote, &cluster, name).await {
-            Ok(description) => match args.remote.output {
-                OutputFormat::Json => documents.push(description.json()),
-                OutputFormat::Table => output::print(&description.text())?,
+    for name in split_names(&args.names) {
+        match describe_topic(&args.connection, &cluster, name).await {
+            Ok(description) => match args.connection.output {
+                OutputFormat::Json => documents.push(description.to_json()),
+                OutputFormat::Table => output::print(&description.to_text())?,
             },
             Err(failure) => failures.push(failure),
         }
     }
 
-    if args.remote.output == OutputFormat::Json {
+    if args.connection.output == OutputFormat::Json {
         output::print_json(&Value::Array(documents))?;
     }
-    Failure::all(failures)
+    Failure::combine(failures)
 }
 
-struct Description {
+struct TopicDescription {
     topic: Arc<Topic>,
     durability: Option<String>,
     /// What an acknowledgement means with this durability.
-    acknowledged: Option<String>,
+    ack_guarantee: Option<String>,
     /// The mirror that keeps the topic read-only.
     mirror: Option<String>,
     /// Settings made on the topic itself.
     settings: BTreeMap<String, String>,
-    readers: Backlogs,
+    backlogs: Backlogs,
     partitions: Rows,
-    /// Why partitions are not online or lack a replica, by partition number.
-    reasons: Vec<(i32, String)>,
+    /// Why partitions are not online or lack a replica, by partition index.
+    problems: Vec<(i32, String)>,
 }
 
 /// Whether a partition can be used.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
+enum PartitionState {
     Online,
     /// It can be read but not written.
     ReadOnly,
     Offline,
 }
 
-impl State {
-    const fn text(self) -> &'static str {
+impl PartitionState {
+    const fn as_str(self) -> &'static str {
         match self {
-            State::Online => "online",
-            State::ReadOnly => "read only",
-            State::Offline => "offline",
+            PartitionState::Online => "online",
+            PartitionState::ReadOnly => "read only",
+            PartitionState::Offline => "offline",
         }
     }
 }
 
 /// Collects a topic's settings, its consumers, and the state and offsets of each partition, with the reason for each that is not online.
-async fn describe(
-    remote: &crate::cli::remote::Remote,
+async fn describe_topic(
+    connection: &crate::cli::connection::ConnectionArgs,
     cluster: &Cluster,
     name: &str,
-) -> Result<Description, Failure> {
+) -> Result<TopicDescription, Failure> {
     let admin = Admin::new(cluster);
     let topic = match admin.describe_topic(name).await {
         Ok(topic) => topic,
-        Err(error) => return Err(similar::explain(cluster, error).await),
+        Err(error) => return Err(suggestions::suggest_similar_topic(cluster, error).await),
     };
     let with_documentation = false;
     let entries =
         admin.describe_configs(&ConfigResource::topic(name), None, with_documentation).await?;
-    let value = |key: &str| entries.iter().find(|e| e.name == key).and_then(|e| e.value.clone());
-    let durability = value("durability");
-    let bound = |key: &str| value(key).unwrap_or_default();
-    let acknowledged = durability
-        .as_deref()
-        .and_then(|how| acknowledgement(how, &bound("flush.messages"), &bound("flush.ms")));
+    let setting = |key: &str| {
+        entries.iter().find(|entry| entry.name == key).and_then(|entry| entry.value.clone())
+    };
+    let durability = setting("durability");
+    let flush_limit = |key: &str| setting(key).unwrap_or_default();
+    let ack_guarantee = durability.as_deref().and_then(|durability_name| {
+        acknowledgement(durability_name, &flush_limit("flush.messages"), &flush_limit("flush.ms"))
+    });
     // A leader that has just moved is no reason to call its partition offline.
-    let moved_by = env::clock::Deadline::after(LEADER_MOVES_WITHIN);
+    let leader_deadline = env::clock::Deadline::after(LEADER_MOVE_TIMEOUT);
     let mut topic = topic;
-    let mut starts = offsets(&admin, &topic, OffsetSpec::Earliest).await;
-    while starts.iter().any(is_leader_moving) && !moved_by.has_passed() {
-        env::clock::sleep(LEADER_MOVES_WITHIN / 20).await;
+    let mut starts = try_list_offsets(&admin, &topic, OffsetSpec::Earliest).await;
+    while starts.iter().any(is_leader_moving) && !leader_deadline.has_passed() {
+        env::clock::sleep(LEADER_MOVE_TIMEOUT / 20).await;
         topic = admin.describe_topic(name).await?;
-        starts = offsets(&admin, &topic, OffsetSpec::Earliest).await;
+        starts = try_list_offsets(&admin, &topic, OffsetSpec::Earliest).await;
     }
-    let ends = offsets(&admin, &topic, OffsetSpec::Latest).await;
+    let ends = try_list_offsets(&admin, &topic, OffsetSpec::Latest).await;
     let columns =
         &["partition", "state", "leader", "replicas", "in sync", "start", "end", "records"];
 
     let mut partitions = Rows::new(columns);
     let mut not_online = Vec::new();
     for ((partition, start), end) in topic.partitions.iter().zip(starts).zip(ends) {
-        let (state, refusal) = match (start.as_ref().err(), partition.leader) {
-            (Some(error), _) => (State::Offline, Some(error.clone())),
-            (None, Some(leader)) if partition.offline.contains(&leader) => (State::ReadOnly, None),
-            (None, _) => (State::Online, None),
+        let (state, offset_error) = match (start.as_ref().err(), partition.leader) {
+            (Some(error), _) => (PartitionState::Offline, Some(error.clone())),
+            (None, Some(leader)) if partition.offline.contains(&leader) => {
+                (PartitionState::ReadOnly, None)
+            }
+            (None, _) => (PartitionState::Online, None),
         };
-        if state != State::Online {
-            not_online.push((partition, state, refusal));
+        if state != PartitionState::Online {
+            not_online.push((partition, state, offset_error));
         }
 
         let start = start.ok().flatten();
         let end = end.ok().flatten();
         partitions.push([
             json!(partition.id),
-            json!(state.text()),
+            json!(state.as_str()),
             json!(partition.leader),
             json!(partition.replicas),
             json!(partition.isr),
@@ -139,35 +143,41 @@ async fn describe(
     // If log directories cannot be listed, the reason only has less detail.
     let dirs =
         if not_online.is_empty() { Vec::new() } else { admin.log_dirs().await.unwrap_or_default() };
-    let reason = |(partition, state, refusal): (&Partition, State, Option<ClientError>)| {
-        (partition.id, reason(&topic, partition, state, refusal.as_ref(), &dirs))
-    };
-    let mut reasons: Vec<_> = not_online.into_iter().map(reason).collect();
-    reasons.extend(removed_replicas(&admin, &topic).await);
+    let explain =
+        |(partition, state, offset_error): (&Partition, PartitionState, Option<ClientError>)| {
+            (
+                partition.id,
+                explain_not_online(&topic, partition, state, offset_error.as_ref(), &dirs),
+            )
+        };
+    let mut problems: Vec<_> = not_online.into_iter().map(explain).collect();
+    problems.extend(notes_on_removed_replicas(&admin, &topic).await);
 
     // Source 1 is the topic itself.
     let overrides = entries.iter().filter(|entry| entry.source == 1);
-    let settings =
-        overrides.map(|e| (e.name.clone(), e.value.clone().unwrap_or_default())).collect();
+    let settings = overrides
+        .map(|entry| (entry.name.clone(), entry.value.clone().unwrap_or_default()))
+        .collect();
     #[cfg(feature = "mirror")]
-    let mirror = crate::verbs::mirror::of_topic(cluster, name).await;
+    let mirror = crate::verbs::mirror::mirror_of_topic(cluster, name).await;
     #[cfg(not(feature = "mirror"))]
     let mirror = None;
-    let readers = Backlogs::of_topic(remote, name).await;
-    Ok(Description {
+    let backlogs = Backlogs::fetch_for_topic(connection, name).await;
+    Ok(TopicDescription {
         topic,
-        readers,
+        backlogs,
         durability,
-        acknowledged,
+        ack_guarantee,
         mirror,
         settings,
         partitions,
-        reasons,
+        problems,
     })
 }
 
-/// Names each replica whose node has left the cluster. It stays listed until another node can take its place.
-async fn removed_replicas(admin: &Admin, topic: &Topic) -> Vec<(i32, String)> {
+/// Returns a note, with its partition index, for each replica whose node has left the cluster. Such a replica stays listed until another node can take its place.
+async fn notes_on_removed_replicas(admin: &Admin, topic: &Topic) -> Vec<(i32, String)> {
+    // A replica on a removed node is not in sync, so a full ISR saves the request.
     if topic.partitions.iter().all(|partition| partition.isr.len() == partition.replicas.len()) {
         return Vec::new();
     }
@@ -186,43 +196,44 @@ async fn removed_replicas(admin: &Admin, topic: &Topic) -> Vec<(i32, String)> {
 }
 
 /// How long a new leader may take to learn of its role.
-const LEADER_MOVES_WITHIN: std::time::Duration = std::time::Duration::from_secs(2);
+const LEADER_MOVE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
-fn is_leader_moving(found: &Result<Option<i64>, ClientError>) -> bool {
+/// Whether an offset look-up has failed only because the partition's leader is changing.
+fn is_leader_moving(result: &Result<Option<i64>, ClientError>) -> bool {
     use wire::ErrorCode::{
         FencedLeaderEpoch, NotLeaderOrFollower, OffsetNotAvailable, UnknownLeaderEpoch,
     };
     matches!(
-        found.as_ref().err().and_then(ClientError::code),
+        result.as_ref().err().and_then(ClientError::code),
         Some(NotLeaderOrFollower | FencedLeaderEpoch | UnknownLeaderEpoch | OffsetNotAvailable)
     )
 }
 
-/// The offset of each partition, or the error that prevented the lookup.
-async fn offsets(
+/// Looks up the offset `spec` in each partition of `topic`, without retries. Returns the offset or the error of each.
+async fn try_list_offsets(
     admin: &Admin,
     topic: &Topic,
     spec: OffsetSpec,
 ) -> Vec<Result<Option<i64>, ClientError>> {
     let topic_partition =
         |partition: &Partition| TopicPartition::new(topic.name.clone(), partition.id);
-    let wanted: Vec<_> = topic.partitions.iter().map(|p| (topic_partition(p), spec)).collect();
-    let found = admin.list_offsets_now(Isolation::ReadUncommitted, &wanted).await;
-    found.into_iter().map(|listed| Ok(listed?.offset.map(|offset| offset.0))).collect()
+    let queries: Vec<_> =
+        topic.partitions.iter().map(|partition| (topic_partition(partition), spec)).collect();
+    let results = admin.list_offsets_now(Isolation::ReadUncommitted, &queries).await;
+    results.into_iter().map(|listed| Ok(listed?.offset.map(|offset| offset.0))).collect()
 }
 
-/// Explains why a partition is not online. Names the failed log directory among `dirs` if there is one, and otherwise quotes the
-/// broker's `refusal`.
-fn reason(
+/// Explains why a partition is not online. Names the failed log directory among `dirs` if there is one, and otherwise quotes the broker's `offset_error`.
+fn explain_not_online(
     topic: &Topic,
     partition: &Partition,
-    state: State,
-    refusal: Option<&ClientError>,
+    state: PartitionState,
+    offset_error: Option<&ClientError>,
     dirs: &[LogDir],
 ) -> String {
     let is_failed_at_replica =
         |dir: &&LogDir| dir.error.is_some() && partition.replicas.contains(&dir.broker);
-    let holds = |dir: &LogDir| {
+    let has_this_partition = |dir: &LogDir| {
         let is_this_partition = |topic_partition: &TopicPartition| {
             topic_partition.topic == topic.name && topic_partition.partition == partition.id
         };
@@ -230,43 +241,46 @@ fn reason(
     };
 
     // A directory that failed while running still lists its replicas. A missing one does not.
-    let failed: Vec<&LogDir> = dirs.iter().filter(is_failed_at_replica).collect();
-    let known = failed.iter().filter(|dir| holds(dir)).copied().collect::<Vec<_>>();
-    let missing = failed.iter().filter(|dir| dir.replicas.is_empty()).copied().collect::<Vec<_>>();
-    let named = if known.is_empty() { missing } else { known };
+    let failed_dirs: Vec<&LogDir> = dirs.iter().filter(is_failed_at_replica).collect();
+    let dirs_with_partition =
+        failed_dirs.iter().filter(|dir| has_this_partition(dir)).copied().collect::<Vec<_>>();
+    let missing_dirs =
+        failed_dirs.iter().filter(|dir| dir.replicas.is_empty()).copied().collect::<Vec<_>>();
+    let suspects = if dirs_with_partition.is_empty() { missing_dirs } else { dirs_with_partition };
     let paths: Vec<String> =
-        named.iter().map(|dir| format!("{} of broker {}", dir.path, dir.broker)).collect();
-    let what = match state {
-        State::ReadOnly => "it takes no records until the broker is restarted",
-        State::Offline | State::Online => "it can be neither read nor written",
+        suspects.iter().map(|dir| format!("{} of broker {}", dir.path, dir.broker)).collect();
+    let effect = match state {
+        PartitionState::ReadOnly => "it takes no records until the broker is restarted",
+        PartitionState::Offline | PartitionState::Online => "it can be neither read nor written",
     };
     if paths.is_empty() {
-        let said = refusal.map(|error| format!(": {error}")).unwrap_or_default();
-        return format!("{what}{said}");
+        let cause = offset_error.map(|error| format!(": {error}")).unwrap_or_default();
+        return format!("{effect}{cause}");
     }
 
     let verb = if let [_] = paths.as_slice() { "failed" } else { "failed, one of which has it" };
     format!(
-        "{what}: log directory {} {verb}; the broker's log says why, and how to come back",
+        "{effect}: log directory {} {verb}; the broker's log says why, and how to come back",
         paths.join(", ")
     )
 }
 
-impl Description {
-    fn json(&self) -> Value {
+impl TopicDescription {
+    /// Converts the description to JSON, for `walser topic describe`.
+    fn to_json(&self) -> Value {
         let reason = |(partition, reason): &(i32, String)| json!({ "partition": partition, "reason": reason });
         let mut document = json!({
             "name": *self.topic.name,
             "id": self.topic.id.map(log::names::id_text),
             "internal": self.topic.is_internal,
             "durability": self.durability,
-            "acknowledged": self.acknowledged,
+            "acknowledged": self.ack_guarantee,
             "settings": self.settings,
-            "partitions": self.partitions.json(),
-            "problems": self.reasons.iter().map(reason).collect::<Vec<_>>(),
+            "partitions": self.partitions.to_json(),
+            "problems": self.problems.iter().map(reason).collect::<Vec<_>>(),
         });
-        if !self.readers.items.is_empty() {
-            document["readers"] = json!(self.readers.items);
+        if !self.backlogs.items.is_empty() {
+            document["readers"] = json!(self.backlogs.items);
         }
         if let Some(mirror) = &self.mirror {
             document["mirror"] = json!(mirror);
@@ -274,7 +288,8 @@ impl Description {
         document
     }
 
-    fn text(&self) -> String {
+    /// Formats the description for `walser topic describe`: the topic's properties and consumers, the table of partitions, and their problems.
+    fn to_text(&self) -> String {
         let mut text = format!("topic       {}\n", self.topic.name);
         if let Some(id) = self.topic.id {
             text.push_str(&format!("id          {}\n", log::names::id_text(id)));
@@ -282,23 +297,24 @@ impl Description {
         if let Some(durability) = &self.durability {
             text.push_str(&format!("durability  {durability}\n"));
         }
-        if let Some(acknowledged) = &self.acknowledged {
-            text.push_str(&format!("acks        {acknowledged}\n"));
+        if let Some(ack_guarantee) = &self.ack_guarantee {
+            text.push_str(&format!("acks        {ack_guarantee}\n"));
         }
         if let Some(mirror) = &self.mirror {
-            let mirror = output::harmless(mirror);
+            let mirror = output::escape_control_chars(mirror);
             text.push_str(&format!("mirror      {mirror}; read-only until its promotion\n"));
         }
 
-        let settings: Vec<String> = self.settings.iter().map(|(k, v)| format!("{k}={v}")).collect();
+        let settings: Vec<String> =
+            self.settings.iter().map(|(key, value)| format!("{key}={value}")).collect();
         let settings = if settings.is_empty() { "all default".into() } else { settings.join(" ") };
         text.push_str(&format!("settings    {settings}\n"));
-        for line in self.readers.lines() {
+        for line in self.backlogs.lines() {
             text.push_str(&format!("read by     {line}\n"));
         }
 
-        text.push_str(&format!("\n{}\n", self.partitions.table()));
-        for (partition, reason) in &self.reasons {
+        text.push_str(&format!("\n{}\n", self.partitions.to_table()));
+        for (partition, reason) in &self.problems {
             text.push_str(&format!("partition {partition}: {reason}\n"));
         }
         text

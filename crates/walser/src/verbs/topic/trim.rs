@@ -6,17 +6,17 @@ use wire::ErrorCode;
 
 use crate::cli::{OutputFormat, Position, TrimArgs};
 use crate::failure::Failure;
-use crate::output::{self, Rows, thousands};
+use crate::output::{self, Rows, format_count};
+use crate::verbs::backlogs::Backlogs;
 use crate::verbs::consume::select;
-use crate::verbs::ranges::{self, Ranges};
-use crate::verbs::topics::existing;
-use crate::verbs::waiting::Backlogs;
-use crate::verbs::{connect, has_consent};
+use crate::verbs::ranges::{self, OffsetRanges};
+use crate::verbs::topics::require_topic;
+use crate::verbs::{confirm_change, connect};
 
-/// Deletes a topic's records before an offset or a time, or all of them. Works out the ranges and asks for consent first.
+/// Deletes a topic's records before an offset or a time, or all of them. Works out the offset ranges and asks for confirmation first, and deletes only those.
 pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
-    let cluster = connect(&args.remote).await?;
-    let topic = existing(&cluster, &args.name).await?;
+    let cluster = connect(&args.connection).await?;
+    let topic = require_topic(&cluster, &args.name).await?;
     if topic.is_internal {
         return Err(Failure::usage(format!("the topic '{}' belongs to the broker", args.name)));
     }
@@ -24,26 +24,26 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
     let admin = Admin::new(&cluster);
     let resource = ConfigResource::topic(&args.name);
     let with_documentation = false;
-    // The right to trim does not include the right to see settings.
+    // The permission to trim does not include the permission to see settings.
     let settings =
         admin.describe_configs(&resource, None, with_documentation).await.unwrap_or_default();
-    let setting = |name| settings.iter().find(|it| it.name == name)?.value.as_deref();
+    let setting = |name| settings.iter().find(|entry| entry.name == name)?.value.as_deref();
 
-    if setting("cleanup.policy").is_some_and(|it| !it.contains("delete")) {
+    if setting("cleanup.policy").is_some_and(|policy| !policy.contains("delete")) {
         return Err(Failure::usage(format!(
             "'{}' is only compacted; to trim it, add delete to its cleanup.policy",
             args.name
         )));
     }
 
-    let topic_partitions = select::partitions(&[topic], args.partition)?;
+    let topic_partitions = select::select_partitions(&[topic], args.partition)?;
     let before = args.before.unwrap_or(Position::End);
     if matches!(before, Position::Time(time) if time.as_millisecond() > cluster.env().clock.wall_ms())
     {
         return Err(Failure::usage("that time is in the future; for all records, give --all"));
     }
 
-    let plan = ranges::between(
+    let plan = ranges::resolve_ranges(
         &cluster,
         Isolation::ReadUncommitted,
         &topic_partitions,
@@ -61,15 +61,15 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
     }
 
     let count = plan.values().map(|range| (range.end - range.start).unsigned_abs()).sum();
-    let rows = rows(&plan);
-    if args.remote.output == OutputFormat::Table {
-        output::print(&rows.table())?;
+    let rows = plan_rows(&plan);
+    if args.connection.output == OutputFormat::Table {
+        output::print(&rows.to_table())?;
     }
 
-    let records = |count: u64| {
+    let describe_count = |count: u64| {
         format!(
             "{} record{} of '{}'",
-            thousands(count),
+            format_count(count),
             if count == 1 { "" } else { "s" },
             args.name
         )
@@ -79,7 +79,7 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
     }
 
     if count > 0 {
-        Backlogs::of_topic(&args.remote, &args.name)
+        Backlogs::fetch_for_topic(&args.connection, &args.name)
             .await
             .with_messages()
             .warn("the trim can drop messages of");
@@ -87,31 +87,33 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
 
     if count == 0 {
         eprintln!("there is nothing to delete");
-    } else if has_consent(&args.consent, &format!("delete {} for good?", records(count)))? {
+    } else if confirm_change(&args.consent, &format!("delete {} for good?", describe_count(count)))?
+    {
         let mut deleted = 0;
         let mut failures = Vec::new();
         for (topic_partition, range) in plan.iter().filter(|(_, range)| !range.is_empty()) {
             match admin.delete_records(topic_partition, Some(range.end)).await {
                 Ok(_) => deleted += (range.end - range.start).unsigned_abs(),
-                Err(error) => failures.push(explain(error, setting("cleanup.policy").is_some())),
+                Err(error) => failures.push(explain_trim_error(error, setting("cleanup.policy"))),
             }
         }
 
         if deleted > 0 {
-            eprintln!("deleted {}", records(deleted));
+            eprintln!("deleted {}", describe_count(deleted));
         }
-        Failure::all(failures)?;
+        Failure::combine(failures)?;
     } else {
         eprintln!("nothing was changed: --dry-run");
     }
 
-    if args.remote.output == OutputFormat::Json {
-        output::print_json(&rows.json())?;
+    if args.connection.output == OutputFormat::Json {
+        output::print_json(&rows.to_json())?;
     }
     Ok(())
 }
 
-fn rows(plan: &Ranges) -> Rows {
+/// Builds the table with the old and the new log start offset of each partition to trim.
+fn plan_rows(plan: &OffsetRanges) -> Rows {
     let mut rows = Rows::new(&["partition", "start", "new start", "records"]);
     for (topic_partition, range) in plan {
         let start = range.start.0;
@@ -121,16 +123,19 @@ fn rows(plan: &Ranges) -> Rows {
     rows
 }
 
-/// Converts the error of a trim, and adds the possible causes of a policy violation. `knows_policy` tells whether the topic's
-/// `cleanup.policy` was checked already.
-fn explain(error: ClientError, knows_policy: bool) -> Failure {
-    let is_policy = error.code() == Some(ErrorCode::PolicyViolation);
+/// Converts the error of a trim, and adds the possible causes of a policy violation. Compaction is one of them only if the topic's `cleanup_policy` could not be read and checked before.
+fn explain_trim_error(error: ClientError, cleanup_policy: Option<&str>) -> Failure {
+    let is_policy_violation = error.code() == Some(ErrorCode::PolicyViolation);
     let mut failure = Failure::from(error);
-    if is_policy && let Some(line) = failure.lines.first_mut() {
-        line.push_str(
+    if is_policy_violation && let Some(message) = failure.messages.first_mut() {
+        message.push_str(
             "; one of the records still waits for its delivery, or the topic is a mirror",
         );
-        line.push_str(if knows_policy { "" } else { ", or the topic is only compacted" });
+        message.push_str(if cleanup_policy.is_some() {
+            ""
+        } else {
+            ", or the topic is only compacted"
+        });
     }
     failure
 }

@@ -11,46 +11,47 @@ use futures_util::future::join_all;
 use mirror::{PromotedTopic, Promotion};
 use records::Offset;
 
-use super::origins::Origins;
+use super::offset_map::OffsetMap;
 use crate::cli::Position;
 use crate::failure::Failure;
 use crate::verbs::config;
-use crate::verbs::ranges::{self, RangeReader, Ranges};
+use crate::verbs::ranges::{self, OffsetRanges, RangeReader};
 
 /// So many offsets before the promotion are compared. The last of them may be markers of transactions.
 const COMPARED_OFFSETS: i64 = 20;
 
 /// Both clusters, and what the target has of each partition.
-pub(super) struct Clusters {
+pub(super) struct ClusterPair {
     pub(super) local: Cluster,
     pub(super) target: Cluster,
-    pub(super) partitions: BTreeMap<TopicPartition, Origins>,
+    pub(super) offset_maps: BTreeMap<TopicPartition, OffsetMap>,
     /// The local consumer group whose offsets store how far the records are copied.
     progress_group: String,
 }
 
-impl Clusters {
-    /// Pairs the promoted partitions of both clusters. Fails unless `target` is the mirror's former source, and still has each topic
-    /// with as many partitions.
+impl ClusterPair {
+    /// Pairs the partitions of a promoted mirror in the local cluster with those in `target`. Fails unless `target` is the mirror's former source, and still has each topic with as many partitions.
     pub(super) async fn open(
         local: Cluster,
         target: Cluster,
         promotion: &Promotion,
         progress_group: String,
-    ) -> Result<Clusters, Failure> {
-        let found = target.info().cluster_id.unwrap_or_default();
-        if found != promotion.cluster_id {
+    ) -> Result<ClusterPair, Failure> {
+        let target_id = target.info().cluster_id.unwrap_or_default();
+        if target_id != promotion.cluster_id {
             let expected = &promotion.cluster_id;
             return Err(Failure::usage(format!(
-                "the target is the cluster {found}, and the mirror's source was {expected}"
+                "the target is the cluster {target_id}, and the mirror's source was {expected}"
             )));
         }
 
-        let mut partitions = BTreeMap::new();
+        let mut offset_maps = BTreeMap::new();
         for PromotedTopic { name, source_id, ends } in &promotion.topics {
-            let ours = local.topic(name).await?;
-            let theirs = match target.topic(name).await {
-                Ok(theirs) if source_id.is_nil() || theirs.id == Some(*source_id) => theirs,
+            let local_topic = local.topic(name).await?;
+            let target_topic = match target.topic(name).await {
+                Ok(target_topic) if source_id.is_nil() || target_topic.id == Some(*source_id) => {
+                    target_topic
+                }
                 Ok(_) | Err(client::ClientError::UnknownTopic { .. }) => {
                     return Err(Failure::failed(format!(
                         "the target has deleted the topic {name}; copy all of it with 'walser topic copy', and delete it here"
@@ -58,32 +59,33 @@ impl Clusters {
                 }
                 Err(error) => return Err(error.into()),
             };
-            if theirs.partitions.len() != ends.len() {
+            if target_topic.partitions.len() != ends.len() {
                 return Err(Failure::failed(format!(
                     "{name} has {} partitions here and {} at the target; add partitions until both have as many",
                     ends.len(),
-                    theirs.partitions.len()
+                    target_topic.partitions.len()
                 )));
             }
 
-            for (number, end) in (0..).zip(ends) {
-                let label = format!("{}:{number}", ours.id.unwrap_or_default());
-                partitions.insert(
-                    TopicPartition::new(ours.name.clone(), number),
-                    Origins::new(label, Offset(*end)),
+            for (partition_index, end) in (0..).zip(ends) {
+                let partition_label =
+                    format!("{}:{partition_index}", local_topic.id.unwrap_or_default());
+                offset_maps.insert(
+                    TopicPartition::new(local_topic.name.clone(), partition_index),
+                    OffsetMap::new(partition_label, Offset(*end)),
                 );
             }
         }
-        Ok(Clusters { local, target, partitions, progress_group })
+        Ok(ClusterPair { local, target, offset_maps, progress_group })
     }
 
     fn topic_partitions(&self) -> Vec<TopicPartition> {
-        self.partitions.keys().cloned().collect()
+        self.offset_maps.keys().cloned().collect()
     }
 
-    /// The range of offsets that each promoted partition has in the local cluster.
-    pub(super) async fn local_ranges(&self, isolation: Isolation) -> Result<Ranges, Failure> {
-        ranges::between(
+    /// Fetches the offset range that each promoted partition has in the local cluster.
+    pub(super) async fn local_ranges(&self, isolation: Isolation) -> Result<OffsetRanges, Failure> {
+        ranges::resolve_ranges(
             &self.local,
             isolation,
             &self.topic_partitions(),
@@ -92,13 +94,12 @@ impl Clusters {
         .await
     }
 
-    /// Compares the last records before the promotion in both clusters, and fails if they differ. That can happen after a forced
-    /// promotion, if the source had replaced records.
-    pub(super) async fn require_same_history(&self) -> Result<(), Failure> {
-        let mut ours = self.last_shared(&self.local).await?;
-        for (at, theirs) in self.last_shared(&self.target).await? {
-            if ours.remove(&at).is_some_and(|ours| ours != theirs) {
-                let (topic_partition, offset) = at;
+    /// Compares the last records before the mirror's promotion in both clusters, and fails if they differ. That can happen after a forced promotion, if the source had replaced records.
+    pub(super) async fn ensure_same_history(&self) -> Result<(), Failure> {
+        let mut local_hashes = self.hash_records_before_promotion(&self.local).await?;
+        for (position, target_hash) in self.hash_records_before_promotion(&self.target).await? {
+            if local_hashes.remove(&position).is_some_and(|local_hash| local_hash != target_hash) {
+                let (topic_partition, offset) = position;
                 return Err(Failure::failed(format!(
                     "the target has another record at offset {offset} of {topic_partition}, from before the promotion; \
                      copy that topic into a new one with 'walser topic copy', and delete it here"
@@ -108,17 +109,21 @@ impl Clusters {
         Ok(())
     }
 
-    /// A hash of each of the last records before the promotion that a cluster still has.
-    async fn last_shared(
+    /// Returns a hash of each of the last records before the mirror's promotion, as far as `cluster` still has them. Both clusters should agree on those.
+    async fn hash_records_before_promotion(
         &self,
         cluster: &Cluster,
     ) -> Result<BTreeMap<(TopicPartition, Offset), u64>, Failure> {
-        let all = Position::Start..Position::End;
-        let mut ranges =
-            ranges::between(cluster, Isolation::ReadUncommitted, &self.topic_partitions(), all)
-                .await?;
-        for (topic_partition, origins) in &self.partitions {
-            let end = origins.promoted_at();
+        let entire_log = Position::Start..Position::End;
+        let mut ranges = ranges::resolve_ranges(
+            cluster,
+            Isolation::ReadUncommitted,
+            &self.topic_partitions(),
+            entire_log,
+        )
+        .await?;
+        for (topic_partition, offset_map) in &self.offset_maps {
+            let end = offset_map.promotion_offset();
             ranges.entry(topic_partition.clone()).and_modify(|range| {
                 *range = range.start.max(end - COMPARED_OFFSETS)..range.end.min(end);
             });
@@ -127,7 +132,7 @@ impl Clusters {
         let mut hashes = BTreeMap::new();
         let mut reader = RangeReader::new(cluster, ConsumerOptions::default());
         reader.assign(ranges).await?;
-        while let Some(records) = reader.next().await? {
+        while let Some(records) = reader.next_records().await? {
             for ConsumedRecord { topic, partition, offset, timestamp, key, value, .. } in records {
                 let hash =
                     BuildHasherDefault::<DefaultHasher>::new().hash_one((timestamp.0, key, value));
@@ -137,11 +142,14 @@ impl Clusters {
         Ok(hashes)
     }
 
-    /// Describes what copy-back does not copy: topics that were not promoted, delayed records and schemas.
-    pub(super) async fn notes(&self, promotion: &Promotion) -> Result<Vec<String>, Failure> {
+    /// Describes what is not copied back to the mirror's former source: topics that were not promoted, delayed records and schemas.
+    pub(super) async fn describe_uncopied(
+        &self,
+        promotion: &Promotion,
+    ) -> Result<Vec<String>, Failure> {
         let mut notes = Vec::new();
         let promoted = Vec::from_iter(promotion.topics.iter().map(|topic| topic.name.as_str()));
-        let theirs =
+        let target_topics =
             BTreeSet::from_iter(self.target.topics().await?.iter().map(|topic| topic.name.clone()));
         for topic in self.local.topics().await? {
             let name = &*topic.name;
@@ -149,7 +157,7 @@ impl Clusters {
                 continue;
             }
 
-            notes.push(if theirs.contains(name) {
+            notes.push(if target_topics.contains(name) {
                 format!(
                     "the records of {name} stay here: both clusters have such a topic, but this one is no copy of the mirror, \
                      or was deleted and created or restored since; 'walser topic copy --from' copies the newer records"
@@ -159,7 +167,7 @@ impl Clusters {
             });
         }
 
-        let delays = config::topic_values(&self.local, &promoted, "delivery.delay").await?;
+        let delays = config::fetch_topic_setting(&self.local, &promoted, "delivery.delay").await?;
         for (topic, _) in delays.iter().filter(|(_, value)| *value == "true") {
             notes.push(format!(
                 "{topic} can have delayed records; run this again once they are due"
@@ -171,58 +179,66 @@ impl Clusters {
         Ok(notes)
     }
 
-    /// Reads the target's logs from where the last call ended, and updates `partitions` with the copies that it finds. Returns a note
-    /// for each partition where the target has deleted records that might have shown an earlier copy.
-    pub(super) async fn read_target(&mut self) -> Result<Vec<String>, Failure> {
-        let all = Position::Start..Position::End;
-        let mut ranges = ranges::between(
+    /// Reads the target cluster's logs from where the last call ended, and records in `offset_maps` which records are copies of local ones. Also loads the progress that an earlier run has committed. Returns a note for each partition where the target has deleted records that might have shown an earlier copy.
+    pub(super) async fn scan_target(&mut self) -> Result<Vec<String>, Failure> {
+        let entire_log = Position::Start..Position::End;
+        let mut ranges = ranges::resolve_ranges(
             &self.target,
             Isolation::ReadUncommitted,
             &self.topic_partitions(),
-            all,
+            entire_log,
         )
         .await?;
-        let settling = ranges.iter().map(|(topic_partition, range)| {
-            require_settled(&self.target, topic_partition, range.end)
+        let checks = ranges.iter().map(|(topic_partition, range)| {
+            ensure_fully_replicated(&self.target, topic_partition, range.end)
         });
-        join_all(settling).await.into_iter().collect::<Result<(), Failure>>()?;
+        join_all(checks).await.into_iter().collect::<Result<(), Failure>>()?;
 
         let mut trimmed = Vec::new();
-        for (topic_partition, origins) in &self.partitions {
-            let range =
-                ranges.get_mut(topic_partition).filter(|range| range.end >= origins.read_below());
+        for (topic_partition, offset_map) in &self.offset_maps {
+            let range = ranges
+                .get_mut(topic_partition)
+                .filter(|range| range.end >= offset_map.scanned_end());
             let range = range.ok_or_else(|| {
                 Failure::failed(format!("the target has lost records of {topic_partition}"))
             })?;
-            if range.start > origins.read_below() {
+            if range.start > offset_map.scanned_end() {
                 trimmed.push(topic_partition.clone());
             }
-            range.start = range.start.max(origins.read_below());
+            range.start = range.start.max(offset_map.scanned_end());
         }
 
         let options = ConsumerOptions { reset: OffsetReset::Fail, ..ConsumerOptions::default() };
         let mut reader = RangeReader::new(&self.target, options);
         reader.assign(ranges.clone()).await?;
-        while let Some(records) = reader.next().await? {
+        while let Some(records) = reader.next_records().await? {
             for record in records {
                 let topic_partition = TopicPartition::new(record.topic.clone(), record.partition);
-                self.partitions.entry(topic_partition).and_modify(|origins| origins.add(&record));
+                self.offset_maps
+                    .entry(topic_partition)
+                    .and_modify(|offset_map| offset_map.add_target_record(&record));
             }
         }
         for (topic_partition, range) in ranges {
-            self.partitions.entry(topic_partition).and_modify(|origins| origins.end_at(range.end));
+            self.offset_maps
+                .entry(topic_partition)
+                .and_modify(|offset_map| offset_map.set_scanned_end(range.end));
         }
 
-        for CommittedOffset { place: topic_partition, offset, metadata, .. } in
-            mirror::offsets_of(&Admin::new(&self.local), &self.progress_group, false).await?
+        for CommittedOffset { place: topic_partition, offset, metadata, .. } in mirror::offsets_of(
+            &Admin::new(&self.local),
+            &self.progress_group,
+            /* is_share */ false,
+        )
+        .await?
         {
-            self.partitions
-                .entry(topic_partition)
-                .and_modify(|origins| origins.recall(offset, &metadata.unwrap_or_default()));
+            self.offset_maps.entry(topic_partition).and_modify(|offset_map| {
+                offset_map.restore_progress(offset, &metadata.unwrap_or_default());
+            });
         }
 
         trimmed.retain(|topic_partition| {
-            self.partitions.get(topic_partition).is_some_and(|origins| !origins.has_copies())
+            self.offset_maps.get(topic_partition).is_some_and(|offset_map| !offset_map.has_copies())
         });
         let note = |topic_partition| {
             format!(
@@ -232,62 +248,64 @@ impl Clusters {
         Ok(trimmed.into_iter().map(note).collect())
     }
 
-    /// Stores in a local consumer group that the target has all offsets in `local_ranges`. [`Self::read_target`] must have read their
-    /// copies before.
-    pub(super) async fn remember(&self, local_ranges: &Ranges) -> Result<(), Failure> {
-        let offsets = self.partitions.iter().filter_map(|(topic_partition, origins)| {
+    /// Saves the progress of the copy: commits the ends of `local_ranges` in a local consumer group, as the offsets up to which the target cluster has all records. [`Self::scan_target`] must have read their copies before.
+    pub(super) async fn save_progress(&self, local_ranges: &OffsetRanges) -> Result<(), Failure> {
+        let offsets = self.offset_maps.iter().filter_map(|(topic_partition, offset_map)| {
             let offset = local_ranges.get(topic_partition)?.end;
             Some(CommittedOffset {
                 place: topic_partition.clone(),
                 offset,
                 leader_epoch: None,
-                metadata: Some(origins.reminder()),
+                metadata: Some(offset_map.progress_metadata()),
             })
         });
         Ok(mirror::set_offsets(
             &Admin::new(&self.local),
             &self.progress_group,
-            false,
+            /* is_share */ false,
             offsets.collect(),
         )
         .await?)
     }
 
-    /// The part of each of `local_ranges` that the target lacks. Also returns a note for each partition whose uncopied records are
-    /// already deleted locally.
-    pub(super) fn missing(&self, local_ranges: &Ranges) -> (Ranges, Vec<String>) {
-        let mut missing = Ranges::new();
+    /// Returns the part of each of `local_ranges` that the target cluster lacks. Also returns a note for each partition whose uncopied records are already deleted locally.
+    pub(super) fn missing_ranges(
+        &self,
+        local_ranges: &OffsetRanges,
+    ) -> (OffsetRanges, Vec<String>) {
+        let mut missing = OffsetRanges::new();
         let mut notes = Vec::new();
-        for (topic_partition, origins) in &self.partitions {
+        for (topic_partition, offset_map) in &self.offset_maps {
             let Some(range) = local_ranges.get(topic_partition) else { continue };
-            let next = origins.copied_below();
-            if range.start > next {
+            let first_uncopied = offset_map.copied_end();
+            if range.start > first_uncopied {
                 notes.push(format!(
-                    "the offsets {next} to {} of {topic_partition} are deleted here",
+                    "the offsets {first_uncopied} to {} of {topic_partition} are deleted here",
                     range.start - 1
                 ));
             }
-            let start = next.max(range.start);
+            let start = first_uncopied.max(range.start);
             missing.insert(topic_partition.clone(), start..range.end.max(start));
         }
         (missing, notes)
     }
 }
 
-/// Fails if the target's leader has records beyond `end`, the high watermark. Consumers cannot see them yet, and they may be copies from
-/// a run that was killed.
-async fn require_settled(
+/// Fails if the leader in the `target` cluster has records beyond `high_watermark`. Consumers cannot see them yet, and they may be copies from a run that was killed.
+async fn ensure_fully_replicated(
     target: &Cluster,
     topic_partition: &TopicPartition,
-    end: Offset,
+    high_watermark: Offset,
 ) -> Result<(), Failure> {
     let topic = target.topic(&topic_partition.topic).await?;
-    let Some(epoch) = topic.partition(topic_partition.partition).and_then(|it| it.leader_epoch)
+    // The leader's log end can be looked up only by its epoch.
+    let Some(epoch) =
+        topic.partition(topic_partition.partition).and_then(|partition| partition.leader_epoch)
     else {
         return Ok(());
     };
     match target.end_of_epoch(&topic_partition.topic, topic_partition.partition, epoch).await? {
-        Some(log_end) if log_end > end => Err(Failure::failed(format!(
+        Some(log_end) if log_end > high_watermark => Err(Failure::failed(format!(
             "{topic_partition} gets records at the target, or its replicas have not confirmed the last ones; try again"
         ))),
         _ => Ok(()),

@@ -1,67 +1,66 @@
-//! Carries the progress of groups to the target.
+//! Commits the offsets of groups at the target.
 
 use std::collections::{BTreeMap, HashMap};
 
 use client::{Admin, ClientError, Cluster, CommittedOffset, TopicPartition};
 use wire::ErrorCode;
 
-use super::origins::Origins;
+use super::offset_map::OffsetMap;
 use crate::failure::Failure;
-use crate::verbs::ranges::Ranges;
+use crate::verbs::ranges::OffsetRanges;
 
-type Partitions = BTreeMap<TopicPartition, Origins>;
+type OffsetMaps = BTreeMap<TopicPartition, OffsetMap>;
 
 /// A group with offsets in the promoted topics.
-pub(super) struct Group {
+pub(super) struct GroupToCopy {
     pub(super) id: String,
     is_share: bool,
     local_offsets: Vec<CommittedOffset>,
     target_offsets: Vec<CommittedOffset>,
-    has_members_here: bool,
-    has_members_there: bool,
+    has_local_members: bool,
+    has_target_members: bool,
 }
 
-/// Fetches the offsets of each group that has some in the promoted `partitions`, from both clusters. Skips the groups that match a
-/// pattern in `excluded`.
-pub(super) async fn read(
+/// Fetches, from both clusters, the offsets of each local group that has some in the promoted partitions, the keys of `offset_maps`. Skips the groups that match a pattern in `excluded`.
+pub(super) async fn fetch_groups(
     local: &Cluster,
     target: &Cluster,
-    partitions: &Partitions,
+    offset_maps: &OffsetMaps,
     excluded: &[String],
-) -> Result<Vec<Group>, Failure> {
+) -> Result<Vec<GroupToCopy>, Failure> {
     let local = Admin::new(local);
     let target = Admin::new(target);
     let excluded = Vec::from_iter(excluded.iter().map(|pattern| pattern.trim().to_owned()));
 
     let mut groups = Vec::new();
-    for listed in local.list_groups_of(true).await? {
-        if mirror::matches(&excluded, &listed.id) {
+    for listing in local.list_groups_of(/* every_node */ true).await? {
+        if mirror::matches(&excluded, &listing.id) {
             continue;
         }
 
-        let is_share = listed.is_share();
-        let reading = async {
-            let mut local_offsets = mirror::offsets_of(&local, &listed.id, is_share).await?;
-            local_offsets.retain(|it| partitions.contains_key(&it.place));
+        let is_share = listing.is_share();
+        let fetch_group = async {
+            let mut local_offsets = mirror::offsets_of(&local, &listing.id, is_share).await?;
+            local_offsets.retain(|committed| offset_maps.contains_key(&committed.place));
             if local_offsets.is_empty() {
                 return Ok(None);
             }
 
-            Ok::<_, ClientError>(Some(Group {
-                id: listed.id.clone(),
+            Ok::<_, ClientError>(Some(GroupToCopy {
+                id: listing.id.clone(),
                 is_share,
                 local_offsets,
-                target_offsets: mirror::offsets_of(&target, &listed.id, is_share).await?,
-                has_members_here: has_members(&local, &listed.id).await?,
-                has_members_there: has_members(&target, &listed.id).await?,
+                target_offsets: mirror::offsets_of(&target, &listing.id, is_share).await?,
+                has_local_members: has_members(&local, &listing.id).await?,
+                has_target_members: has_members(&target, &listing.id).await?,
             }))
         };
 
-        groups.extend(reading.await.map_err(|error| {
+        groups.extend(fetch_group.await.map_err(|error| {
             let mut failure = Failure::from(error);
-            failure.lines.push(format!(
+            failure.messages.push(format!(
                 "the group {} cannot be copied; --exclude-groups leaves it here",
-                listed.id
+                listing.id
             ));
             failure
         })?);
@@ -69,23 +68,26 @@ pub(super) async fn read(
     Ok(groups)
 }
 
-/// The notes that carrying these groups will give, once the `missing` records are copied.
+/// Predicts the notes that copying the offsets of `groups` to the target cluster will give, once the `missing` records are copied. A note warns that a group will get records twice.
 pub(super) fn planned_notes(
-    groups: &[Group],
-    missing: &Ranges,
-    partitions: &Partitions,
+    groups: &[GroupToCopy],
+    missing: &OffsetRanges,
+    offset_maps: &OffsetMaps,
 ) -> Vec<String> {
-    let mut copied = partitions.clone();
-    for (partition, origins) in &mut copied {
-        origins.assume_copied(missing.get(partition).cloned().unwrap_or_default());
+    let mut maps_after_copy = offset_maps.clone();
+    for (partition, offset_map) in &mut maps_after_copy {
+        offset_map.assume_copied(missing.get(partition).cloned().unwrap_or_default());
     }
-    groups.iter().flat_map(|group| group.changes(&group.local_offsets, &copied).notes).collect()
+    groups
+        .iter()
+        .flat_map(|group| group.translate_offsets(&group.local_offsets, &maps_after_copy).notes)
+        .collect()
 }
 
 async fn has_members(admin: &Admin, id: &str) -> Result<bool, ClientError> {
     match admin.describe_group(id).await {
         Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) => Ok(false),
-        described => Ok(!described?.members.is_empty()),
+        result => Ok(!result?.members.is_empty()),
     }
 }
 
@@ -95,21 +97,26 @@ struct OffsetChanges {
     notes: Vec<String>,
 }
 
-impl Group {
-    /// The reason why this group's members prevent the copy, if they do. Local members always do. Members at the target may keep running
-    /// if they would get no record that the group has processed locally.
-    pub(super) fn obstacle(&self, missing: &Ranges, partitions: &Partitions) -> Option<String> {
+impl GroupToCopy {
+    /// Returns why this group's running members prevent copying its offsets to the target cluster, if they do. Local members always do. Members at the target may keep running if they would get no record that the group has processed locally.
+    pub(super) fn blocking_reason(
+        &self,
+        missing: &OffsetRanges,
+        offset_maps: &OffsetMaps,
+    ) -> Option<String> {
         let id = &self.id;
-        let has_read_missing = self.local_offsets.iter().any(|it| {
-            missing.get(&it.place).is_some_and(|range| !range.is_empty() && it.offset > range.start)
+        let has_read_missing = self.local_offsets.iter().any(|committed| {
+            missing
+                .get(&committed.place)
+                .is_some_and(|range| !range.is_empty() && committed.offset > range.start)
         });
-        if self.has_members_here {
+        if self.has_local_members {
             Some(format!(
                 "the group {id} has members here; stop them, or give it to --exclude-groups"
             ))
-        } else if self.has_members_there
+        } else if self.has_target_members
             && (has_read_missing
-                || !self.changes(&self.local_offsets, partitions).offsets.is_empty())
+                || !self.translate_offsets(&self.local_offsets, offset_maps).offsets.is_empty())
         {
             Some(format!(
                 "the group {id} has members at the target; stop them, or give it to --exclude-groups"
@@ -119,41 +126,45 @@ impl Group {
         }
     }
 
-    /// Translates the group's locally committed offsets into offsets of the target. Returns those that differ from what the group has
-    /// committed there.
-    fn changes(&self, local_offsets: &[CommittedOffset], partitions: &Partitions) -> OffsetChanges {
-        let target_offsets =
-            HashMap::<_, _>::from_iter(self.target_offsets.iter().map(|it| (&it.place, it.offset)));
+    /// Translates the group's locally committed offsets into offsets of the target cluster. Returns those that differ from what the group has committed there, with a note wherever the group will get records twice.
+    fn translate_offsets(
+        &self,
+        local_offsets: &[CommittedOffset],
+        offset_maps: &OffsetMaps,
+    ) -> OffsetChanges {
+        let target_offsets = HashMap::<_, _>::from_iter(
+            self.target_offsets.iter().map(|committed| (&committed.place, committed.offset)),
+        );
         let mut changes = OffsetChanges { offsets: Vec::new(), notes: Vec::new() };
         for committed in local_offsets {
-            let Some(origins) = partitions.get(&committed.place) else { continue };
-            let before = target_offsets.get(&committed.place).copied();
-            let placement = origins.placement_for(committed.offset, before);
+            let Some(offset_map) = offset_maps.get(&committed.place) else { continue };
+            let target_offset = target_offsets.get(&committed.place).copied();
+            let translated = offset_map.translate_group_offset(committed.offset, target_offset);
 
-            if placement.repeats {
+            if translated.causes_duplicates {
                 changes.notes.push(format!(
                     "the group {} goes on at offset {} of {}, with records that only the target has; it then gets some records a second time",
-                    self.id, placement.offset, committed.place
+                    self.id, translated.offset, committed.place
                 ));
             }
-            if before != Some(placement.offset) {
+            if target_offset != Some(translated.offset) {
                 changes
                     .offsets
-                    .push(CommittedOffset { offset: placement.offset, ..committed.clone() });
+                    .push(CommittedOffset { offset: translated.offset, ..committed.clone() });
             }
         }
         changes
     }
 
-    /// Fetches the group's current local offsets, translates them, and commits them at the target. Returns notes for the user.
-    pub(super) async fn carry(
+    /// Fetches the group's current local offsets, translates them to the offsets of the copied records, and commits them in the `target` cluster. Returns notes for the user.
+    pub(super) async fn commit_at_target(
         &self,
         local: &Cluster,
         target: &Admin,
-        partitions: &Partitions,
+        offset_maps: &OffsetMaps,
     ) -> Result<Vec<String>, ClientError> {
         let local_offsets = mirror::offsets_of(&Admin::new(local), &self.id, self.is_share).await?;
-        let OffsetChanges { offsets, notes } = self.changes(&local_offsets, partitions);
+        let OffsetChanges { offsets, notes } = self.translate_offsets(&local_offsets, offset_maps);
         mirror::set_offsets(target, &self.id, self.is_share, offsets).await?;
         Ok(notes)
     }

@@ -9,13 +9,13 @@ use mirror::{Claim, LEASE_TIME, MirrorRequest};
 
 use crate::cli::mirror::MirrorArgs;
 use crate::failure::Failure;
-use crate::verbs::mirror::status::ask;
+use crate::verbs::mirror::status::call_mirror_api;
 
-const RENEW_EVERY: Duration = Duration::from_secs(2);
+const RENEW_INTERVAL: Duration = Duration::from_secs(2);
 /// A run stops so long before its lease may end, so that its last batches arrive before another run looks.
-const MARGIN: Duration = Duration::from_secs(5);
+const SAFETY_MARGIN: Duration = Duration::from_secs(5);
 
-struct Lease<'a> {
+struct CopyBackLease<'a> {
     mirror: &'a MirrorArgs,
     token: u64,
 }
@@ -26,62 +26,71 @@ pub(super) async fn with_lease(
     mirror: &MirrorArgs,
     work: impl Future<Output = Result<(), Failure>>,
 ) -> Result<(), Failure> {
-    let lease = Lease { mirror, token: env.random.next_u64() };
-    let safe_until = lease.take().await?;
+    let lease = CopyBackLease { mirror, token: env.random.next_u64() };
+    let safe_until = lease.acquire().await?;
 
     // `biased` checks the lease before the work continues, which matters after a pause of the process.
-    let outcome = tokio::select! {
+    let result = tokio::select! {
         biased;
-        lost = lease.keep(safe_until) => Err(lost),
-        outcome = work => outcome,
+        failure = lease.renew_until_lost(safe_until) => Err(failure),
+        result = work => result,
     };
-    // After a failure, batches may still be under way, so the lease runs out by itself.
-    if outcome.is_ok() {
-        timeout(MARGIN, lease.claim(false)).await;
+    // After a failure, batches may still be in flight, so the lease is not released and runs out by itself.
+    if result.is_ok() {
+        timeout(SAFETY_MARGIN, lease.release()).await;
     }
-    outcome
+    result
 }
 
-impl Lease<'_> {
-    /// Requests or renews the lease, or releases it if `is_wanted` is false. If it is granted, returns until when the run may safely
-    /// work.
-    async fn claim(&self, is_wanted: bool) -> Result<Option<Deadline>, Failure> {
-        let safe_until = Deadline::after(LEASE_TIME.saturating_sub(MARGIN));
-        let claim = Claim { name: self.mirror.name.clone(), token: self.token, is_wanted };
-        let is_granted: bool = ask(&self.mirror.remote, MirrorRequest::Claim(claim)).await?;
+impl CopyBackLease<'_> {
+    /// Requests or renews the lease. Returns until when the run may safely work, or `None` if another run holds it.
+    async fn request(&self) -> Result<Option<Deadline>, Failure> {
+        // Counts from before the request, because the broker starts the lease at some point during it.
+        let safe_until = Deadline::after(LEASE_TIME.saturating_sub(SAFETY_MARGIN));
+        let claim = Claim { name: self.mirror.name.clone(), token: self.token, is_wanted: true };
+        let is_granted: bool =
+            call_mirror_api(&self.mirror.connection, MirrorRequest::Claim(claim)).await?;
         Ok(is_granted.then_some(safe_until))
+    }
+
+    async fn release(&self) -> Result<(), Failure> {
+        let claim = Claim { name: self.mirror.name.clone(), token: self.token, is_wanted: false };
+        call_mirror_api::<bool>(&self.mirror.connection, MirrorRequest::Claim(claim))
+            .await
+            .map(drop)
     }
 
     /// Acquires the lease, and returns until when the run may safely work. Waits long enough for the lease of a dead run to expire, and
     /// then fails.
-    async fn take(&self) -> Result<Deadline, Failure> {
-        let until = Deadline::after(LEASE_TIME + MARGIN);
-        let mut has_told = false;
+    async fn acquire(&self) -> Result<Deadline, Failure> {
+        let deadline = Deadline::after(LEASE_TIME + SAFETY_MARGIN);
+        let mut has_announced_wait = false;
         loop {
-            if let Some(safe_until) = self.claim(true).await? {
+            if let Some(safe_until) = self.request().await? {
                 return Ok(safe_until);
             }
 
-            if until.has_passed() {
+            if deadline.has_passed() {
                 return Err(Failure::failed(
                     "another run of copy-back still copies; wait for it, or stop it",
                 ));
             }
 
-            if !std::mem::replace(&mut has_told, true) {
+            if !has_announced_wait {
+                has_announced_wait = true;
                 eprintln!("waiting for the end of another run");
             }
-            sleep(RENEW_EVERY).await;
+            sleep(RENEW_INTERVAL).await;
         }
     }
 
-    /// Renews the lease again and again. Returns the reason once another run has it, or `safe_until` passes without a renewal.
-    async fn keep(&self, mut safe_until: Deadline) -> Failure {
+    /// Renews the lease periodically. Returns a failure once another run has it, or once `safe_until` passes without a renewal.
+    async fn renew_until_lost(&self, mut safe_until: Deadline) -> Failure {
         loop {
             let mut timer = Timer::at(safe_until);
             let renewing = async {
-                sleep(RENEW_EVERY).await;
-                self.claim(true).await
+                sleep(RENEW_INTERVAL).await;
+                self.request().await
             };
             let renewal = tokio::select! {
                 biased;
@@ -90,8 +99,9 @@ impl Lease<'_> {
             };
 
             match renewal {
-                Ok(Some(later)) => safe_until = later,
+                Ok(Some(extended)) => safe_until = extended,
                 Ok(None) => return Failure::failed("another run of copy-back has taken over"),
+                // Tries again, for as long as the lease is still safe.
                 Err(_) => {}
             }
         }

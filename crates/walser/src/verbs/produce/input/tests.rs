@@ -3,13 +3,13 @@
 use super::*;
 
 fn lines(input: &[u8]) -> (Vec<String>, Option<String>) {
-    let mut lines = match Lines::new(input) {
+    let mut lines = match LineReader::new(input) {
         Ok(lines) => lines,
         Err(error) => return (Vec::new(), Some(error.to_string())),
     };
     let mut all = Vec::new();
     loop {
-        let (chunk, is_last) = lines.chunk();
+        let (chunk, is_last) = lines.read_chunk();
         all.extend(chunk.lines.iter().map(|line| String::from_utf8_lossy(line).into_owned()));
         if is_last {
             return (all, chunk.failure);
@@ -34,8 +34,11 @@ fn lines_lose_their_ends_only() {
 fn blank_lines_at_the_end_are_none() {
     check(b"a\n\n\nb\n\r\n\n", &["a", "", "", "b"]);
     check(b"\n\n", &[]);
-    let mut input = Lines::new(&b"a\n\r\n\n"[..]).unwrap();
-    assert_eq!((input.chunk().0.blank, input.chunk().0.blank), (0, 2));
+    let mut input = LineReader::new(&b"a\n\r\n\n"[..]).unwrap();
+    assert_eq!(
+        (input.read_chunk().0.trailing_blank_lines, input.read_chunk().0.trailing_blank_lines),
+        (0, 2)
+    );
 }
 
 #[test]
@@ -75,6 +78,6 @@ fn the_end_is_read_once() {
             Ok(0)
         }
     }
-    let (chunk, is_last) = Lines::new(Terminal(0)).unwrap().chunk();
+    let (chunk, is_last) = LineReader::new(Terminal(0)).unwrap().read_chunk();
     assert!(is_last && chunk.lines.is_empty());
 }

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
-use crate::cli::preview::WithConsent;
-use crate::cli::remote::Remote;
-use crate::cli::values::text_header;
+use crate::cli::connection::ConnectionArgs;
+use crate::cli::loss_consent::WithConsent;
+use crate::cli::values::parse_text_header;
 use crate::verbs::protocols::importing::ImportConsent;
 use crate::verbs::protocols::subscription::ReceiveArgs;
 
@@ -64,7 +64,7 @@ pub(crate) struct SetPolicyArgs {
     /// A regular expression for the names of queues or exchanges, such as '^orders'.
     pub(crate) pattern: String,
     /// The policy's definition, such as dead-letter-exchange=dead.
-    #[arg(required = true, value_name = "KEY=VALUE", value_parser = argument)]
+    #[arg(required = true, value_name = "KEY=VALUE", value_parser = parse_argument)]
     pub(crate) keys: Vec<(String, Value)>,
     /// What the policy applies to.
     #[arg(long, value_name = "KIND", default_value = "all", value_parser = ["all", "queues", "classic_queues", "quorum_queues", "streams", "exchanges"])]
@@ -95,7 +95,7 @@ pub(crate) enum ExchangeVerb {
 #[derive(Debug, Subcommand)]
 pub(crate) enum HostVerb {
     /// List the virtual hosts.
-    List(Remote),
+    List(ConnectionArgs),
     /// Add a virtual host.
     Add {
         #[command(flatten)]
@@ -114,7 +114,7 @@ pub(crate) struct HostsArgs {
     #[arg(long, value_name = "NAME")]
     pub(crate) vhost: Option<String>,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -131,7 +131,7 @@ pub(crate) struct HostArgs {
     /// The name.
     pub(crate) name: String,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -140,7 +140,7 @@ pub(crate) struct InHostArgs {
     #[arg(long, value_name = "NAME", default_value = "/")]
     pub(crate) vhost: String,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -157,7 +157,7 @@ pub(crate) struct DeclareQueueArgs {
     pub(crate) queue: NameArgs,
     /// An argument, such as x-message-ttl=60000. To pass a number, true or false as a string, put it in double quotes. Can be
     /// repeated.
-    #[arg(long = "arg", value_name = "NAME=VALUE", value_parser = argument)]
+    #[arg(long = "arg", value_name = "NAME=VALUE", value_parser = parse_argument)]
     pub(crate) arguments: Vec<(String, Value)>,
 }
 
@@ -169,7 +169,7 @@ pub(crate) struct DeclareExchangeArgs {
     #[arg(long = "type", value_name = "TYPE", default_value = "direct", value_parser = ["direct", "fanout", "topic", "headers", "x-delayed-message", "x-consistent-hash"])]
     pub(crate) kind: String,
     /// An argument, such as alternate-exchange=rest. Can be repeated.
-    #[arg(long = "arg", value_name = "NAME=VALUE", value_parser = argument)]
+    #[arg(long = "arg", value_name = "NAME=VALUE", value_parser = parse_argument)]
     pub(crate) arguments: Vec<(String, Value)>,
 }
 
@@ -186,7 +186,7 @@ pub(crate) struct BindArgs {
     #[arg(long, default_value = "", hide_default_value = true)]
     pub(crate) key: String,
     /// An argument, such as x-match=any. Can be repeated.
-    #[arg(long = "arg", value_name = "NAME=VALUE", value_parser = argument)]
+    #[arg(long = "arg", value_name = "NAME=VALUE", value_parser = parse_argument)]
     pub(crate) arguments: Vec<(String, Value)>,
     #[command(flatten)]
     pub(crate) of: InHostArgs,
@@ -205,12 +205,15 @@ pub(crate) struct ImportDefinitionsArgs {
     #[command(flatten)]
     pub(crate) consent: ImportConsent,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
-fn argument(text: &str) -> Result<(String, Value), &'static str> {
-    let (name, value) =
-        text.split_once('=').filter(|it| !it.0.trim().is_empty()).ok_or("write NAME=VALUE")?;
+/// Parses an AMQP argument, `NAME=VALUE`. A value that is valid JSON keeps its type, and any other is a string.
+fn parse_argument(text: &str) -> Result<(String, Value), &'static str> {
+    let (name, value) = text
+        .split_once('=')
+        .filter(|(name, _)| !name.trim().is_empty())
+        .ok_or("write NAME=VALUE")?;
     Ok((
         name.trim().to_owned(),
         serde_json::from_str(value).unwrap_or_else(|_| value.trim().into()),
@@ -227,7 +230,7 @@ pub(crate) struct PublishMessageArgs {
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     pub(crate) exchange: String,
     /// A header. Can be repeated.
-    #[arg(long, value_name = "NAME=VALUE", value_parser = text_header)]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_text_header)]
     pub(crate) header: Vec<(String, String)>,
     #[command(flatten)]
     pub(crate) of: InHostArgs,

@@ -4,15 +4,15 @@ use std::ffi::OsString;
 
 use clap::{Args, Subcommand};
 
-use crate::cli::preview::WithConsent;
-use crate::cli::remote::Remote;
+use crate::cli::connection::ConnectionArgs;
+use crate::cli::loss_consent::WithConsent;
 use crate::verbs::protocols::importing::ImportConsent;
 use crate::verbs::protocols::subscription::ReceiveArgs;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MqttVerb {
     /// Count sessions and retained messages, and show the MQTT topic mappings.
-    Status(Remote),
+    Status(ConnectionArgs),
     /// List the sessions of connected and disconnected clients.
     Clients(ListClientsArgs),
     /// Show one session with its subscriptions.
@@ -41,7 +41,7 @@ pub(crate) enum MqttVerb {
         #[command(flatten)]
         consent: ImportConsent,
         #[command(flatten)]
-        remote: Remote,
+        connection: ConnectionArgs,
     },
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct ListClientsArgs {
     #[arg(long, value_name = "N", default_value_t = 1_000)]
     pub(crate) max: usize,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -62,7 +62,7 @@ pub(crate) struct ClientArgs {
     /// The client id.
     pub(crate) client: String,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -79,7 +79,7 @@ pub(crate) struct PublishArgs {
     #[arg(long)]
     pub(crate) retain: bool,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -91,7 +91,7 @@ pub(crate) struct RetainedArgs {
     #[arg(long, value_name = "N", default_value_t = 1_000)]
     pub(crate) max: usize,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -100,5 +100,5 @@ pub(crate) struct TreeArgs {
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }

@@ -6,13 +6,13 @@ use std::time::Duration;
 use clap::{ArgGroup, Args, Subcommand};
 use notify::Filter;
 
-use crate::cli::duration;
-use crate::cli::remote::Remote;
+use crate::cli::connection::ConnectionArgs;
+use crate::cli::parse_positive_duration;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NotifyVerb {
     /// List the applications with their users, messages and memory.
-    Apps(Remote),
+    Apps(ConnectionArgs),
     /// Store, list, preview and delete templates.
     #[command(subcommand)]
     Template(TemplateVerb),
@@ -21,7 +21,7 @@ pub(crate) enum NotifyVerb {
         #[command(flatten)]
         of: RecipientArgs,
         /// How long the token is valid. 1h by default, and at most 24h.
-        #[arg(long, value_name = "DURATION", value_parser = duration)]
+        #[arg(long, value_name = "DURATION", value_parser = parse_positive_duration)]
         lifetime: Option<Duration>,
     },
     /// Revoke the tokens of all users of an application.
@@ -81,7 +81,7 @@ pub(crate) enum NotifyVerb {
         of: AppArgs,
         /// Only messages in this state: waiting, sent, cancelled, expired or dropped. 'failed' and 'retrying' select messages by
         /// the state of their deliveries.
-        #[arg(long, value_parser = state)]
+        #[arg(long, value_parser = parse_state)]
         state: Option<Filter>,
         /// List at most this many entries.
         #[arg(long, value_name = "N", default_value_t = 1000)]
@@ -133,7 +133,7 @@ pub(crate) enum TemplateVerb {
         #[command(flatten)]
         of: TemplateArgs,
         /// A value for each field.
-        #[arg(value_name = "FIELD=VALUE", value_parser = field)]
+        #[arg(value_name = "FIELD=VALUE", value_parser = parse_field)]
         values: Vec<(String, String)>,
     },
     /// Delete a template with its consents and its messages, including messages in inboxes.
@@ -184,7 +184,7 @@ pub(crate) struct AppArgs {
     /// The application.
     pub(crate) app: String,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -194,7 +194,7 @@ pub(crate) struct TemplateArgs {
     /// The template.
     pub(crate) template: String,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -205,7 +205,7 @@ pub(crate) struct RecipientArgs {
     #[arg(value_name = "USER")]
     pub(crate) recipient: String,
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Args, Debug)]
@@ -213,7 +213,7 @@ pub(crate) struct MessageArgs {
     /// The template.
     pub(crate) template: String,
     /// A value for each field.
-    #[arg(value_name = "FIELD=VALUE", value_parser = field)]
+    #[arg(value_name = "FIELD=VALUE", value_parser = parse_field)]
     pub(crate) values: Vec<(String, String)>,
     /// The item that the message is about.
     #[arg(long)]
@@ -222,10 +222,10 @@ pub(crate) struct MessageArgs {
     #[arg(long, value_name = "TIME")]
     pub(crate) at: Option<String>,
     /// Send the message after this delay, such as 10m.
-    #[arg(long = "in", value_name = "DURATION", value_parser = duration, conflicts_with = "at")]
+    #[arg(long = "in", value_name = "DURATION", value_parser = parse_positive_duration, conflicts_with = "at")]
     pub(crate) delay: Option<Duration>,
     /// How long after its due time the message may still be sent. 2 days by default.
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_positive_duration)]
     pub(crate) expires_in: Option<Duration>,
     /// The path or URL that opens when the user taps the notification.
     #[arg(long)]
@@ -238,13 +238,13 @@ pub(crate) struct MessageArgs {
     pub(crate) key: Option<String>,
 }
 
-fn field(text: &str) -> Result<(String, String), &'static str> {
+fn parse_field(text: &str) -> Result<(String, String), &'static str> {
     let (name, value) =
         text.split_once('=').ok_or("write FIELD=VALUE, and quote a value with spaces")?;
     Ok((name.trim().to_owned(), value.to_owned()))
 }
 
-fn state(text: &str) -> Result<Filter, &'static str> {
+fn parse_state(text: &str) -> Result<Filter, &'static str> {
     let state = serde_json::from_value(text.trim().to_lowercase().into());
     state.map_err(|_| "write waiting, sent, cancelled, expired, dropped, failed or retrying")
 }

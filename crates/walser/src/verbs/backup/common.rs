@@ -11,18 +11,19 @@ use crate::failure::Failure;
 use crate::output;
 
 /// More lines would hide the advice that follows them.
-const LACKS_SHOWN_MAX: usize = 100;
+const PROBLEMS_SHOWN_MAX: usize = 100;
 
 impl From<BackupError> for Failure {
+    /// Maps a backup error to an exit code and a message.
     fn from(error: BackupError) -> Failure {
         match error {
             BackupError::Client(error) => error.into(),
-            BackupError::Refused(error) => crate::verbs::recover::failure_of(error),
+            BackupError::Refused(error) => crate::verbs::recover::admin_failure(error),
             BackupError::NoPassword | BackupError::WrongPassword | BackupError::NotEncrypted => {
                 Failure::usage(error.to_string())
             }
             BackupError::NoTopic(_) => Failure::not_found(error.to_string()),
-            _ => Failure::failed(output::harmless(&error.to_string())),
+            _ => Failure::failed(output::escape_control_chars(&error.to_string())),
         }
     }
 }
@@ -33,12 +34,11 @@ pub(crate) fn is_url(location: &str) -> bool {
         || location
             .trim_start()
             .split_once(':')
-            .is_some_and(|it| ["s3", "file"].contains(&&*it.0.to_ascii_lowercase()))
+            .is_some_and(|(scheme, _)| ["s3", "file"].contains(&&*scheme.to_ascii_lowercase()))
 }
 
-/// Opens the bucket at `url`, with the `remote.storage.*` settings from the environment and from `--set`. A URL without a scheme is a
-/// directory. Without configured credentials, it uses AWS's variables.
-pub(crate) fn open(url: &str, args: &BucketArgs) -> Result<Bucket, Failure> {
+/// Opens the bucket at `url`, with the `remote.storage.*` settings from the environment and from `--set`. A URL without a scheme is a local directory. Without configured credentials, it uses the AWS environment variables.
+pub(crate) fn open_bucket(url: &str, args: &BucketArgs) -> Result<Bucket, Failure> {
     let url = if is_url(url) || url.is_empty() {
         url.to_owned()
     } else {
@@ -49,39 +49,42 @@ pub(crate) fn open(url: &str, args: &BucketArgs) -> Result<Bucket, Failure> {
     let mut settings = Settings::new();
     let mut errors = settings
         .add_environment(variables.filter(|(name, _)| name.starts_with("WALSER_REMOTE_STORAGE_")));
-    errors.extend(args.set.iter().filter_map(|it| settings.set_flag(it).err()));
+    errors.extend(args.set.iter().filter_map(|assignment| settings.set_flag(assignment).err()));
     errors.extend(settings.set("remote.storage.url", &url, Source::Flag("URL".into())).err());
     if !errors.is_empty() {
-        return Err(Failure::settings(&errors));
+        return Err(Failure::invalid_settings(&errors));
     }
 
-    let has_login = ["credentials", "access.key.id"]
+    let has_credentials = ["credentials", "access.key.id"]
         .iter()
-        .any(|it| !settings.explicit(&format!("remote.storage.{it}")).is_empty());
-    let config =
-        BrokerConfig::from_settings(settings).map_err(|errors| Failure::settings(&errors))?;
+        .any(|suffix| !settings.explicit(&format!("remote.storage.{suffix}")).is_empty());
+    let config = BrokerConfig::from_settings(settings)
+        .map_err(|errors| Failure::invalid_settings(&errors))?;
     let mut config = config.remote.bucket.ok_or_else(|| Failure::usage("the URL is empty"))?;
-    if !has_login {
+    if !has_credentials {
         config.login = BucketLogin::Environment;
     }
     Ok(Bucket::open(&Env::system(), &config).map_err(Failure::usage)?.with_patience(args.retry_for))
 }
 
 /// The backup's password from `WALSER_BACKUP_PASSWORD`, without a final line end. `None` if it is unset or empty.
-pub(super) fn password() -> Option<String> {
+pub(super) fn backup_password() -> Option<String> {
     let text = std::env::var_os("WALSER_BACKUP_PASSWORD")?
         .to_string_lossy()
         .trim_end_matches(['\r', '\n'])
         .to_owned();
-    Some(text).filter(|it| !it.is_empty())
+    Some(text).filter(|password| !password.is_empty())
 }
 
-pub(super) fn time(ms: Option<i64>) -> Value {
-    json!(ms.and_then(|it| jiff::Timestamp::from_millisecond(it).ok()).map(|it| format!("{it:.0}")))
+pub(super) fn time_json(ms: Option<i64>) -> Value {
+    json!(
+        ms.and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok())
+            .map(|time| format!("{time:.0}"))
+    )
 }
 
 /// Builds a selection of topics with sorted, unique patterns. So equal selections compare equal, which `prune` relies on.
-pub(super) fn selection(topics: &[String], excluded: &[String]) -> Selection {
+pub(super) fn topic_selection(topics: &[String], excluded: &[String]) -> Selection {
     let sorted = |patterns: &[String]| {
         Vec::from_iter(std::collections::BTreeSet::from_iter(patterns.iter().cloned()))
     };
@@ -90,27 +93,32 @@ pub(super) fn selection(topics: &[String], excluded: &[String]) -> Selection {
 
 /// Succeeds if `problems` is empty. Otherwise fails with a line for each, up to a limit, and then `summary`.
 pub(super) fn fail_on_problems(problems: &[String], summary: &str) -> Result<(), Failure> {
-    let mut lines = Vec::from_iter(problems.iter().take(LACKS_SHOWN_MAX).map(Failure::failed));
-    if problems.len() > lines.len() {
-        lines.push(Failure::failed(format!("and {} more", problems.len() - lines.len())));
+    let mut failures =
+        Vec::from_iter(problems.iter().take(PROBLEMS_SHOWN_MAX).map(Failure::failed));
+    if problems.len() > failures.len() {
+        failures.push(Failure::failed(format!("and {} more", problems.len() - failures.len())));
     }
-    lines.extend((!problems.is_empty()).then(|| Failure::failed(summary)));
-    Failure::all(lines)
+    failures.extend((!problems.is_empty()).then(|| Failure::failed(summary)));
+    Failure::combine(failures)
 }
 
-/// Reads the backup with the id `requested_id`, or else the newest. Warns if the newest differs from the one before it in its cluster or
-/// its topics.
-pub(super) async fn choose(bucket: &Bucket, requested_id: Option<&str>) -> Result<Backup, Failure> {
+/// Reads the backup with the id `requested_id`, or else the newest. Warns if the newest belongs to another cluster or covers other topics than the one before it, because the user may have meant that one.
+pub(super) async fn read_backup(
+    bucket: &Bucket,
+    requested_id: Option<&str>,
+) -> Result<Backup, Failure> {
     let ids = Backup::ids(bucket).await.map_err(BackupError::from)?;
-    let id = ids.iter().rfind(|id| requested_id.is_none_or(|it| it.trim() == *id));
-    let which =
+    let id =
+        ids.iter().rfind(|id| requested_id.is_none_or(|requested_id| requested_id.trim() == *id));
+    let description =
         if requested_id.is_some() { "such backup; see 'walser backup list'" } else { "backup" };
-    let id = id.ok_or_else(|| Failure::not_found(format!("{} has no {which}", bucket.url())))?;
+    let id =
+        id.ok_or_else(|| Failure::not_found(format!("{} has no {description}", bucket.url())))?;
     let backup = Backup::read(bucket, id).await?;
 
-    if let (None, [.., before, _]) = (requested_id, &ids[..])
-        && let Ok(before) = Backup::read(bucket, before).await
-        && (before.cluster_id != backup.cluster_id || before.selection != backup.selection)
+    if let (None, [.., previous, _]) = (requested_id, &ids[..])
+        && let Ok(previous) = Backup::read(bucket, previous).await
+        && (previous.cluster_id != backup.cluster_id || previous.selection != backup.selection)
     {
         eprintln!(
             "warning: the backup before this one is of another cluster or of other topics; 'walser backup list' shows all, and --id chooses one"
@@ -119,9 +127,8 @@ pub(super) async fn choose(bucket: &Bucket, requested_id: Option<&str>) -> Resul
     Ok(backup)
 }
 
-/// Checks that the bucket still answers, after one partition has failed with `error`. Otherwise each remaining partition would wait for
-/// it in vain. A lost object needs no check.
-pub(super) async fn require_bucket_answers(
+/// Checks that the bucket is still reachable after one partition has failed with `error`. Otherwise each remaining partition would wait for it in vain. A missing or damaged object needs no check, because the bucket has just responded.
+pub(super) async fn ensure_bucket_reachable(
     bucket: &Bucket,
     error: &BackupError,
 ) -> Result<(), BackupError> {
@@ -131,13 +138,13 @@ pub(super) async fn require_bucket_answers(
     Ok(())
 }
 
-/// The first line that a restore prints.
-pub(super) fn headline(backup: &Backup) -> String {
-    let time = time(Some(backup.time_ms()));
+/// Formats the first line that a restore prints: the backup's id, its cluster, and the time up to which it has the records.
+pub(super) fn format_headline(backup: &Backup) -> String {
+    let time = time_json(Some(backup.time_ms()));
     format!(
         "backup {} of the cluster {}, with what was acknowledged before {}\n",
         backup.id,
-        output::harmless(&backup.cluster_id),
+        output::escape_control_chars(&backup.cluster_id),
         time.as_str().unwrap_or_default()
     )
 }

@@ -7,7 +7,7 @@ use super::values::OutputFormat;
 
 /// Arguments of every command that connects to a broker.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct Remote {
+pub(crate) struct ConnectionArgs {
     /// A broker to connect to.
     #[arg(
         short,
