@@ -18,10 +18,10 @@ use walser::serve::{StartError, serve_on};
 
 use crate::mounts::{Mounts, SharedVolume};
 use crate::plan::DATA_DIR;
-use crate::{dice, history};
+use crate::{history, random};
 
-/// That of tokio's timer.
-const RESOLUTION: Duration = Duration::from_millis(1);
+/// The resolution of tokio's timer.
+const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 
 /// A runtime whose time moves only in [`Process::tick`].
 pub(crate) struct Process {
@@ -33,6 +33,7 @@ pub(crate) struct Process {
 }
 
 impl Process {
+    /// Creates a simulated process, with a paused single-threaded runtime, a network of its own and seeded random numbers.
     pub(crate) fn new(clock: Arc<dyn Clock>, disk: Arc<dyn Disk>) -> Result<Process> {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build()?;
         let net = Arc::new(SimNet::default());
@@ -42,39 +43,40 @@ impl Process {
             clock,
             disk,
             net: Net::Simulated(net.clone()),
-            random: Arc::new(SimRandom::new(dice::number())),
+            random: Arc::new(SimRandom::new(random::next_u64())),
             supervisor: Supervisor::default(),
         };
         Ok(Process { runtime, net, env, now })
     }
 
-    /// Runs all that is due up to `now`. The time since the last tick passes at once.
+    /// Runs all tasks and timers that are due up to the virtual time `now`. The time since the last tick passes in one jump.
     pub(crate) fn tick(&mut self, now: Duration) {
-        let missed = now.saturating_sub(self.now + RESOLUTION);
+        let skipped_time = now.saturating_sub(self.now + TIMER_RESOLUTION);
         self.now = now;
         self.runtime.block_on(async {
-            if !missed.is_zero() {
-                tokio::time::advance(missed).await;
+            if !skipped_time.is_zero() {
+                tokio::time::advance(skipped_time).await;
             }
-            sleep(RESOLUTION).await;
+            // A paused runtime ends this sleep only when all its tasks are idle.
+            sleep(TIMER_RESOLUTION).await;
         });
     }
 }
 
-/// The time of the world, with an error in the wall clock.
+/// The simulation's clock, with a skew in the wall clock.
 #[derive(Debug)]
 pub(crate) struct HostClock {
-    world: Arc<SimClock>,
-    pub error_ms: AtomicI64,
+    global: Arc<SimClock>,
+    pub skew_ms: AtomicI64,
 }
 
 impl Clock for HostClock {
     fn wall_ms(&self) -> i64 {
-        self.world.wall_ms() + self.error_ms.load(Ordering::Relaxed)
+        self.global.wall_ms() + self.skew_ms.load(Ordering::Relaxed)
     }
 
     fn monotonic(&self) -> Duration {
-        self.world.monotonic()
+        self.global.monotonic()
     }
 }
 
@@ -102,17 +104,17 @@ struct BrokerState {
 }
 
 /// How a process has ended during a tick.
-pub(crate) enum End {
+pub(crate) enum ProcessEnd {
     Exit,
     /// The host was without power for a part of the tick, so nothing that it has sent may arrive.
     PowerLoss,
 }
 
 impl Host {
-    pub(crate) fn new(world: &Arc<SimClock>, config: BrokerConfig) -> Host {
+    pub(crate) fn new(global_clock: &Arc<SimClock>, config: BrokerConfig) -> Host {
         Host {
-            clock: Arc::new(HostClock { world: world.clone(), error_ms: AtomicI64::new(0) }),
-            disk: SimDisk::with_clock(world.clone()),
+            clock: Arc::new(HostClock { global: global_clock.clone(), skew_ms: AtomicI64::new(0) }),
+            disk: SimDisk::with_clock(global_clock.clone()),
             process: None,
             is_frozen: false,
             has_bad_disk: false,
@@ -128,8 +130,8 @@ impl Host {
     }
 
     /// Starts the broker, and returns its network.
-    pub(crate) fn start(&mut self, shared: Arc<SharedVolume>) -> Result<Arc<SimNet>> {
-        let mounts = Mounts { own: self.disk.of_process(), shared };
+    pub(crate) fn start(&mut self, shared_volume: Arc<SharedVolume>) -> Result<Arc<SimNet>> {
+        let mounts = Mounts { local: self.disk.of_process(), shared: shared_volume };
         let process = Process::new(self.clock.clone(), Arc::new(mounts))?;
 
         let broker = self.broker.clone();
@@ -138,20 +140,22 @@ impl Host {
         Ok(self.process.insert(process).net.clone())
     }
 
-    /// Fails if the broker logs an error or gives up, without a fault that explains it.
-    pub(crate) fn tick(&mut self, now: Duration) -> Result<Option<End>> {
+    /// Runs the host's broker up to the virtual time `now`. Returns how its process has ended, or `None` if it has not ended in this tick.
+    /// Fails if the broker logs an error or exits with one, and no injected fault explains that.
+    pub(crate) fn tick(&mut self, now: Duration) -> Result<Option<ProcessEnd>> {
         let Some(process) = self.process.as_mut().filter(|_| !self.is_frozen) else {
             return Ok(None);
         };
         process.tick(now);
 
         let error = history::take_error();
-        if self.disk.stopped() && !error.as_deref().is_some_and(history::reports_loss) {
-            history::note("the power fails");
+        // A planned power cut has stopped the disk in the middle of an operation, which explains all errors but lost data.
+        if self.disk.stopped() && !error.as_deref().is_some_and(history::is_data_loss) {
+            history::log("the power fails");
             self.cut_power();
-            return Ok(Some(End::PowerLoss));
+            return Ok(Some(ProcessEnd::PowerLoss));
         }
-        if let Some(line) = error.filter(|line| !self.has_bad_disk || history::reports_loss(line)) {
+        if let Some(line) = error.filter(|line| !self.has_bad_disk || history::is_data_loss(line)) {
             bail!("{line}");
         }
 
@@ -160,20 +164,21 @@ impl Host {
             Some(Err(reason)) if self.disk.faults_delivered() == 0 => {
                 bail!("it has stopped: {reason}")
             }
-            Some(exit) => history::note(&format!("the node exits with {exit:?}")),
+            Some(exit) => history::log(&format!("the node exits with {exit:?}")),
         }
         self.kill(CrashLoss::Nothing);
-        Ok(Some(End::Exit))
+        Ok(Some(ProcessEnd::Exit))
     }
 
-    pub(crate) fn ask_to_stop(&self) {
+    pub(crate) fn request_shutdown(&self) {
         self.broker.stop.notify_one();
     }
 
-    /// Ends the process. It is leaked, because a killed process runs no destructor.
+    /// Crashes the process, and drops the unsynced writes that `loss` names. The process is leaked, because a killed process runs no destructor.
     pub(crate) fn kill(&mut self, loss: CrashLoss) {
-        history::digest(self.disk.changes());
+        history::add_to_hash(self.disk.changes());
         self.disk.crash(loss);
+        // A crash of the simulated disk forgets its faults, but a full disk has to stay full.
         if self.is_full {
             self.disk.limit_space(0);
         }
@@ -183,53 +188,54 @@ impl Host {
     }
 
     pub(crate) fn cut_power(&mut self) {
-        self.kill(dice::pick(&[CrashLoss::Everything, CrashLoss::Random(dice::number())]));
+        self.kill(random::pick(&[CrashLoss::Everything, CrashLoss::Random(random::next_u64())]));
         self.disk.forget_pages();
     }
 
     /// Replaces the disk of a host that does not run by an empty one.
     pub(crate) fn wipe(&mut self) {
-        self.disk = SimDisk::with_clock(self.clock.world.clone());
+        self.disk = SimDisk::with_clock(self.clock.global.clone());
     }
 
-    /// All files of its data directory.
-    pub(crate) fn files(&self) -> Result<Vec<PathBuf>> {
+    /// Lists all files under the broker's data directory.
+    pub(crate) fn data_files(&self) -> Result<Vec<PathBuf>> {
         let mut files = Vec::new();
-        let mut folders = vec![PathBuf::from(DATA_DIR)];
+        let mut directories = vec![PathBuf::from(DATA_DIR)];
 
-        while let Some(folder) = folders.pop() {
-            for entry in self.disk.read_dir(&folder)? {
-                let list = if entry.is_dir { &mut folders } else { &mut files };
-                list.push(folder.join(entry.name));
+        while let Some(directory) = directories.pop() {
+            for entry in self.disk.read_dir(&directory)? {
+                let list = if entry.is_dir { &mut directories } else { &mut files };
+                list.push(directory.join(entry.name));
             }
         }
         Ok(files)
     }
 
-    pub(crate) fn read(&self, path: &Path) -> Result<Vec<u8>> {
+    pub(crate) fn read_file(&self, path: &Path) -> Result<Vec<u8>> {
         Ok((&self.disk as &dyn Disk).read(path, u64::MAX)?)
     }
 
     pub(crate) fn take_snapshot(&mut self) {
-        self.snapshot.insert(self.disk.duplicate()).crash(CrashLoss::Random(dice::number()));
+        self.snapshot.insert(self.disk.duplicate()).crash(CrashLoss::Random(random::next_u64()));
     }
 
     /// Rolls back the disk of a host that does not run.
-    pub(crate) fn restore(&mut self) {
+    pub(crate) fn restore_snapshot(&mut self) {
         if let Some(snapshot) = self.snapshot.take() {
             self.disk = snapshot;
         }
     }
 }
 
-/// Does what `walser start` does.
+/// Runs a broker as `walser start` does, until it fails or its host requests a shutdown.
 async fn serve(env: Env, config: BrokerConfig, state: Arc<BrokerState>) -> Result<(), StartError> {
     let Some(running) = serve_on(env, config, state.stop.notified()).await? else { return Ok(()) };
-    history::note("the node is ready");
+    history::log("the node is ready");
     _ = state.gateway.set(running.gateway().clone());
 
     tokio::select! {
         failure = running.failed() => {
+            // Like the end of a process, this runs no destructors.
             std::mem::forget(running);
             Err(failure)
         }

@@ -9,8 +9,8 @@ use env::disk::{DirEntry, Disk, File, Lock, OpenMode, Space};
 use env::sim::SimDisk;
 
 use crate::history;
+use crate::journal_file::JournalFile;
 use crate::plan::{DATA_DIR, SHARED_DIR};
-use crate::syncs::JournalFile;
 
 pub(crate) const VOLUME_IS_DOWN: &str = "the shared volume is down";
 
@@ -22,16 +22,17 @@ pub(crate) struct SharedVolume {
 
 #[derive(Debug)]
 pub(crate) struct Mounts {
-    pub own: SimDisk,
+    pub local: SimDisk,
     pub shared: Arc<SharedVolume>,
 }
 
 impl Mounts {
-    fn of(&self, path: &Path) -> io::Result<&SimDisk> {
+    /// The disk that stores `path`. Fails for a path on the shared volume while that is down, or while this host has no power.
+    fn disk_for(&self, path: &Path) -> io::Result<&SimDisk> {
         if !path.starts_with(SHARED_DIR) {
-            return Ok(&self.own);
+            return Ok(&self.local);
         }
-        if self.own.stopped() || self.shared.is_down.load(Ordering::Relaxed) {
+        if self.local.stopped() || self.shared.is_down.load(Ordering::Relaxed) {
             return Err(io::Error::other(VOLUME_IS_DOWN));
         }
         Ok(&self.shared.disk)
@@ -39,64 +40,65 @@ impl Mounts {
 }
 
 impl Disk for Mounts {
+    /// Opens a file. A file of the broker's write-ahead journal is wrapped, so that the simulation can slow its syncs.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        let file = self.of(path)?.open(path, mode)?;
+        let file = self.disk_for(path)?.open(path, mode)?;
         let is_journal =
             mode == OpenMode::Direct && path.starts_with(Path::new(DATA_DIR).join("journal"));
         Ok(if is_journal { Arc::new(JournalFile(file)) } else { file })
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.of(path)?.create_dir_all(path)
+        self.disk_for(path)?.create_dir_all(path)
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        self.of(path)?.sync_dir(path)
+        self.disk_for(path)?.sync_dir(path)
     }
 
     fn sync_all(&self, path: &Path) -> io::Result<()> {
-        self.of(path)?.sync_all(path)
+        self.disk_for(path)?.sync_all(path)
     }
 
     fn watch(&self, path: &Path) -> io::Result<()> {
-        self.of(path)?.watch(path)
+        self.disk_for(path)?.watch(path)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.of(from)?.rename(from, to)?;
-        history::note_file(to);
+        self.disk_for(from)?.rename(from, to)?;
+        history::record_rename(to);
         Ok(())
     }
 
     fn copy(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.of(from)?.copy(from, to)
+        self.disk_for(from)?.copy(from, to)
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        self.of(path)?.remove_file(path)
+        self.disk_for(path)?.remove_file(path)
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.of(path)?.remove_dir_all(path)
+        self.disk_for(path)?.remove_dir_all(path)
     }
 
     fn read_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
-        self.of(path)?.read_dir(path)
+        self.disk_for(path)?.read_dir(path)
     }
 
     fn exists(&self, path: &Path) -> bool {
-        self.of(path).is_ok_and(|disk| disk.exists(path))
+        self.disk_for(path).is_ok_and(|disk| disk.exists(path))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Lock> {
-        self.of(path)?.lock(path)
+        self.disk_for(path)?.lock(path)
     }
 
     fn space(&self, path: &Path) -> io::Result<Space> {
-        self.of(path)?.space(path)
+        self.disk_for(path)?.space(path)
     }
 
     fn handles_max(&self) -> usize {
-        self.own.handles_max()
+        self.local.handles_max()
     }
 }

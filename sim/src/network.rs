@@ -19,9 +19,9 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, spl
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 
-use crate::{dice, history};
+use crate::{history, random};
 
-pub(crate) const CLIENTS: usize = 0;
+pub(crate) const CLIENT_HOST: usize = 0;
 
 pub(crate) const KAFKA_PORT: u16 = 9092;
 
@@ -40,14 +40,14 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    fn back(self) -> Link {
+    fn reversed(self) -> Link {
         Link { from: self.to, to: self.from }
     }
 }
 
 /// How well a link works. Faults can overlap, so they are counted.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Quality {
+pub(crate) struct LinkState {
     pub cuts: u32,
     /// Each adds random delays, so connections overtake each other.
     pub slowdowns: u64,
@@ -63,7 +63,7 @@ pub(crate) struct Quality {
     pub latency: Option<Duration>,
 }
 
-impl Quality {
+impl LinkState {
     fn is_open(&self) -> bool {
         self.cuts == 0 && !self.is_muted
     }
@@ -73,7 +73,7 @@ pub(crate) struct Network {
     runtime: Handle,
     /// The network of each running process.
     processes: BTreeMap<usize, Arc<SimNet>>,
-    qualities: BTreeMap<Link, watch::Sender<Quality>>,
+    link_states: BTreeMap<Link, watch::Sender<LinkState>>,
     /// Dropping these ends the connections that `from` has opened, and refuses new ones.
     acceptors: BTreeMap<Link, JoinSet<()>>,
 }
@@ -83,21 +83,21 @@ impl Network {
         Network {
             runtime,
             processes: BTreeMap::new(),
-            qualities: BTreeMap::new(),
+            link_states: BTreeMap::new(),
             acceptors: BTreeMap::new(),
         }
     }
 
-    /// Connects a new process with all others. A tick has to pass after the host's last [`Network::detach`].
+    /// Connects the new process of `host` with all other processes. A tick has to pass after the host's last [`Network::detach`].
     pub(crate) fn attach(&mut self, host: usize, net: Arc<SimNet>) -> io::Result<()> {
         self.set_muted(host, false);
-        let others = Vec::from_iter(self.processes.keys().copied());
+        let peers = Vec::from_iter(self.processes.keys().copied());
         self.processes.insert(host, net);
 
-        for other in others {
-            let link = Link { from: host, to: other };
-            self.open(link)?;
-            self.open(link.back())?;
+        for peer in peers {
+            let link = Link { from: host, to: peer };
+            self.open_link(link)?;
+            self.open_link(link.reversed())?;
         }
         Ok(())
     }
@@ -114,39 +114,45 @@ impl Network {
     }
 
     fn set_muted(&self, host: usize, is_muted: bool) {
-        for (_, quality) in self.qualities.iter().filter(|(link, _)| link.from == host) {
+        for (_, quality) in self.link_states.iter().filter(|(link, _)| link.from == host) {
             quality.send_modify(|quality| quality.is_muted = is_muted);
         }
     }
 
-    /// Sets the packet loss between all nodes.
-    pub(crate) fn lose_packets(&mut self, one_in: Option<usize>) {
-        for (_, quality) in
-            self.qualities.iter().filter(|(link, _)| link.from != CLIENTS && link.to != CLIENTS)
+    /// Makes each link between two nodes lose one in `one_in` packets, or none. The links of clients lose none.
+    pub(crate) fn set_packet_loss(&mut self, one_in: Option<usize>) {
+        for (_, quality) in self
+            .link_states
+            .iter()
+            .filter(|(link, _)| link.from != CLIENT_HOST && link.to != CLIENT_HOST)
         {
             quality.send_modify(|quality| quality.loses_one_in = one_in);
         }
     }
 
-    pub(crate) fn change(&mut self, link: Link, change: impl FnOnce(&mut Quality)) {
-        self.qualities.entry(link).or_default().send_modify(change);
+    pub(crate) fn update_link(&mut self, link: Link, change: impl FnOnce(&mut LinkState)) {
+        self.link_states.entry(link).or_default().send_modify(change);
     }
 
-    fn open(&mut self, link: Link) -> io::Result<()> {
+    /// Listens at the target's addresses in the source's private network, and forwards each connection to the target. Nodes reach only the Kafka port, and clients the port of each protocol.
+    fn open_link(&mut self, link: Link) -> io::Result<()> {
         let route = Route {
             link,
             target: self.processes[&link.to].clone(),
-            there: self.qualities.entry(link).or_default().subscribe(),
-            back: self.qualities.entry(link.back()).or_default().subscribe(),
+            outbound: self.link_states.entry(link).or_default().subscribe(),
+            inbound: self.link_states.entry(link.reversed()).or_default().subscribe(),
         };
 
         let _entered = self.runtime.enter();
-        let for_clients =
-            Protocol::ALL.iter().filter(|_| link.from == CLIENTS).map(|protocol| protocol.port);
-        for port in for_clients.chain([KAFKA_PORT]) {
+        let client_ports =
+            Protocol::ALL.iter().filter(|_| link.from == CLIENT_HOST).map(|protocol| protocol.port);
+        for port in client_ports.chain([KAFKA_PORT]) {
             let listener =
                 Listener::Simulated(self.processes[&link.from].listen(address(link.to, port))?);
-            self.acceptors.entry(link).or_default().spawn(route.clone().accept(listener, port));
+            self.acceptors
+                .entry(link)
+                .or_default()
+                .spawn(route.clone().accept_connections(listener, port));
         }
         Ok(())
     }
@@ -157,87 +163,95 @@ impl Network {
 struct Route {
     link: Link,
     target: Arc<SimNet>,
-    there: watch::Receiver<Quality>,
-    back: watch::Receiver<Quality>,
+    outbound: watch::Receiver<LinkState>,
+    inbound: watch::Receiver<LinkState>,
 }
 
 impl Route {
-    async fn accept(self, mut listener: Listener, port: u16) {
+    async fn accept_connections(self, mut listener: Listener, port: u16) {
         let mut connections = JoinSet::new();
         while let Ok((stream, _)) = listener.accept().await {
+            // Frees the tasks of connections that have ended.
             while connections.try_join_next().is_some() {}
-            connections.spawn(self.clone().carry(stream, port));
+            connections.spawn(self.clone().proxy(stream, port));
         }
     }
 
-    async fn carry(mut self, near: Stream, port: u16) {
-        _ = self.there.wait_for(Quality::is_open).await;
-        let Ok(far) = self.target.connect(address(self.link.to, port)) else { return };
+    /// Connects to the target process once the link is up, and copies bytes in both directions until the connection ends or the link is reset.
+    async fn proxy(mut self, source: Stream, port: u16) {
+        _ = self.outbound.wait_for(LinkState::is_open).await;
+        let Ok(target) = self.target.connect(address(self.link.to, port)) else { return };
 
-        let (from_near, to_near) = split(near);
-        let (from_far, to_far) = split(Stream::Simulated(far));
-        let there = copy(self.link, self.there.clone(), from_near, to_far);
-        let quality = self.there.clone();
-        let back = async {
-            let copied = copy(self.link.back(), self.back, from_far, to_near).await;
+        let (source_reader, source_writer) = split(source);
+        let (target_reader, target_writer) = split(Stream::Simulated(target));
+        let requests =
+            copy_with_faults(self.link, self.outbound.clone(), source_reader, target_writer);
+        let quality = self.outbound.clone();
+        let responses = async {
+            let result =
+                copy_with_faults(self.link.reversed(), self.inbound, target_reader, source_writer)
+                    .await;
             // Held requests still arrive after their sender has closed the connection.
-            if quality.borrow().holds_requests { Ok(()) } else { copied }
+            if quality.borrow().holds_requests { Ok(()) } else { result }
         };
-        let resets = self.there.borrow().resets;
+        let initial_resets = self.outbound.borrow().resets;
         tokio::select! {
-            _ = async { tokio::try_join!(there, back) } => {}
-            _ = self.there.wait_for(|quality| quality.resets != resets) => {}
+            _ = async { tokio::try_join!(requests, responses) } => {}
+            _ = self.outbound.wait_for(|quality| quality.resets != initial_resets) => {}
         }
     }
 }
 
-async fn copy(
+/// Copies one direction of a connection, and simulates the state of its link: short reads, delays, lost packets and cuts.
+async fn copy_with_faults(
     link: Link,
-    mut quality: watch::Receiver<Quality>,
+    mut quality: watch::Receiver<LinkState>,
     mut source: ReadHalf<Stream>,
     mut target: WriteHalf<Stream>,
 ) -> io::Result<()> {
     let mut buffer = vec![0; CHUNK_BYTES];
     loop {
-        let wanted = if dice::one_in(50) { 1 + dice::below(16) } else { CHUNK_BYTES };
-        let count = source.read(&mut buffer[..wanted]).await?;
+        let read_limit = if random::one_in(50) { 1 + random::below(16) } else { CHUNK_BYTES };
+        let bytes_read = source.read(&mut buffer[..read_limit]).await?;
 
-        let Quality { slowdowns, loses_one_in, latency, .. } = *quality.borrow();
+        let LinkState { slowdowns, loses_one_in, latency, .. } = *quality.borrow();
         if let Some(latency) = latency {
-            return copy_after(latency, buffer[..count].chain(source), target).await;
+            return copy_with_latency(latency, buffer[..bytes_read].chain(source), target).await;
         }
-        if loses_one_in.is_some_and(dice::one_in) {
-            sleep(dice::ms(RETRANSMISSION_MS)).await;
-            // Once for each message. With a chance for each chunk, only one megabyte in 77 would arrive.
-            if count < wanted && dice::one_in(3) {
+        // A lost packet shows as the delay of its retransmission, and sometimes as a reset.
+        if loses_one_in.is_some_and(random::one_in) {
+            sleep(random::millis(RETRANSMISSION_MS)).await;
+            // Only the last chunk of a message can be reset. With a chance for each chunk, only one megabyte in 77 would arrive.
+            if bytes_read < read_limit && random::one_in(3) {
                 return Err(io::ErrorKind::ConnectionReset.into());
             }
         }
-        sleep(dice::ms(0..=1 + slowdowns * dice::pick(&[0, 0, 20, 500]))).await;
+        sleep(random::millis(0..=1 + slowdowns * random::pick(&[0, 0, 20, 500]))).await;
         let was_cut = !quality.borrow().is_open();
-        _ = quality.wait_for(Quality::is_open).await;
-        let is_held = was_cut && quality.borrow().holds_requests;
-        if is_held {
-            sleep(dice::ms(0..=dice::pick(&[0, 0, 3_000]))).await;
+        _ = quality.wait_for(LinkState::is_open).await;
+        let arrives_late = was_cut && quality.borrow().holds_requests;
+        if arrives_late {
+            sleep(random::millis(0..=random::pick(&[0, 0, 3_000]))).await;
         }
-        history::digest((link, &buffer[..count]));
-        if count == 0 {
+        history::add_to_hash((link, &buffer[..bytes_read]));
+        if bytes_read == 0 {
             return target.shutdown().await;
         }
-        target.write_all(&buffer[..count]).await?;
-        if is_held {
-            sleep(dice::ms(0..=500)).await;
+        target.write_all(&buffer[..bytes_read]).await?;
+        // The end of the connection must come well after the late request.
+        if arrives_late {
+            sleep(random::millis(0..=500)).await;
         }
     }
 }
 
-/// Many chunks are under way at once, as on a long wire.
-async fn copy_after(
+/// Copies bytes, and delays each chunk by `latency`. Many chunks are in flight at once, as on a long wire.
+async fn copy_with_latency(
     latency: Duration,
     mut source: impl AsyncRead + Unpin,
     mut target: WriteHalf<Stream>,
 ) -> io::Result<()> {
-    let (sender, mut wire) = mpsc::unbounded_channel();
+    let (sender, mut in_flight) = mpsc::unbounded_channel();
     let reading = async move {
         loop {
             let mut chunk = Vec::with_capacity(CHUNK_BYTES);
@@ -249,8 +263,8 @@ async fn copy_after(
     };
 
     let writing = async {
-        while let Some((sent, chunk)) = wire.recv().await {
-            sleep(latency.saturating_sub(sent.elapsed())).await;
+        while let Some((sent_at, chunk)) = in_flight.recv().await {
+            sleep(latency.saturating_sub(sent_at.elapsed())).await;
             target.write_all(&chunk).await?;
         }
         target.shutdown().await

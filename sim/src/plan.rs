@@ -2,27 +2,30 @@
 //!
 //! Each seed takes only a few of each, because a rare bug often needs the absence of something.
 
+mod fault_kind;
+mod workload;
+
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use broker::config::{BrokerConfig, Settings};
 
-use crate::dice;
-use crate::faults::Kind;
+pub(crate) use self::fault_kind::FaultKind;
+pub(crate) use self::workload::Workload;
 use crate::network::{KAFKA_PORT, address};
-use crate::workloads::Workload;
+use crate::random;
 
 pub(crate) const DATA_DIR: &str = "/data";
-/// All hosts share this folder. It has the bucket, and the address of the mirror's source.
+/// All hosts share this directory. It has the bucket, and the address of the mirror's source.
 pub(crate) const SHARED_DIR: &str = "/shared";
 /// The name of the mirror, and of its source.
-pub(crate) const SOURCE: &str = "main";
+pub(crate) const MIRROR_NAME: &str = "main";
 
 const MIRROR_NODES: RangeInclusive<usize> = 7..=9;
 
 /// Each setting with its choices. Short times make rare paths frequent.
-const SETTINGS: &[(&str, &[i64])] = &[
+const SETTING_CHOICES: &[(&str, &[i64])] = &[
     ("group.initial.rebalance.delay.ms", &[0]),
     ("group.min.session.timeout.ms", &[1_000]),
     ("group.share.delivery.count.limit", &[25]),
@@ -62,10 +65,10 @@ impl Site {
 
 #[derive(Debug)]
 pub(crate) struct Plan {
-    /// The nodes that found the main cluster.
+    /// The number of nodes that form the main cluster at the start.
     pub size: usize,
     pub workloads: Vec<Workload>,
-    pub faults: Vec<Kind>,
+    pub faults: Vec<FaultKind>,
     pub has_tiers: bool,
     pub has_mirror: bool,
     pub has_tiny_limits: bool,
@@ -87,64 +90,75 @@ impl Plan {
     pub(crate) fn has_heavy_packet_loss(&self) -> bool {
         self.loses_one_in == Some(HEAVY_LOSS_ONE_IN)
     }
-    pub(crate) fn choose() -> Plan {
-        let has_tiers = dice::one_in(4);
-        let mut faults = Vec::from_iter(Kind::ALL.into_iter().filter(|_| dice::one_in(3)));
-        faults.retain(|kind| has_tiers || *kind != Kind::BucketOutage);
-        faults.push(dice::pick(&[Kind::Kill, Kind::PowerCut, Kind::Freeze, Kind::Isolation]));
+    /// Draws the plan of a simulation run from the seed: the cluster's size, workloads, kinds of fault and broker settings.
+    pub(crate) fn random() -> Plan {
+        let has_tiers = random::one_in(4);
+        let mut faults = Vec::from_iter(FaultKind::ALL.into_iter().filter(|_| random::one_in(3)));
+        faults.retain(|kind| has_tiers || *kind != FaultKind::BucketOutage);
+        // Each run has at least one kind of fault that takes a node away.
+        faults.push(random::pick(&[
+            FaultKind::Kill,
+            FaultKind::PowerCut,
+            FaultKind::Freeze,
+            FaultKind::Isolation,
+        ]));
 
         let mut plan = Plan {
-            size: dice::pick(&[3, 3, 3, 3, 4, 5]),
-            workloads: Workload::ALL.into_iter().filter(|_| dice::one_in(6)).collect(),
+            size: random::pick(&[3, 3, 3, 3, 4, 5]),
+            workloads: Workload::ALL.into_iter().filter(|_| random::one_in(6)).collect(),
             faults,
             has_tiers,
-            has_mirror: dice::one_in(12),
-            has_tiny_limits: !dice::one_in(4),
+            has_mirror: random::one_in(12),
+            has_tiny_limits: !random::one_in(4),
             counts_syncs: false,
-            tick: Duration::from_millis(dice::pick(&[1, 4, 4, 8, 8])),
-            faulty_time: Duration::from_secs(dice::pick(&[2, 3, 4, 6, 15])),
-            loses_one_in: dice::pick(&[None, None, Some(100), Some(25), Some(HEAVY_LOSS_ONE_IN)]),
-            repeats_one_in: dice::pick(&[None, None, Some(100), Some(20)]),
-            settings: SETTINGS
+            tick: Duration::from_millis(random::pick(&[1, 4, 4, 8, 8])),
+            faulty_time: Duration::from_secs(random::pick(&[2, 3, 4, 6, 15])),
+            loses_one_in: random::pick(&[None, None, Some(100), Some(25), Some(HEAVY_LOSS_ONE_IN)]),
+            repeats_one_in: random::pick(&[None, None, Some(100), Some(20)]),
+            settings: SETTING_CHOICES
                 .iter()
-                .map(|(name, values)| format!("{name}={}", dice::pick(values)))
+                .map(|(name, values)| format!("{name}={}", random::pick(values)))
                 .collect(),
         };
 
         // These are drawn last, so that the seeds of `seeds.txt` keep the rest of their plans.
-        if dice::one_in(4) {
-            plan.faults.push(Kind::HeldRequests);
+        if random::one_in(4) {
+            plan.faults.push(FaultKind::HeldRequests);
         }
-        if dice::one_in(if plan.faults.contains(&Kind::HeldRequests) { 2 } else { 8 }) {
+        if random::one_in(if plan.faults.contains(&FaultKind::HeldRequests) { 2 } else { 8 }) {
             plan.workloads.push(Workload::Purges);
         }
-        if dice::one_in(6) {
+        if random::one_in(6) {
             plan.workloads.push(Workload::Claims);
         }
         plan
     }
 
-    /// Three nodes that are fenced in turn while they purge a queue.
+    /// A plan that tests requests which arrive after their node was fenced: three nodes are isolated in turn, while a client purges an AMQP queue.
     pub(crate) fn for_late_requests() -> Plan {
         Plan {
             size: 3,
             workloads: vec![Workload::Purges],
-            faults: vec![Kind::HeldRequests],
+            faults: vec![FaultKind::HeldRequests],
             has_tiers: false,
             has_mirror: false,
             faulty_time: Duration::from_secs(40),
             loses_one_in: None,
-            ..Plan::choose()
+            ..Plan::random()
         }
     }
 
-    /// All protocols on three healthy nodes; see [`crate::syncs`].
+    /// A plan that counts the disk syncs for which each acknowledgement waits: all protocols on three nodes without faults. See [`crate::syncs`].
     pub(crate) fn for_syncs() -> Plan {
-        let calmest =
-            SETTINGS.iter().filter_map(|(name, values)| Some(format!("{name}={}", values.last()?)));
+        let least_aggressive_settings = SETTING_CHOICES
+            .iter()
+            .filter_map(|(name, values)| Some(format!("{name}={}", values.last()?)));
         Plan {
             size: 3,
-            workloads: Workload::ALL.into_iter().filter(|it| *it != Workload::Backups).collect(),
+            workloads: Workload::ALL
+                .into_iter()
+                .filter(|workload| *workload != Workload::Backups)
+                .collect(),
             faults: Vec::new(),
             has_tiers: false,
             has_mirror: false,
@@ -156,52 +170,55 @@ impl Plan {
             loses_one_in: None,
             // Retention would wait for the lock of a trim that is syncing, and so block the simulator.
             // With few partitions, transactions share one, and a verification waits for the sync of another transaction.
-            settings: calmest
-                .filter(|it| {
-                    !it.starts_with("log.retention") && !it.starts_with("transaction.state")
+            settings: least_aggressive_settings
+                .filter(|setting| {
+                    !setting.starts_with("log.retention")
+                        && !setting.starts_with("transaction.state")
                 })
                 .collect(),
         }
     }
 
-    pub(crate) fn founders(&self) -> impl Iterator<Item = usize> {
+    pub(crate) fn initial_nodes(&self) -> impl Iterator<Item = usize> {
         (1..=self.size).chain(MIRROR_NODES.filter(|_| self.has_mirror))
     }
 
-    /// The Kafka listeners of a cluster's founders. Any of them may come first.
-    pub(crate) fn bootstrap(&self, site: Site) -> String {
-        let nodes = self.founders().filter(|node| Site::of(*node) == site);
+    /// The Kafka addresses of a cluster's initial nodes, separated by commas. A random one comes first.
+    pub(crate) fn bootstrap_servers(&self, site: Site) -> String {
+        let nodes = self.initial_nodes().filter(|node| Site::of(*node) == site);
         let mut addresses = Vec::from_iter(nodes.map(|node| address(node, KAFKA_PORT).to_string()));
 
-        let first = dice::below(addresses.len());
+        let first = random::below(addresses.len());
         addresses.rotate_left(first);
         addresses.join(",")
     }
 
-    pub(crate) fn config_of(&self, node: usize) -> Result<BrokerConfig> {
+    /// The configuration of one node: its identity and addresses, what the plan's workloads and faults need, and the settings that the seed has drawn.
+    pub(crate) fn broker_config(&self, node: usize) -> Result<BrokerConfig> {
         let protocols = Vec::from_iter(self.workloads.iter().map(|workload| workload.protocol()));
-        let mut own = vec![
+        let mut node_settings = vec![
             format!("node.id={node}"),
             format!("listeners=PLAINTEXT://{}", address(node, KAFKA_PORT)),
-            format!("cluster.join={}", self.bootstrap(Site::of(node))),
+            format!("cluster.join={}", self.bootstrap_servers(Site::of(node))),
             format!("log.dirs={DATA_DIR}"),
             format!("protocols={}", protocols.join(",")),
             "http.listeners=".to_owned(),
             "rocketmq.listeners=".to_owned(),
         ];
         match Site::of(node) {
-            Site::Mirror => own.push(format!("mirror.sources.dir={SHARED_DIR}")),
+            Site::Mirror => node_settings.push(format!("mirror.sources.dir={SHARED_DIR}")),
             Site::Main if self.has_tiers => {
-                own.push(format!("remote.storage.url=file://{SHARED_DIR}/bucket"));
+                node_settings.push(format!("remote.storage.url=file://{SHARED_DIR}/bucket"));
             }
             Site::Main => {}
         }
-        if self.faults.contains(&Kind::Damage) {
-            own.push("log.scrub.interval.ms=5000".to_owned());
+        // The scrubber has to find the flipped bit before the run ends.
+        if self.faults.contains(&FaultKind::Damage) {
+            node_settings.push("log.scrub.interval.ms=5000".to_owned());
         }
 
         let mut settings = Settings::new();
-        for setting in own.iter().chain(&self.settings) {
+        for setting in node_settings.iter().chain(&self.settings) {
             settings.set_flag(setting)?;
         }
         BrokerConfig::from_settings(settings).map_err(|errors| anyhow!("{errors:?}"))

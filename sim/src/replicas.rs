@@ -8,7 +8,6 @@ use anyhow::{Context, Result, ensure};
 use broker::{NodeId, Partition};
 use records::Offset;
 
-use crate::history;
 use crate::plan::Site;
 use crate::world::World;
 
@@ -18,27 +17,28 @@ pub(crate) fn check_in_sync(world: &World) -> Result<()> {
         let gateway = host.gateway().with_context(|| format!("node {node} is not ready"))?;
         let image = gateway.image();
 
-        let size = world.hosts.keys().filter(|other| Site::of(**other) == Site::of(*node)).count();
+        let cluster_size =
+            world.hosts.keys().filter(|other| Site::of(**other) == Site::of(*node)).count();
         let alive = image.brokers().filter(|broker| !broker.fenced).count();
         let voters = gateway.remote().node().quorum_status().voters.len();
         ensure!(
-            alive == size && voters >= 3,
+            alive == cluster_size && voters >= 3,
             "node {node} sees {alive} live nodes and {voters} voters"
         );
 
         for topic in image.topics() {
             for partition in topic.partitions.iter() {
-                let is_whole = partition.leader.is_some()
+                let is_fully_replicated = partition.leader.is_some()
                     && partition.replicas.len() == 3
                     && partition.isr.len() == 3;
-                ensure!(is_whole, "node {node} sees in {}: {partition:?}", topic.name);
+                ensure!(is_fully_replicated, "node {node} sees in {}: {partition:?}", topic.name);
             }
         }
     }
     Ok(())
 }
 
-/// Checks that all other nodes of its cluster count a node as down.
+/// Checks that all other nodes of the same cluster see `node` as fenced.
 pub(crate) fn check_fenced(world: &World, node: usize) -> Result<()> {
     let id = NodeId(node.try_into()?);
     for (other, host) in &world.hosts {
@@ -51,44 +51,32 @@ pub(crate) fn check_fenced(world: &World, node: usize) -> Result<()> {
     Ok(())
 }
 
-/// Whether a partition waits for this node, because all its complete replicas have crashed and only one other is back.
+/// Whether a leaderless partition has to wait for `node`, in the metadata of any other node.
+/// That happens when both replicas that had all committed records have crashed. The election then compares their logs, so it needs both back.
 pub(crate) fn is_awaited_after_crash(world: &World, node: usize) -> bool {
-    let others = world
+    let peers = world
         .hosts
         .iter()
         .filter(|(other, _)| **other != node && Site::of(**other) == Site::of(node));
-    others.filter_map(|(_, host)| host.gateway()).any(|gateway| {
+    peers.filter_map(|(_, host)| host.gateway()).any(|gateway| {
         let image = gateway.image();
         let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
         partitions.any(|partition| {
-            let down = Vec::from_iter(partition.complete().filter(|id| !image.is_alive(*id)));
+            let offline_replicas =
+                Vec::from_iter(partition.complete().filter(|id| !image.is_alive(*id)));
             partition.leader.is_none()
                 && partition.safety.awaits_longest
                 && partition.complete().count() == 2
-                && down.iter().map(|id| usize::try_from(id.0)).eq([Ok(node)])
+                && offline_replicas.iter().map(|id| usize::try_from(id.0)).eq([Ok(node)])
         })
     })
-}
-
-/// Adds to the history what each node knows of the partitions that cannot take records.
-pub(crate) fn note_unhealthy(world: &World) {
-    for (node, host) in &world.hosts {
-        let Some(image) = host.gateway().map(|gateway| gateway.image()) else { continue };
-        for topic in image.topics() {
-            for partition in
-                topic.partitions.iter().filter(|it| it.leader.is_none() || it.isr.len() < 2)
-            {
-                history::note(&format!("node {node} sees in {}: {partition:?}", topic.name));
-            }
-        }
-    }
 }
 
 /// Checks that no replica of any topic is damaged, and that all have the same committed records.
 pub(crate) fn check_equal(world: &World) -> Result<()> {
     check_in_sync(world)?;
 
-    let mut partitions = BTreeMap::<_, Vec<Replica>>::new();
+    let mut partitions = BTreeMap::<_, Vec<ReplicaContents>>::new();
     for (node, host) in &world.hosts {
         let gateway = host.gateway().context("a node is not ready")?;
         let _entered = host.process.as_ref().map(|process| process.runtime.enter());
@@ -97,40 +85,46 @@ pub(crate) fn check_equal(world: &World) -> Result<()> {
             gateway.remote().replicas.topics.topics().iter().flat_map(|topic| topic.partitions())
         {
             let name = format!("{}-{}", partition.id().topic, partition.id().index);
-            let replica = Replica::read(*node, &partition)
+            let replica = ReplicaContents::read(*node, &partition)
                 .with_context(|| format!("{name} on node {node}"))?;
 
-            let others = partitions.entry(partition.id().clone()).or_default();
-            others.iter().try_for_each(|other| replica.compare(other)).context(name)?;
-            others.push(replica);
+            let earlier_replicas = partitions.entry(partition.id().clone()).or_default();
+            earlier_replicas
+                .iter()
+                .try_for_each(|other| replica.check_matches(other))
+                .context(name)?;
+            earlier_replicas.push(replica);
         }
     }
     Ok(())
 }
 
-struct Replica {
+/// The committed contents of one node's replica of a partition.
+struct ReplicaContents {
     node: usize,
     offsets: Range<Offset>,
     is_compacted: bool,
-    last_stable: Offset,
+    last_stable_offset: Offset,
     /// A hash of each record with its leader epoch.
-    records: BTreeMap<Offset, u64>,
+    record_hashes: BTreeMap<Offset, u64>,
     /// The last offset of each key that is not deleted. Compaction must not change this.
-    latest: BTreeMap<Option<Vec<u8>>, Offset>,
+    latest_offset_by_key: BTreeMap<Option<Vec<u8>>, Offset>,
 }
 
-impl Replica {
-    fn read(node: usize, partition: &std::sync::Arc<Partition>) -> Result<Replica> {
+impl ReplicaContents {
+    /// Reads a replica's log up to the high watermark, checks each batch's CRC, and hashes each record for the comparison with other replicas.
+    fn read(node: usize, partition: &std::sync::Arc<Partition>) -> Result<ReplicaContents> {
         let log = partition.log()?;
         let offsets = log.log_start()..partition.high_watermark();
         let hasher = BuildHasherDefault::<DefaultHasher>::default();
 
         let mut records = BTreeMap::new();
-        let mut latest = BTreeMap::new();
-        let mut next = offsets.start;
-        while next < offsets.end {
-            let bytes = log.read(next, offsets.end, 1 << 20, true)?.load()?;
-            next = next.next();
+        let mut latest_offset_by_key = BTreeMap::new();
+        let mut next_offset = offsets.start;
+        while next_offset < offsets.end {
+            let bytes = log.read(next_offset, offsets.end, 1 << 20, true)?.load()?;
+            // The loop has to advance even if the read returns no batch.
+            next_offset = next_offset.next();
             for batch in records::batches(&bytes) {
                 let batch = batch?;
                 batch.check_crc()?;
@@ -149,41 +143,50 @@ impl Replica {
 
                     let key = record.key.map(<[u8]>::to_vec);
                     match record.value {
-                        Some(_) => latest.insert(key, offset),
-                        None => latest.remove(&key),
+                        Some(_) => latest_offset_by_key.insert(key, offset),
+                        None => latest_offset_by_key.remove(&key),
                     };
                 }
-                next = batch.header.next_offset();
+                next_offset = batch.header.next_offset();
             }
         }
-        Ok(Replica {
+        Ok(ReplicaContents {
             node,
             offsets,
             is_compacted: partition.config().cleanup.compact,
-            last_stable: partition.last_stable(),
-            records,
-            latest,
+            last_stable_offset: partition.last_stable(),
+            record_hashes: records,
+            latest_offset_by_key,
         })
     }
 
-    fn compare(&self, other: &Replica) -> Result<()> {
+    /// Checks that two replicas of a partition have the same records, high watermark and last stable offset.
+    /// Panics if a record differs. Returns an error for the differences that may go away when a replica catches up.
+    fn check_matches(&self, other: &ReplicaContents) -> Result<()> {
         let nodes = format!("the nodes {} and {}", self.node, other.node);
         for offset in (self.offsets.start.0..self.offsets.end.0)
             .map(Offset)
-            .filter(|it| other.offsets.contains(it))
+            .filter(|offset| other.offsets.contains(offset))
         {
-            match (self.records.get(&offset), other.records.get(&offset)) {
+            match (self.record_hashes.get(&offset), other.record_hashes.get(&offset)) {
                 (Some(one), Some(other)) => {
                     assert_eq!(one, other, "{nodes} differ at offset {offset}");
                 }
                 (None, None) => {}
+                // Each replica compacts on its own schedule.
                 _ => ensure!(self.is_compacted, "only one of {nodes} has offset {offset}"),
             }
         }
 
         ensure!(self.offsets.end == other.offsets.end, "{nodes} have other high watermarks");
-        ensure!(self.last_stable == other.last_stable, "{nodes} have other open transactions");
-        ensure!(!self.is_compacted || self.latest == other.latest, "{nodes} have other keys");
+        ensure!(
+            self.last_stable_offset == other.last_stable_offset,
+            "{nodes} have other open transactions"
+        );
+        ensure!(
+            !self.is_compacted || self.latest_offset_by_key == other.latest_offset_by_key,
+            "{nodes} have other keys"
+        );
         Ok(())
     }
 }

@@ -17,89 +17,90 @@ use parking_lot::{Condvar, Mutex};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 
-use crate::{dice, history};
+use crate::{history, random};
 
 /// The longest delay of a turn on a healthy host.
 const USUAL_DELAY_MS_MAX: u64 = 2;
 
 /// By host.
-static SPEEDS: Mutex<BTreeMap<usize, watch::Sender<Speed>>> = Mutex::new(BTreeMap::new());
+static DISK_SPEEDS: Mutex<BTreeMap<usize, watch::Sender<DiskSpeed>>> = Mutex::new(BTreeMap::new());
 
 /// Threads without a job. A run has thousands of jobs.
-static IDLE: Mutex<Vec<mpsc::Sender<Job>>> = Mutex::new(Vec::new());
+static IDLE_THREADS: Mutex<Vec<mpsc::Sender<Job>>> = Mutex::new(Vec::new());
 
 thread_local! {
-    static OWN: RefCell<Option<Arc<Turns>>> = const { RefCell::new(None) };
+    static CURRENT_HANDOFF: RefCell<Option<Arc<Handoff>>> = const { RefCell::new(None) };
 }
 
 /// How fast the disk of a host is.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Speed {
+pub(crate) struct DiskSpeed {
     pub extra_ms_max: u64,
     pub is_hung: bool,
 }
 
-pub(crate) fn change(host: usize, change: impl FnOnce(&mut Speed)) {
-    SPEEDS.lock().entry(host).or_default().send_modify(change);
+pub(crate) fn update_disk_speed(host: usize, change: impl FnOnce(&mut DiskSpeed)) {
+    DISK_SPEEDS.lock().entry(host).or_default().send_modify(change);
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum State {
+enum ThreadState {
     #[default]
     Waiting,
     Running,
     Done,
 }
 
-/// What a thread shares with its task.
+/// Passes control between a thread and the task that stands for it, so that only one of them runs.
 #[derive(Default)]
-struct Turns {
-    state: Mutex<State>,
+struct Handoff {
+    state: Mutex<ThreadState>,
     changed: Condvar,
     woken: Notify,
 }
 
-impl Turns {
-    fn set(&self, state: State) {
+impl Handoff {
+    fn set(&self, state: ThreadState) {
         *self.state.lock() = state;
         self.changed.notify_one();
     }
 
-    /// Blocks, and returns the next state.
-    fn wait_while(&self, state: State) -> State {
+    /// Blocks while the state is `state`, and returns the new one.
+    fn wait_while(&self, state: ThreadState) -> ThreadState {
         let mut current = self.state.lock();
         self.changed.wait_while(&mut current, |current| *current == state);
         *current
     }
 }
 
-impl Wake for Turns {
-    fn wake(self: Arc<Turns>) {
+impl Wake for Handoff {
+    fn wake(self: Arc<Handoff>) {
         self.woken.notify_one();
     }
 }
 
-pub(crate) struct OneAtATime {
+pub(crate) struct SerialScheduler {
     pub has_tiny_limits: bool,
     pub accepts_late_requests: bool,
     pub repeats_one_in: Option<usize>,
 }
 
-impl Scheduler for OneAtATime {
+impl Scheduler for SerialScheduler {
+    /// Returns a task that runs `work` on a real thread. The task blocks whenever that thread runs, so threads never run in parallel, and a seed gives the same order.
     fn spawn(&self, work: Box<dyn FnOnce() + Send>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         Box::pin(async {
-            let turns = Arc::new(Turns::default());
-            delay().await;
-            turns.set(State::Running);
-            let thread = IDLE.lock().pop().unwrap_or_else(start_thread);
-            _ = thread.send(Job { runtime: Handle::current(), turns: turns.clone(), work });
+            let handoff = Arc::new(Handoff::default());
+            simulate_disk_delay().await;
+            handoff.set(ThreadState::Running);
+            let thread = IDLE_THREADS.lock().pop().unwrap_or_else(start_thread);
+            _ = thread.send(Job { runtime: Handle::current(), handoff: handoff.clone(), work });
 
-            while turns.wait_while(State::Running) == State::Waiting {
-                turns.woken.notified().await;
-                delay().await;
-                turns.set(State::Running);
+            while handoff.wait_while(ThreadState::Running) == ThreadState::Waiting {
+                handoff.woken.notified().await;
+                simulate_disk_delay().await;
+                handoff.set(ThreadState::Running);
             }
-            IDLE.lock().push(thread);
+            IDLE_THREADS.lock().push(thread);
         })
     }
 
@@ -111,25 +112,28 @@ impl Scheduler for OneAtATime {
         self.accepts_late_requests
     }
 
+    /// Draws whether a node sends its next request to another node twice, to test that the request is idempotent.
     fn repeats_request(&self) -> bool {
-        let repeats = self.repeats_one_in.is_some_and(crate::dice::one_in);
+        let repeats = self.repeats_one_in.is_some_and(crate::random::one_in);
         if repeats {
-            crate::history::count("repeated_requests");
+            crate::history::increment("repeated_requests");
         }
         repeats
     }
 
     fn owns_this_thread(&self) -> bool {
-        OWN.with_borrow(Option::is_some)
+        CURRENT_HANDOFF.with_borrow(Option::is_some)
     }
 
+    /// Polls `future` on a simulated thread. While it is pending, hands control back to the thread's task.
     fn block_on(&self, mut future: Pin<&mut dyn Future<Output = ()>>) {
-        let turns = OWN.with_borrow(Clone::clone).expect("a task must not block its runtime");
-        let waker = Waker::from(turns.clone());
+        let handoff =
+            CURRENT_HANDOFF.with_borrow(Clone::clone).expect("a task must not block its runtime");
+        let waker = Waker::from(handoff.clone());
 
         while future.as_mut().poll(&mut Context::from_waker(&waker)).is_pending() {
-            turns.set(State::Waiting);
-            turns.wait_while(State::Waiting);
+            handoff.set(ThreadState::Waiting);
+            handoff.wait_while(ThreadState::Waiting);
         }
     }
 }
@@ -137,27 +141,28 @@ impl Scheduler for OneAtATime {
 struct Job {
     /// For the node's virtual time.
     runtime: Handle,
-    turns: Arc<Turns>,
+    handoff: Arc<Handoff>,
     work: Box<dyn FnOnce() + Send>,
 }
 
+/// Starts a pool thread that runs each job sent to it, within the runtime of the job's node.
 fn start_thread() -> mpsc::Sender<Job> {
     let (sender, jobs) = mpsc::channel();
     std::thread::spawn(|| {
-        for Job { runtime, turns, work } in jobs {
+        for Job { runtime, handoff, work } in jobs {
             let _entered = runtime.enter();
-            OWN.set(Some(turns.clone()));
+            CURRENT_HANDOFF.set(Some(handoff.clone()));
             work();
-            turns.set(State::Done);
+            handoff.set(ThreadState::Done);
         }
     });
     sender
 }
 
-async fn delay() {
-    let mut speed = SPEEDS.lock().entry(history::running_host()).or_default().subscribe();
+async fn simulate_disk_delay() {
+    let mut speed = DISK_SPEEDS.lock().entry(history::running_host()).or_default().subscribe();
     let ms_max = USUAL_DELAY_MS_MAX + speed.borrow().extra_ms_max;
 
-    sleep(dice::ms(0..=ms_max)).await;
+    sleep(random::millis(0..=ms_max)).await;
     _ = speed.wait_for(|speed| !speed.is_hung).await;
 }

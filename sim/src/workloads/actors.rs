@@ -7,118 +7,132 @@ use parking_lot::Mutex;
 use subjects::service::{Keyed, Mode};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
 
-use super::Clients;
-use super::ledger::{Ledger, Promise};
-use super::line::{Line, in_time, pause, read_bytes};
-use crate::dice;
-use crate::syncs::timed;
+use super::clients::Clients;
+use super::connection::{ClientStream, random_pause, read_bytes, with_read_timeout};
+use super::tracker::{DeliveryTracker, Guarantee};
+use crate::random;
+use crate::syncs::record_latency;
 
-const PATTERN: &str = "counter.*";
+const SUBJECT_PATTERN: &str = "counter.*";
 
+/// Declares durable counter actors over NATS, and runs two workers that host them and two clients that call them.
 pub(super) async fn run(clients: &'static Clients) -> Result<()> {
-    let [ada, bob] = ["counter.ada", "counter.bob"].map(|subject| Caller {
+    let [ada, bob] = ["counter.ada", "counter.bob"].map(|subject| ActorClient {
         subject,
-        ledger: clients.ledger("actors", Promise::OnceInOrder),
-        unanswered: Mutex::default(),
+        tracker: clients.add_tracker("actors", Guarantee::ExactlyOnceInOrder),
+        pending_call: Mutex::default(),
     });
 
-    clients.dial("the declaration", Protocol::NATS, declare).await;
+    clients.run_with_reconnect("the declaration", Protocol::NATS, declare_actors).await;
     tokio::join!(
-        clients.dial("a worker", Protocol::NATS, work),
-        clients.dial("a worker", Protocol::NATS, work),
-        clients.dial("a caller", Protocol::NATS, |line| ada.run(line)),
-        clients.dial("a caller", Protocol::NATS, |line| bob.run(line)),
+        clients.run_with_reconnect("a worker", Protocol::NATS, run_worker),
+        clients.run_with_reconnect("a worker", Protocol::NATS, run_worker),
+        clients.run_with_reconnect("a caller", Protocol::NATS, |stream| ada.run(stream)),
+        clients.run_with_reconnect("a caller", Protocol::NATS, |stream| bob.run(stream)),
     );
     Ok(())
 }
 
-async fn declare(mut line: Line) -> Result<()> {
+/// Declares the subjects of the counters as durable actors: the broker stores each subject's state, and passes its calls to a worker one at a time.
+async fn declare_actors(mut stream: ClientStream) -> Result<()> {
     let keyed = Keyed {
         is_durable: true,
         timeout_ms: 2_000,
-        idle_ms: dice::pick(&[1_000, 60_000]),
+        idle_ms: random::pick(&[1_000, 60_000]),
         ..Keyed::default()
     };
-    let declaration = serde_json::to_string(&(PATTERN, Mode::Keyed(keyed)))?;
+    let declaration = serde_json::to_string(&(SUBJECT_PATTERN, Mode::Keyed(keyed)))?;
 
-    let inbox = open_inbox(&mut line).await?;
+    let inbox = open_inbox(&mut stream).await?;
     publish(
-        &mut line,
+        &mut stream,
         &format!("$WALSER.DECLARE {inbox}"),
         "Content-Type: application/json",
         &declaration,
     )
     .await?;
-    read(&mut line).await.map(drop)
+    read_message(&mut stream).await.map(drop)
 }
 
-struct Caller {
+struct ActorClient {
     subject: &'static str,
-    ledger: &'static Ledger,
-    unanswered: Mutex<Option<u64>>,
+    tracker: &'static DeliveryTracker,
+    pending_call: Mutex<Option<u64>>,
 }
 
-impl Caller {
-    async fn run(&self, mut line: Line) -> Result<()> {
-        let inbox = open_inbox(&mut line).await?;
+impl ActorClient {
+    /// Calls a counter actor until the workload ends, and checks that call n returns n. After a reconnect, it repeats the pending call under the same id, which must not count twice.
+    async fn run(&self, mut stream: ClientStream) -> Result<()> {
+        let inbox = open_inbox(&mut stream).await?;
         loop {
-            let Some(number) = self.unanswered.lock().or_else(|| self.ledger.next()) else {
+            let Some(message_id) =
+                self.pending_call.lock().or_else(|| self.tracker.next_message_id())
+            else {
                 return Ok(());
             };
-            *self.unanswered.lock() = Some(number);
+            *self.pending_call.lock() = Some(message_id);
 
             publish(
-                &mut line,
+                &mut stream,
                 &format!("{} {inbox}", self.subject),
-                &format!("Nats-Msg-Id: {number}"),
+                &format!("Nats-Msg-Id: {message_id}"),
                 "",
             )
             .await?;
-            let count = timed("actor call", read(&mut line)).await?.body;
-            assert_eq!(count, number.to_string(), "{} has miscounted its calls", self.subject);
+            let count = record_latency("actor call", read_message(&mut stream)).await?.body;
+            assert_eq!(count, message_id.to_string(), "{} has miscounted its calls", self.subject);
 
-            self.ledger.confirm(number);
-            self.ledger.receive(count.as_bytes());
-            *self.unanswered.lock() = None;
-            pause().await;
+            self.tracker.record_acknowledged(message_id);
+            self.tracker.record_received(count.as_bytes());
+            *self.pending_call.lock() = None;
+            random_pause().await;
         }
     }
 }
 
-async fn work(mut line: Line) -> Result<()> {
-    connect(&mut line, &format!("{PATTERN} workers")).await?;
+/// Serves calls of the counter actors. The broker passes the actor's count in a header, and stores the new count from the reply. Sometimes crashes on purpose.
+async fn run_worker(mut stream: ClientStream) -> Result<()> {
+    connect(&mut stream, &format!("{SUBJECT_PATTERN} workers")).await?;
     loop {
-        let call = read(&mut line).await?;
-        ensure!(!dice::one_in(100), "it crashes in a call");
+        let call = read_message(&mut stream).await?;
+        ensure!(!random::one_in(100), "it crashes in a call");
 
         let state = call.headers.lines().find_map(|header| header.strip_prefix("Walser-State:"));
-        let before = String::from_utf8(BASE64_STANDARD.decode(state.unwrap_or_default().trim())?)?;
-        let count = (before.parse().unwrap_or(0_u64) + 1).to_string();
+        let previous_count =
+            String::from_utf8(BASE64_STANDARD.decode(state.unwrap_or_default().trim())?)?;
+        let count = (previous_count.parse().unwrap_or(0_u64) + 1).to_string();
         let header = format!("Walser-Set-State: {}", BASE64_STANDARD.encode(&count));
-        publish(&mut line, &call.reply_to.context("a call wants no reply")?, &header, &count)
+        publish(&mut stream, &call.reply_to.context("a call wants no reply")?, &header, &count)
             .await?;
     }
 }
 
-async fn open_inbox(line: &mut Line) -> Result<String> {
-    let inbox = format!("_INBOX.{}", dice::number());
-    connect(line, &inbox).await.map(|()| inbox)
+async fn open_inbox(stream: &mut ClientStream) -> Result<String> {
+    let inbox = format!("_INBOX.{}", random::next_u64());
+    connect(stream, &inbox).await.map(|()| inbox)
 }
 
-async fn connect(line: &mut Line, subscription: &str) -> Result<()> {
+async fn connect(stream: &mut ClientStream, subscription: &str) -> Result<()> {
     let options = r#"{"verbose":false,"headers":true,"no_responders":true}"#;
-    Ok(line.write_all(format!("CONNECT {options}\r\nSUB {subscription} 1\r\n").as_bytes()).await?)
+    Ok(stream
+        .write_all(format!("CONNECT {options}\r\nSUB {subscription} 1\r\n").as_bytes())
+        .await?)
 }
 
-/// `subjects` is the subject, and perhaps one for the reply.
-async fn publish(line: &mut Line, subjects: &str, header: &str, body: &str) -> Result<()> {
+/// Sends a NATS `HPUB` with one header. `subjects` is the subject, optionally followed by a reply subject.
+async fn publish(
+    stream: &mut ClientStream,
+    subjects: &str,
+    header: &str,
+    body: &str,
+) -> Result<()> {
     let headers = format!("NATS/1.0\r\n{header}\r\n\r\n");
     let command = format!(
         "HPUB {subjects} {} {}\r\n{headers}{body}\r\n",
         headers.len(),
         headers.len() + body.len()
     );
-    Ok(line.write_all(command.as_bytes()).await?)
+    Ok(stream.write_all(command.as_bytes()).await?)
 }
 
 struct Message {
@@ -127,11 +141,11 @@ struct Message {
     body: String,
 }
 
-/// Fails if the next message reports an error.
-async fn read(line: &mut Line) -> Result<Message> {
+/// Reads the next NATS message, and answers each `PING` before it. Fails if the server or the message reports an error.
+async fn read_message(stream: &mut ClientStream) -> Result<Message> {
     let command = loop {
         let mut command = String::new();
-        in_time(line.read_line(&mut command)).await?;
+        with_read_timeout(stream.read_line(&mut command)).await?;
         ensure!(
             command.ends_with('\n') && !command.starts_with("-ERR"),
             "it ends with {command:?}"
@@ -139,7 +153,7 @@ async fn read(line: &mut Line) -> Result<Message> {
 
         match command.split_whitespace().next() {
             Some("MSG" | "HMSG") => break command,
-            Some("PING") => line.write_all(b"PONG\r\n").await?,
+            Some("PING") => stream.write_all(b"PONG\r\n").await?,
             _ => {}
         }
     };
@@ -147,7 +161,7 @@ async fn read(line: &mut Line) -> Result<Message> {
     let mut words = Vec::from_iter(command.split_whitespace());
     let length = words.pop().unwrap_or_default().parse()?;
     let header_length = words.pop_if(|_| command.starts_with('H')).unwrap_or("0").parse()?;
-    let mut headers = String::from_utf8(read_bytes(line, length).await?)?;
+    let mut headers = String::from_utf8(read_bytes(stream, length).await?)?;
     let body = headers.split_off(header_length);
 
     ensure!(

@@ -12,57 +12,65 @@ use broker::config::BucketConfig;
 use client::NewRecord;
 use env::clock::{sleep, timeout};
 
-use super::ledger::{Ledger, Promise};
-use super::line::retry;
-use super::{Clients, kafka, transactions};
+use super::clients::Clients;
+use super::connection::retry;
+use super::tracker::{DeliveryTracker, Guarantee};
+use super::{kafka, transactions};
 use crate::plan::{SHARED_DIR, Site};
-use crate::{dice, history};
+use crate::{history, random};
 
 const TOPIC: &str = "accounts";
 const PARTITIONS: i32 = 2;
-const PATIENCE: Duration = Duration::from_secs(10);
+const BUCKET_TIMEOUT: Duration = Duration::from_secs(10);
 /// The value of the first record that each restored partition gets.
-const END: &str = "end";
+const END_MARKER: &str = "end";
 
 pub(super) async fn run(clients: &'static Clients) -> Result<()> {
-    let ledger = clients.ledger("accounts", Promise::Once);
+    let tracker = clients.add_tracker("accounts", Guarantee::ExactlyOnce);
     let cluster = clients.create_topic(TOPIC, PARTITIONS, &[]).await?;
-    transactions::spawn_producers(clients, TOPIC, ["payer", "payee"], ledger);
-    clients.spawn_finite("the backups", operate(clients, ledger));
-    kafka::consume(&cluster, TOPIC, ledger).await
+    transactions::spawn_producers(clients, TOPIC, ["payer", "payee"], tracker);
+    clients.spawn_awaited("the backups", back_up_and_restore(clients, tracker));
+    kafka::consume(&cluster, TOPIC, tracker).await
 }
 
-async fn operate(clients: &Clients, ledger: &Ledger) -> Result<()> {
+/// Up to three times, makes a backup, prunes the older ones, and restores the topic under a new name. Checks that the restored topic has all messages that were acknowledged before the backup.
+async fn back_up_and_restore(clients: &Clients, tracker: &DeliveryTracker) -> Result<()> {
     let config = BucketConfig::at(&format!("file://{SHARED_DIR}/backups"));
-    let bucket =
-        Bucket::open(&clients.env, &config).map_err(anyhow::Error::msg)?.with_patience(PATIENCE);
+    let bucket = Bucket::open(&clients.env, &config)
+        .map_err(anyhow::Error::msg)?
+        .with_patience(BUCKET_TIMEOUT);
 
-    for turn in 0..3 {
-        sleep(dice::ms(0..=3_000)).await;
-        let confirmed = ledger.confirmed();
-        let backup = retry("a backup", || perhaps_killed(create(clients, &bucket))).await;
-        prune(clients, &bucket).await;
+    for iteration in 0..3 {
+        sleep(random::millis(0..=3_000)).await;
+        let acknowledged = tracker.acknowledged_ids();
+        let backup = retry("a backup", || run_or_kill(create_backup(clients, &bucket))).await;
+        prune_backups(clients, &bucket).await;
 
-        let name = format!("restored-{turn}");
-        retry("a restore", || perhaps_killed(restore(clients, &bucket, &backup, &name))).await;
-        ledger.check_copy(&confirmed, &read(clients, &name).await?).context(name)?;
-        history::count("restores");
-        if ledger.is_closed() {
+        let name = format!("restored-{iteration}");
+        retry("a restore", || run_or_kill(restore_topic(clients, &bucket, &backup, &name))).await;
+        tracker
+            .check_copy(&acknowledged, &read_restored_topic(clients, &name).await?)
+            .context(name)?;
+        history::increment("restores");
+        if tracker.is_closed() {
             break;
         }
     }
     Ok(())
 }
 
-async fn perhaps_killed<T>(command: impl Future<Output = Result<T>>) -> Result<T> {
+/// Runs `command`. One time in three it is cancelled after a random time, as if its process were killed.
+async fn run_or_kill<T>(command: impl Future<Output = Result<T>>) -> Result<T> {
     let command = Box::pin(command);
-    match dice::one_in(3) {
-        true => timeout(dice::ms(1..=1_500), command).await.context("the command is killed")?,
+    match random::one_in(3) {
+        true => {
+            timeout(random::millis(1..=1_500), command).await.context("the command is killed")?
+        }
         false => command.await,
     }
 }
 
-async fn create(clients: &Clients, bucket: &Bucket) -> Result<Backup> {
+async fn create_backup(clients: &Clients, bucket: &Bucket) -> Result<Backup> {
     let cluster = clients.connect(Site::Main).await;
     let backup =
         backup::create(&cluster, bucket, &Options::default(), &Progress::default()).await?;
@@ -70,19 +78,27 @@ async fn create(clients: &Clients, bucket: &Bucket) -> Result<Backup> {
     Ok(backup)
 }
 
-async fn prune(clients: &Clients, bucket: &Bucket) {
+/// Deletes all backups but the latest. The command may fail during a fault, but must not report problems if it succeeds.
+async fn prune_backups(clients: &Clients, bucket: &Bucket) {
     // No command runs now, and the locks of killed ones would outlast the run.
     let unlock = || async { Ok(bucket.delete(&bucket.list("locks", usize::MAX).await?).await?) };
     retry("unlocking", unlock).await;
-    let keep = BackupRetention { last: 1, ..BackupRetention::default() };
-    if let Ok(pruned) = backup::prune(&clients.env, bucket, keep, false, &Progress::default()).await
+    let retention = BackupRetention { last: 1, ..BackupRetention::default() };
+    if let Ok(pruned) =
+        backup::prune(&clients.env, bucket, retention, false, &Progress::default()).await
     {
         assert!(pruned.problems.is_empty(), "{pruned:?}");
     }
     retry("unlocking", unlock).await;
 }
 
-async fn restore(clients: &Clients, bucket: &Bucket, backup: &Backup, name: &str) -> Result<()> {
+/// Restores the workload's topic from `backup` under the new name `name`, and checks that nothing is missing.
+async fn restore_topic(
+    clients: &Clients,
+    bucket: &Bucket,
+    backup: &Backup,
+    name: &str,
+) -> Result<()> {
     let cluster = clients.connect(Site::Main).await;
     let selection = Selection { topics: vec![TOPIC.to_owned()], excluded: Vec::new() };
     let options =
@@ -91,23 +107,23 @@ async fn restore(clients: &Clients, bucket: &Bucket, backup: &Backup, name: &str
 
     let mut plan =
         Plan::make(&cluster, bucket, backup, &backup.image(None)?, &options, &progress).await?;
-    // The last attempt may have been killed in its last step.
-    if !plan.lacks.iter().any(|it| it.contains("exists")) {
+    // If the topic exists already, the previous attempt was killed in its last step.
+    if !plan.lacks.iter().any(|problem| problem.contains("exists")) {
         plan.run().await?;
         assert!(plan.lacks.is_empty(), "{name} lacks {:?}", plan.lacks);
     }
     Ok(())
 }
 
-/// The committed messages. The topic has to take new records.
-async fn read(clients: &Clients, name: &str) -> Result<BTreeSet<u64>> {
+/// Returns the ids of the committed messages in a restored topic. First writes an end marker to each partition, which also shows that the topic accepts new records.
+async fn read_restored_topic(clients: &Clients, name: &str) -> Result<BTreeSet<u64>> {
     for partition in 0..PARTITIONS {
-        // A leader refuses writes until it has heard of the opening.
+        // A leader rejects writes until it learns that the restore has finished.
         retry("a write", || async {
             Ok(clients
-                .producer()
+                .new_producer()
                 .await
-                .send(NewRecord::new(name, END).to_partition(partition))
+                .send(NewRecord::new(name, END_MARKER).to_partition(partition))
                 .await?
                 .wait()
                 .await?)
@@ -115,16 +131,19 @@ async fn read(clients: &Clients, name: &str) -> Result<BTreeSet<u64>> {
         .await;
     }
 
-    let mut consumer = kafka::consumer(&clients.connect(Site::Main).await, name).await;
-    let mut unfinished = BTreeSet::from_iter(0..PARTITIONS);
-    let mut read = BTreeSet::new();
-    while !unfinished.is_empty() {
+    let mut consumer = kafka::new_consumer(&clients.connect(Site::Main).await, name).await;
+    let mut unfinished_partitions = BTreeSet::from_iter(0..PARTITIONS);
+    let mut message_ids = BTreeSet::new();
+    while !unfinished_partitions.is_empty() {
         for record in kafka::poll(&mut consumer).await {
-            match str::from_utf8(kafka::body(&record))? {
-                END => _ = unfinished.remove(&record.partition),
-                number => ensure!(read.insert(number.parse()?), "{name} has {number} twice"),
+            match str::from_utf8(kafka::record_value(&record))? {
+                END_MARKER => _ = unfinished_partitions.remove(&record.partition),
+                message_id => ensure!(
+                    message_ids.insert(message_id.parse()?),
+                    "{name} has {message_id} twice"
+                ),
             }
         }
     }
-    Ok(read)
+    Ok(message_ids)
 }

@@ -15,46 +15,49 @@ use env::clock::sleep;
 use records::Offset;
 use tokio::io::AsyncWriteExt;
 
-use super::ledger::{Ledger, Promise};
-use super::line::{Line, pause, retry};
-use super::{Clients, kafka, stomp};
+use super::clients::Clients;
+use super::connection::{ClientStream, random_pause, retry};
+use super::tracker::{DeliveryTracker, Guarantee};
+use super::{kafka, stomp};
 use crate::plan::Site;
-use crate::{dice, history};
+use crate::{history, random};
 
 const TOPIC: &str = "held";
 const GROUP: &str = "auditors";
-/// The consumer holds the messages whose numbers are multiples of this.
-const HELD_EVERY: u64 = 10;
+/// The consumer leaves the messages unacknowledged whose ids are multiples of this.
+const UNACKED_EVERY: u64 = 10;
 /// The records that the active segment and the batch headers of the others may add.
 const SLACK_RECORDS: usize = 15;
 
 /// Set once the topic has shrunk.
 static IS_RELEASED: AtomicBool = AtomicBool::new(false);
 
+/// Checks that the broker deletes consumed records from a queue's topic, but keeps those that a STOMP consumer, a lagging Kafka group or a delayed delivery still needs.
 pub(super) async fn run(clients: &'static Clients) -> Result<()> {
-    let of_queue = clients.ledger("claims", Promise::AtLeastOnce);
-    let of_group = clients.ledger("claims_of_groups", Promise::Once);
-    let cluster = prepare(clients).await;
+    let queue_tracker = clients.add_tracker("claims", Guarantee::AtLeastOnce);
+    let group_tracker = clients.add_tracker("claims_of_groups", Guarantee::ExactlyOnce);
+    let cluster = create_queue_and_group(clients).await;
 
-    clients.spawn_finite("the producer of held messages", async move {
-        produce(clients, [of_queue, of_group]).await?;
-        until_shrunk(clients, of_queue.confirmed().len()).await;
-        history::count("shrunk_logs");
+    clients.spawn_awaited("the producer of held messages", async move {
+        produce(clients, [queue_tracker, group_tracker]).await?;
+        wait_until_shrunk(clients, queue_tracker.acknowledged_ids().len()).await;
+        history::increment("shrunk_logs");
         IS_RELEASED.store(true, Relaxed);
         Ok(())
     });
-    let consumer =
-        clients.dial("a holder of messages", Protocol::STOMP, |line| hold(line, of_queue));
-    tokio::join!(consumer, lag(&cluster, of_group));
+    let consumer = clients.run_with_reconnect("a holder of messages", Protocol::STOMP, |stream| {
+        consume_leaving_unacked(stream, queue_tracker)
+    });
+    tokio::join!(consumer, consume_with_lag(&cluster, group_tracker));
     Ok(())
 }
 
-/// Declares the queue, which creates its topic, and enters the group.
-async fn prepare(clients: &Clients) -> Cluster {
+/// Declares the queue, which creates its topic. Commits offset 0 for the Kafka group, so that the broker retains records for that group too.
+async fn create_queue_and_group(clients: &Clients) -> Cluster {
     retry("the queue of held messages", || async {
-        let (_, mut line) = clients.connect_to_any(Protocol::STOMP).await?;
-        subscribe(&mut line, "receipt:1\n").await?;
-        stomp::read(&mut line, "RECEIPT").await?;
+        let (_, mut stream) = clients.connect_to_any(Protocol::STOMP).await?;
+        subscribe(&mut stream, "receipt:1\n").await?;
+        stomp::expect_frame(&mut stream, "RECEIPT").await?;
 
         let cluster = clients.connect(Site::Main).await;
         let set = |value: &str| ConfigChange::Set(value.to_owned());
@@ -69,90 +72,102 @@ async fn prepare(clients: &Clients) -> Cluster {
     .await
 }
 
-async fn produce(clients: &Clients, ledgers: [&Ledger; 2]) -> Result<()> {
-    let producer = clients.producer().await;
-    while let [Some(number), Some(_)] = ledgers.map(Ledger::next) {
-        let due = clients.env.clock.wall_ms() + dice::pick(&[500, 8_000]);
+/// Produces until the workload ends, and reports each acknowledged message to both trackers. One record in eight asks for a delayed delivery.
+async fn produce(clients: &Clients, trackers: [&DeliveryTracker; 2]) -> Result<()> {
+    let producer = clients.new_producer().await;
+    while let [Some(message_id), Some(_)] = trackers.map(DeliveryTracker::next_message_id) {
+        let deliver_at_ms = clients.env.clock.wall_ms() + random::pick(&[500, 8_000]);
         let header = RecordHeader {
             name: "walser-deliver-at".to_owned(),
-            value: Some(due.to_string().into()),
+            value: Some(deliver_at_ms.to_string().into()),
         };
-        let headers = Vec::from_iter(dice::one_in(8).then_some(header));
-        let record = NewRecord { headers, ..NewRecord::new(TOPIC, number.to_string()) };
+        let headers = Vec::from_iter(random::one_in(8).then_some(header));
+        let record = NewRecord { headers, ..NewRecord::new(TOPIC, message_id.to_string()) };
 
         kafka::send(&producer, record).await.wait().await?;
-        ledgers.iter().for_each(|ledger| ledger.confirm(number));
-        pause().await;
+        trackers.iter().for_each(|tracker| tracker.record_acknowledged(message_id));
+        random_pause().await;
     }
     Ok(())
 }
 
-async fn subscribe(line: &mut Line, headers: &str) -> Result<()> {
-    stomp::connect(line).await?;
+async fn subscribe(stream: &mut ClientStream, headers: &str) -> Result<()> {
+    stomp::connect(stream).await?;
     let frame = format!(
         "SUBSCRIBE\nid:1\ndestination:/queue/{TOPIC}\nack:client-individual\nprefetch-count:10000\n{headers}\n\0"
     );
-    Ok(line.write_all(frame.as_bytes()).await?)
+    Ok(stream.write_all(frame.as_bytes()).await?)
 }
 
-/// Acknowledges most messages. The others count as received only when they come again after the release.
-async fn hold(mut line: Line, ledger: &Ledger) -> Result<()> {
+/// Consumes the queue over STOMP, and leaves every tenth message unacknowledged until `IS_RELEASED` is set.
+/// Then it ends the connection, so that the broker redelivers those messages. Only then do they count as received.
+async fn consume_leaving_unacked(
+    mut stream: ClientStream,
+    tracker: &DeliveryTracker,
+) -> Result<()> {
     let is_released = IS_RELEASED.load(Relaxed);
-    subscribe(&mut line, "").await?;
+    subscribe(&mut stream, "").await?;
     loop {
         ensure!(is_released || !IS_RELEASED.load(Relaxed), "it releases its messages");
-        let frame = stomp::read(&mut line, "MESSAGE").await?;
+        let frame = stomp::expect_frame(&mut stream, "MESSAGE").await?;
         let (head, body) = frame.split_once("\n\n").context("a frame has no body")?;
-        let id =
-            head.lines().find_map(|it| it.strip_prefix("ack:")).context("a message has no id")?;
+        let id = head
+            .lines()
+            .find_map(|header| header.strip_prefix("ack:"))
+            .context("a message has no id")?;
 
-        if is_released || !body.parse::<u64>()?.is_multiple_of(HELD_EVERY) {
-            ledger.receive(body.as_bytes());
-            line.write_all(format!("ACK\nid:{id}\n\n\0").as_bytes()).await?;
+        if is_released || !body.parse::<u64>()?.is_multiple_of(UNACKED_EVERY) {
+            tracker.record_received(body.as_bytes());
+            stream.write_all(format!("ACK\nid:{id}\n\n\0").as_bytes()).await?;
         }
     }
 }
 
-/// Reads as the group, often later than the queue's consumer, and commits what it has read.
-async fn lag(cluster: &Cluster, ledger: &Ledger) -> ! {
-    let mut consumer = kafka::consumer(cluster, TOPIC).await;
+/// Consumes the topic with long pauses, so that the Kafka group lags behind the queue's consumer. Commits the group's offset after each burst.
+async fn consume_with_lag(cluster: &Cluster, tracker: &DeliveryTracker) -> ! {
+    let mut consumer = kafka::new_consumer(cluster, TOPIC).await;
     loop {
-        sleep(dice::ms(0..=dice::pick(&[100, 100, 8_000]))).await;
-        let mut next = None;
+        sleep(random::millis(0..=random::pick(&[100, 100, 8_000]))).await;
+        let mut next_offset = None;
         while let records @ [.., last] = &kafka::poll(&mut consumer).await[..] {
-            records.iter().for_each(|record| _ = ledger.receive(kafka::body(record)));
-            next = Some(last.offset.next());
-            if dice::one_in(2) {
+            records
+                .iter()
+                .for_each(|record| _ = tracker.record_received(kafka::record_value(record)));
+            next_offset = Some(last.offset.next());
+            if random::one_in(2) {
                 break;
             }
         }
-        if let Some(next) = next {
-            retry("a commit", || commit(cluster, next)).await;
+        if let Some(next_offset) = next_offset {
+            retry("a commit", || commit(cluster, next_offset)).await;
         }
     }
 }
 
-async fn commit(cluster: &Cluster, next: Offset) -> Result<()> {
-    let offsets = [(TopicPartition::new(TOPIC, 0), next)];
+async fn commit(cluster: &Cluster, next_offset: Offset) -> Result<()> {
+    let offsets = [(TopicPartition::new(TOPIC, 0), next_offset)];
     Ok(Admin::new(cluster).set_group_offsets(GROUP, &offsets).await?)
 }
 
-/// Waits until the topic has at most twice the held messages, and some slack.
-async fn until_shrunk(clients: &Clients, sent: usize) {
-    let held = sent / HELD_EVERY as usize;
+/// Rereads the topic until the broker has deleted most acknowledged records: at most twice the unacknowledged ones remain, and some slack.
+async fn wait_until_shrunk(clients: &Clients, sent_count: usize) {
+    let unacked_count = sent_count / UNACKED_EVERY as usize;
     loop {
-        sleep(dice::ms(2_000..=3_000)).await;
-        let mut consumer = kafka::consumer(&clients.connect(Site::Main).await, TOPIC).await;
-        let mut stored = BTreeSet::new();
+        sleep(random::millis(2_000..=3_000)).await;
+        let mut consumer = kafka::new_consumer(&clients.connect(Site::Main).await, TOPIC).await;
+        let mut stored_offsets = BTreeSet::new();
         let mut empty_polls = 0;
         while empty_polls < 3 {
             let records = kafka::poll(&mut consumer).await;
             empty_polls = if records.is_empty() { empty_polls + 1 } else { 0 };
-            stored.extend(records.iter().map(|record| record.offset));
+            stored_offsets.extend(records.iter().map(|record| record.offset));
         }
-        if (held..=2 * held + SLACK_RECORDS).contains(&stored.len()) {
+        if (unacked_count..=2 * unacked_count + SLACK_RECORDS).contains(&stored_offsets.len()) {
             return;
         }
-        history::note(&format!("the topic {TOPIC} still has {} of {sent} messages", stored.len()));
+        history::log(&format!(
+            "the topic {TOPIC} still has {} of {sent_count} messages",
+            stored_offsets.len()
+        ));
     }
 }

@@ -11,152 +11,168 @@ use env::clock::sleep;
 use parking_lot::Mutex;
 use records::Offset;
 
+use super::clients::{Clients, leak, spawn};
+use super::connection::random_pause;
 use super::kafka;
-use super::ledger::{Ledger, Promise};
-use super::line::pause;
-use super::{Clients, leak, mirror, spawn};
-use crate::dice;
+use super::mirror;
+use super::tracker::{DeliveryTracker, Guarantee};
 use crate::plan::Site;
+use crate::random;
 
 const TOPIC: &str = "orders";
 
 /// Begins the values that may be lost or repeated.
-const UNSAFE: &str = "acks=1 ";
+const ACKS_ONE_PREFIX: &str = "acks=1 ";
 
-struct Partition {
-    number: i32,
-    ledger: &'static Ledger,
+struct TrackedPartition {
+    index: i32,
+    tracker: &'static DeliveryTracker,
     /// The value at each offset, as some client has learnt it first.
     values: Mutex<BTreeMap<Offset, Vec<u8>>>,
 }
 
-impl Partition {
-    fn place(&self, offset: Offset, value: &[u8]) {
+impl TrackedPartition {
+    /// Records the value at `offset`. Panics if a client has seen another value there.
+    fn check_value_at(&self, offset: Offset, value: &[u8]) {
         let is_same = self.values.lock().entry(offset).or_insert_with(|| value.to_vec()) == value;
-        assert!(is_same, "partition {} has had two records at offset {offset}", self.number);
+        assert!(is_same, "partition {} has had two records at offset {offset}", self.index);
     }
 
+    /// Whether the producers have stopped, and no client has seen a record at or after `offset`.
     fn ends_before(&self, offset: Offset) -> bool {
-        self.ledger.is_closed() && self.values.lock().range(offset..).next().is_none()
+        self.tracker.is_closed() && self.values.lock().range(offset..).next().is_none()
     }
 }
 
+/// Runs the Kafka workload of every seed: an idempotent producer for each partition, and a consumer that checks order and offsets.
+/// The seed may add an idle topic, a mirror, a producer with `acks=1`, and changes of the topic's settings.
 pub(super) async fn run(clients: &'static Clients) -> Result<()> {
-    let count = dice::pick(&[1, 3, 6]);
-    let partitions = leak(Vec::from_iter((0..count).map(|number| Partition {
-        number,
-        ledger: clients.ledger("kafka", Promise::OnceInOrder),
+    let partition_count = random::pick(&[1, 3, 6]);
+    let partitions = leak(Vec::from_iter((0..partition_count).map(|index| TrackedPartition {
+        index,
+        tracker: clients.add_tracker("kafka", Guarantee::ExactlyOnceInOrder),
         values: Mutex::default(),
     })));
-    let cluster = clients.create_topic(TOPIC, count, &[]).await?;
+    let cluster = clients.create_topic(TOPIC, partition_count, &[]).await?;
 
-    if dice::one_in(3) {
+    if random::one_in(3) {
         clients.create_topic("idle", 3, &[]).await?;
     }
     if clients.plan.has_mirror {
         mirror::create(clients).await?;
-        clients.spawn_finite("the mirror", async {
-            compare(clients, Site::Mirror, partitions).await;
-            // A promotion would leave out what the source takes later.
-            clients.until_others_have_finished().await;
+        clients.spawn_awaited("the mirror", async {
+            verify_offsets(clients, Site::Mirror, partitions).await;
+            // Promoting the mirror stops the copying, so it would miss what other workloads produce later.
+            clients.wait_for_other_tasks().await;
             mirror::promote(clients).await;
             Ok(())
         });
     }
     for partition in partitions {
-        clients.spawn_finite("a producer", produce(clients, partition, count));
+        clients.spawn_awaited("a producer", produce(clients, partition, partition_count));
     }
-    if dice::one_in(2) {
-        spawn(produce_unsafely(clients, partitions));
+    if random::one_in(2) {
+        spawn(produce_with_acks_one(clients, partitions));
     }
-    if dice::one_in(2) {
-        spawn(reconfigure(clients, partitions[0].ledger));
+    if random::one_in(2) {
+        spawn(reconfigure(clients, partitions[0].tracker));
     }
-    clients.spawn_finite("the late consumer", async {
-        partitions[0].ledger.until_closed().await;
-        compare(clients, Site::Main, partitions).await;
+    clients.spawn_awaited("the late consumer", async {
+        partitions[0].tracker.wait_until_closed().await;
+        verify_offsets(clients, Site::Main, partitions).await;
         Ok(())
     });
 
-    let mut consumer = kafka::consumer(&cluster, TOPIC).await;
+    let mut consumer = kafka::new_consumer(&cluster, TOPIC).await;
     loop {
         for record in kafka::poll(&mut consumer).await {
             let partition = &partitions[usize::try_from(record.partition)?];
-            let value = kafka::body(&record);
-            partition.place(record.offset, value);
-            if !value.starts_with(UNSAFE.as_bytes()) {
-                partition.ledger.receive(value);
+            let value = kafka::record_value(&record);
+            partition.check_value_at(record.offset, value);
+            // Records with `acks=1` may be lost or repeated, so they are not tracked.
+            if !value.starts_with(ACKS_ONE_PREFIX.as_bytes()) {
+                partition.tracker.record_received(value);
             }
         }
     }
 }
 
-/// Reads every offset, up to the last that any client knows when the producers have stopped.
-async fn compare(clients: &Clients, site: Site, partitions: &[Partition]) {
-    let mut consumer = kafka::consumer(&clients.connect(site).await, TOPIC).await;
-    let mut next = vec![Offset::ZERO; partitions.len()];
+/// Reads the topic from its start at `site`, and checks that the offsets have no gaps and have the values that other clients saw. Ends at the last known offset, after the producers have stopped.
+async fn verify_offsets(clients: &Clients, site: Site, partitions: &[TrackedPartition]) {
+    let mut consumer = kafka::new_consumer(&clients.connect(site).await, TOPIC).await;
+    let mut next_offsets = vec![Offset::ZERO; partitions.len()];
 
-    while !partitions.iter().zip(&next).all(|(partition, next)| partition.ends_before(*next)) {
+    while !partitions
+        .iter()
+        .zip(&next_offsets)
+        .all(|(partition, offset)| partition.ends_before(*offset))
+    {
         for record in kafka::poll(&mut consumer).await {
-            let number = record.partition.unsigned_abs() as usize;
+            let index = record.partition.unsigned_abs() as usize;
             assert_eq!(
-                record.offset, next[number],
-                "the offsets of partition {number} jump at {site:?}"
+                record.offset, next_offsets[index],
+                "the offsets of partition {index} jump at {site:?}"
             );
-            partitions[number].place(record.offset, kafka::body(&record));
-            next[number] = record.offset.next();
+            partitions[index].check_value_at(record.offset, kafka::record_value(&record));
+            next_offsets[index] = record.offset.next();
         }
     }
 }
 
-async fn produce(clients: &Clients, partition: &'static Partition, producers: i32) -> Result<()> {
-    let producer = clients.producer().await;
+/// Produces to one partition without waiting for acknowledgements, and records the offset of each. The pauses grow with `producer_count`, so that the total load stays the same.
+async fn produce(
+    clients: &Clients,
+    partition: &'static TrackedPartition,
+    producer_count: i32,
+) -> Result<()> {
+    let producer = clients.new_producer().await;
 
-    while let Some(number) = partition.ledger.next() {
-        let record = NewRecord::new(TOPIC, number.to_string()).to_partition(partition.number);
+    while let Some(message_id) = partition.tracker.next_message_id() {
+        let record = NewRecord::new(TOPIC, message_id.to_string()).to_partition(partition.index);
         let delivery = kafka::send(&producer, record).await;
         spawn(async move {
             if let Some(offset) = delivery.wait().await?.offset {
-                partition.place(offset, number.to_string().as_bytes());
+                partition.check_value_at(offset, message_id.to_string().as_bytes());
             }
-            partition.ledger.confirm(number);
+            partition.tracker.record_acknowledged(message_id);
             Ok(())
         });
-        sleep(dice::ms(1..=dice::pick(&[5, 400 * u64::try_from(producers)?]))).await;
+        sleep(random::millis(1..=random::pick(&[5, 400 * u64::try_from(producer_count)?]))).await;
     }
     Ok(producer.flush().await?)
 }
 
-async fn produce_unsafely(clients: &Clients, partitions: &[Partition]) -> Result<()> {
+/// Produces untracked records with `acks=1` and ignores errors. A failover can lose such records, which makes replicas diverge and truncate.
+async fn produce_with_acks_one(clients: &Clients, partitions: &[TrackedPartition]) -> Result<()> {
     let options =
         ProducerOptions { acks: Acks::Leader, idempotent: false, ..ProducerOptions::default() };
     let producer = Producer::new(&clients.connect(Site::Main).await, options);
 
-    while !partitions[0].ledger.is_closed() {
+    while !partitions[0].tracker.is_closed() {
         for partition in partitions {
             // A large record bypasses the journal.
-            let padding = " ".repeat(if dice::one_in(50) { 40_000 } else { 0 });
-            let value = format!("{UNSAFE}{}{padding}", dice::number());
-            _ = producer.send(NewRecord::new(TOPIC, value).to_partition(partition.number)).await;
+            let padding = " ".repeat(if random::one_in(50) { 40_000 } else { 0 });
+            let value = format!("{ACKS_ONE_PREFIX}{}{padding}", random::next_u64());
+            _ = producer.send(NewRecord::new(TOPIC, value).to_partition(partition.index)).await;
         }
-        pause().await;
+        random_pause().await;
     }
     Ok(())
 }
 
-/// Changes settings that must not affect the records, as an operator would.
-async fn reconfigure(clients: &Clients, ledger: &Ledger) -> Result<()> {
+/// Keeps changing topic settings that must not affect the records, as an operator would. A change may fail during a fault.
+async fn reconfigure(clients: &Clients, tracker: &DeliveryTracker) -> Result<()> {
     let admin = Admin::new(&clients.connect(Site::Main).await);
 
-    while !ledger.is_closed() {
-        let (name, values) = dice::pick(&[
+    while !tracker.is_closed() {
+        let (name, values) = random::pick(&[
             ("leader.replication.throttled.replicas", ["*", ""]),
             ("follower.replication.throttled.replicas", ["*", ""]),
             ("segment.ms", ["300", "60000"]),
         ]);
-        let change = ConfigChange::Set(dice::pick(&values).to_owned());
+        let change = ConfigChange::Set(random::pick(&values).to_owned());
         _ = admin.alter_configs(&ConfigResource::topic(TOPIC), &[(name, change)], false).await;
-        pause().await;
+        random_pause().await;
     }
     Ok(())
 }

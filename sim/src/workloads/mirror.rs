@@ -7,35 +7,47 @@ use gateway::admin::{self, AdminRequest};
 use mirror::{Choice, MirrorRequest, Stage, Status};
 use serde::de::DeserializeOwned;
 
-use super::Clients;
-use super::line::retry;
+use super::clients::Clients;
+use super::connection::retry;
 use crate::history;
-use crate::plan::{SOURCE, Site};
+use crate::plan::{MIRROR_NAME, Site};
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn create(clients: &Clients) -> Result<Status> {
     let choice =
         Choice { topics: vec!["orders".to_owned(), "payments".to_owned()], ..Choice::default() };
-    ask(clients, MirrorRequest::Create(SOURCE.to_owned(), SOURCE.to_owned(), choice)).await
+    send_admin_request(
+        clients,
+        MirrorRequest::Create(MIRROR_NAME.to_owned(), MIRROR_NAME.to_owned(), choice),
+    )
+    .await
 }
 
+/// Promotes the mirror to an independent cluster, and retries until its status shows that.
 pub(super) async fn promote(clients: &Clients) {
     retry("the promotion", || async {
-        let mirrors: Vec<Status> = ask(clients, MirrorRequest::Status(None)).await?;
+        let mirrors: Vec<Status> = send_admin_request(clients, MirrorRequest::Status(None)).await?;
         let status = &mirrors[0];
         if status.stage == Stage::Copying {
-            ask::<Status>(clients, MirrorRequest::Promote(SOURCE.to_owned(), false)).await?;
+            send_admin_request::<Status>(
+                clients,
+                MirrorRequest::Promote(MIRROR_NAME.to_owned(), false),
+            )
+            .await?;
         }
         ensure!(status.stage == Stage::Promoted, "{status:?}");
         Ok(())
     })
     .await;
-    history::count("promotions");
+    history::increment("promotions");
 }
 
-async fn ask<T: DeserializeOwned>(clients: &Clients, request: MirrorRequest) -> Result<T> {
+async fn send_admin_request<T: DeserializeOwned>(
+    clients: &Clients,
+    request: MirrorRequest,
+) -> Result<T> {
     let cluster = clients.connect(Site::Mirror).await;
-    let answer = cluster.any().await?.ask_node(request.encode(), ANSWER_WITHIN).await?;
-    admin::read(&answer).map_err(|error| anyhow!("{}", error.message))
+    let response = cluster.any().await?.ask_node(request.encode(), REQUEST_TIMEOUT).await?;
+    admin::read(&response).map_err(|error| anyhow!("{}", error.message))
 }

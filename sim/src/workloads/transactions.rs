@@ -12,49 +12,50 @@ use wire::messages::end_txn::EndTxnRequest;
 use wire::messages::init_producer_id::InitProducerIdRequest;
 use wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 
-use super::Clients;
-use super::kafka::{self, check};
-use super::ledger::{Ledger, Promise};
-use super::line::{pause, retry};
+use super::clients::Clients;
+use super::connection::{random_pause, retry};
+use super::kafka::{self, check_error_code};
+use super::tracker::{DeliveryTracker, Guarantee};
 use crate::plan::Site;
-use crate::syncs::timed;
-use crate::{dice, history};
+use crate::syncs::record_latency;
+use crate::{history, random};
 
 const TOPIC: &str = "payments";
 const PARTITIONS: [i32; 2] = [0, 1];
-const ANSWER_WITHIN: Duration = Duration::from_secs(4);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 const TRANSACTION_TIMEOUTS_MS: [i32; 2] = [1_000, 10_000];
 /// A request is repeated for at least as long as its transaction can last.
 const RETRY_TIME_MIN: Duration = Duration::from_secs(10);
 
 /// Kafka's defaults. Under heavy packet loss, one request takes seconds, so the short times above would fail every transaction.
-const USUAL_ANSWER_WITHIN: Duration = Duration::from_secs(30);
-const USUAL_TRANSACTION_TIMEOUT_MS: i32 = 60_000;
+const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const DEFAULT_TRANSACTION_TIMEOUT_MS: i32 = 60_000;
 
+/// Runs two transactional producers, and checks with `read_committed` consumers that exactly the committed transactions arrive, also in the mirror.
 pub(super) async fn run(clients: &'static Clients) -> Result<()> {
-    let ledger = clients.ledger("transactions", Promise::Once);
+    let tracker = clients.add_tracker("transactions", Guarantee::ExactlyOnce);
     let cluster = clients.create_topic(TOPIC, 2, &[]).await?;
 
-    spawn_producers(clients, TOPIC, ["teller", "cashier"], ledger);
+    spawn_producers(clients, TOPIC, ["teller", "cashier"], tracker);
 
-    clients.spawn_rereader(Site::Main, TOPIC, ledger);
+    clients.spawn_second_consumer(Site::Main, TOPIC, tracker);
     if clients.plan.has_mirror {
-        clients.spawn_rereader(Site::Mirror, TOPIC, ledger);
+        clients.spawn_second_consumer(Site::Mirror, TOPIC, tracker);
     }
-    kafka::consume(&cluster, TOPIC, ledger).await
+    kafka::consume(&cluster, TOPIC, tracker).await
 }
 
-/// Starts one producer for each protocol, on a topic with two partitions.
+/// Starts two transactional producers on a topic with two partitions: one with the old transaction protocol, and one with that of KIP-890. Each restarts after an error.
 pub(super) fn spawn_producers(
     clients: &'static Clients,
     topic: &'static str,
     names: [&'static str; 2],
-    ledger: &'static Ledger,
+    tracker: &'static DeliveryTracker,
 ) {
-    for (name, bumps_epochs) in names.into_iter().zip([false, true]) {
-        clients.spawn_finite(name, async move {
+    for (name, protocol) in names.into_iter().zip([TxnProtocol::V1, TxnProtocol::V2]) {
+        clients.spawn_awaited(name, async move {
             retry(name, || async {
-                Producer::start(clients, topic, name, bumps_epochs).await?.run(ledger).await
+                Producer::start(clients, topic, name, protocol).await?.run(tracker).await
             })
             .await;
             Ok(())
@@ -62,96 +63,118 @@ pub(super) fn spawn_producers(
     }
 }
 
+/// The version of Kafka's transaction protocol.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TxnProtocol {
+    V1,
+    /// KIP-890: each transaction has its own epoch, and a write adds its partition.
+    V2,
+}
+
 struct Producer {
     cluster: Cluster,
     topic: &'static str,
-    name: &'static str,
-    /// KIP-890: each transaction has its own epoch, and a write adds its partition.
-    bumps_epochs: bool,
-    answer_within: Duration,
+    transactional_id: &'static str,
+    protocol: TxnProtocol,
+    request_timeout: Duration,
     retry_time: Duration,
-    id: i64,
+    producer_id: i64,
     epoch: i16,
     /// Each transaction has one record in each partition, so they share this.
     sequence: i32,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Commit,
+    Abort,
+}
+
 impl Producer {
+    /// Connects and sends InitProducerId, which fences any earlier producer with this transactional id.
     async fn start(
         clients: &Clients,
         topic: &'static str,
-        name: &'static str,
-        bumps_epochs: bool,
+        transactional_id: &'static str,
+        protocol: TxnProtocol,
     ) -> Result<Producer> {
         let cluster = clients.connect(Site::Main).await;
-        let (answer_within, transaction_timeout_ms) = if clients.plan.has_heavy_packet_loss() {
-            (USUAL_ANSWER_WITHIN, USUAL_TRANSACTION_TIMEOUT_MS)
+        let (request_timeout, transaction_timeout_ms) = if clients.plan.has_heavy_packet_loss() {
+            (DEFAULT_REQUEST_TIMEOUT, DEFAULT_TRANSACTION_TIMEOUT_MS)
         } else {
-            (ANSWER_WITHIN, dice::pick(&TRANSACTION_TIMEOUTS_MS))
+            (REQUEST_TIMEOUT, random::pick(&TRANSACTION_TIMEOUTS_MS))
         };
         let request = InitProducerIdRequest {
-            transactional_id: Some(name.into()),
+            transactional_id: Some(transactional_id.into()),
             transaction_timeout_ms,
             ..Default::default()
         };
-        let coordinator = cluster.coordinator(CoordinatorKind::Transaction, name).await?;
-        let answer = coordinator.send_within(&request, answer_within).await?;
-        check(answer.error_code)?;
+        let coordinator =
+            cluster.coordinator(CoordinatorKind::Transaction, transactional_id).await?;
+        let response = coordinator.send_within(&request, request_timeout).await?;
+        check_error_code(response.error_code)?;
 
         Ok(Producer {
             cluster,
             topic,
-            name,
-            bumps_epochs,
-            answer_within,
+            transactional_id,
+            protocol,
+            request_timeout,
             retry_time: RETRY_TIME_MIN
                 .max(Duration::from_millis(transaction_timeout_ms.unsigned_abs().into())),
-            id: answer.producer_id,
-            epoch: answer.producer_epoch,
+            producer_id: response.producer_id,
+            epoch: response.producer_epoch,
             sequence: 0,
         })
     }
 
-    async fn run(mut self, ledger: &Ledger) -> Result<()> {
-        while let Some(numbers) = ledger.next_transaction(PARTITIONS.len()) {
+    /// Writes one record to each partition in each transaction, until the workload ends. Commits most transactions, aborts some, and sometimes crashes on purpose.
+    async fn run(mut self, tracker: &DeliveryTracker) -> Result<()> {
+        while let Some(message_ids) = tracker.next_transaction(PARTITIONS.len()) {
             tracing::debug!(
-                "{} writes {numbers:?} as {} in epoch {}",
-                self.name,
-                self.id,
+                "{} writes {message_ids:?} as {} in epoch {}",
+                self.transactional_id,
+                self.producer_id,
                 self.epoch
             );
-            if !self.bumps_epochs {
-                self.insist(|| timed("transaction: AddPartitionsToTxn", self.add_partitions()))
-                    .await?;
+            if self.protocol == TxnProtocol::V1 {
+                self.with_retries(|| {
+                    record_latency("transaction: AddPartitionsToTxn", self.add_partitions())
+                })
+                .await?;
             }
-            for (partition, number) in PARTITIONS.into_iter().zip(&numbers) {
-                let step = if self.bumps_epochs {
+            for (partition, message_id) in PARTITIONS.into_iter().zip(&message_ids) {
+                let latency_name = if self.protocol == TxnProtocol::V2 {
                     "transaction: first produce"
                 } else {
                     "transaction: produce"
                 };
-                self.insist(|| timed(step, self.write(partition, *number))).await?;
-                pause().await;
+                self.with_retries(|| {
+                    record_latency(latency_name, self.produce(partition, *message_id))
+                })
+                .await?;
+                random_pause().await;
             }
-            ensure!(!dice::one_in(20), "it crashes in a transaction");
+            ensure!(!random::one_in(20), "it crashes in a transaction");
 
-            if dice::one_in(4) {
-                self.end(false).await?;
-                history::count("aborts");
+            if random::one_in(4) {
+                self.end_transaction(Outcome::Abort).await?;
+                history::increment("aborts");
             } else {
-                ledger.allow(&numbers);
-                timed("transaction: EndTxn", self.end(true)).await?;
-                numbers.iter().for_each(|number| ledger.confirm(*number));
+                tracker.record_commit_request(&message_ids);
+                record_latency("transaction: EndTxn", self.end_transaction(Outcome::Commit))
+                    .await?;
+                message_ids.iter().for_each(|message_id| tracker.record_acknowledged(*message_id));
             }
-            pause().await;
+            random_pause().await;
         }
         Ok(())
     }
 
     async fn add_partitions(&self) -> Result<()> {
         let request = AddPartitionsToTxnRequest {
-            v3_and_below_transactional_id: self.name.into(),
-            v3_and_below_producer_id: self.id,
+            v3_and_below_transactional_id: self.transactional_id.into(),
+            v3_and_below_producer_id: self.producer_id,
             v3_and_below_producer_epoch: self.epoch,
             v3_and_below_topics: vec![AddPartitionsToTxnTopic {
                 name: self.topic.into(),
@@ -159,22 +182,24 @@ impl Producer {
             }],
             ..Default::default()
         };
-        let answer =
-            self.coordinator().await?.send_version(&request, 3, self.answer_within).await?;
-        let results = &answer.results_by_topic_v3_and_below[0].results_by_partition;
-        results.iter().try_for_each(|result| check(result.partition_error_code))
+        let response =
+            self.coordinator().await?.send_version(&request, 3, self.request_timeout).await?;
+        let results = &response.results_by_topic_v3_and_below[0].results_by_partition;
+        results.iter().try_for_each(|result| check_error_code(result.partition_error_code))
     }
 
-    async fn write(&self, index: i32, number: u64) -> Result<()> {
+    /// Sends one transactional record to a partition's leader. The message's id is its value.
+    async fn produce(&self, partition_index: i32, message_id: u64) -> Result<()> {
         let now = Timestamp(self.cluster.env().clock.wall_ms());
         let batch = BatchBuilder::new(Codec::None)
-            .producer(ProducerId(self.id), ProducerEpoch(self.epoch), self.sequence)
+            .producer(ProducerId(self.producer_id), ProducerEpoch(self.epoch), self.sequence)
             .transactional()
-            .push(now, None, Some(number.to_string().as_bytes()), &[])
+            .push(now, None, Some(message_id.to_string().as_bytes()), &[])
             .build()?;
-        let partition_data = vec![PartitionProduceData { index, records: Some(batch) }];
+        let partition_data =
+            vec![PartitionProduceData { index: partition_index, records: Some(batch) }];
         let request = ProduceRequest {
-            transactional_id: Some(self.name.into()),
+            transactional_id: Some(self.transactional_id.into()),
             acks: -1,
             timeout_ms: 3_000,
             topic_data: vec![TopicProduceData {
@@ -184,33 +209,34 @@ impl Producer {
             }],
         };
 
-        let version = if self.bumps_epochs { 12 } else { 11 };
-        let leader = kafka::leader(&self.cluster, self.topic, index).await?;
-        let answer = leader.send_version(&request, version, self.answer_within).await?;
-        check(answer.responses[0].partition_responses[0].error_code)
+        let version = if self.protocol == TxnProtocol::V2 { 12 } else { 11 };
+        let leader = kafka::connect_to_leader(&self.cluster, self.topic, partition_index).await?;
+        let response = leader.send_version(&request, version, self.request_timeout).await?;
+        check_error_code(response.responses[0].partition_responses[0].error_code)
     }
 
-    async fn end(&mut self, committed: bool) -> Result<()> {
+    /// Sends EndTxn, and prepares the epoch or the sequence number of the next transaction.
+    async fn end_transaction(&mut self, outcome: Outcome) -> Result<()> {
         let request = EndTxnRequest {
-            transactional_id: self.name.into(),
-            producer_id: self.id,
+            transactional_id: self.transactional_id.into(),
+            producer_id: self.producer_id,
             producer_epoch: self.epoch,
-            committed,
+            committed: outcome == Outcome::Commit,
         };
-        let version = if self.bumps_epochs { 5 } else { 4 };
+        let version = if self.protocol == TxnProtocol::V2 { 5 } else { 4 };
         let attempt = || async {
-            let answer = self
+            let response = self
                 .coordinator()
                 .await?
-                .send_version(&request, version, self.answer_within)
+                .send_version(&request, version, self.request_timeout)
                 .await?;
-            check(answer.error_code).map(|()| answer)
+            check_error_code(response.error_code).map(|()| response)
         };
 
-        if self.bumps_epochs {
-            self.epoch = self.insist(attempt).await?.producer_epoch;
+        if self.protocol == TxnProtocol::V2 {
+            self.epoch = self.with_retries(attempt).await?.producer_epoch;
         } else {
-            // In the old protocol, a late first attempt would end the next transaction (KAFKA-17754). So the producer starts anew.
+            // No retry: in the old protocol, a late first attempt would end the next transaction (KAFKA-17754). After an error, the producer starts anew.
             attempt().await?;
             self.sequence += 1;
         }
@@ -218,26 +244,31 @@ impl Producer {
     }
 
     async fn coordinator(&self) -> Result<Connection> {
-        Ok(self.cluster.coordinator(CoordinatorKind::Transaction, self.name).await?)
+        Ok(self.cluster.coordinator(CoordinatorKind::Transaction, self.transactional_id).await?)
     }
 
-    /// Repeats a request with fresh metadata, as real clients do, unless its error is final.
-    async fn insist<T, F: Future<Output = Result<T>>>(&self, attempt: impl Fn() -> F) -> Result<T> {
+    /// Repeats a request with fresh metadata, as real clients do, until it succeeds, its error is not retriable, or the retry time is over.
+    async fn with_retries<T, F: Future<Output = Result<T>>>(
+        &self,
+        attempt: impl Fn() -> F,
+    ) -> Result<T> {
         let deadline = Deadline::after(self.retry_time);
         while !deadline.has_passed() {
             match attempt().await {
-                Ok(answer) => return Ok(answer),
-                Err(error) if is_final(&error) => return Err(error),
-                Err(error) => tracing::debug!("{} repeats a request: {error}", self.name),
+                Ok(response) => return Ok(response),
+                Err(error) if is_fatal(&error) => return Err(error),
+                Err(error) => {
+                    tracing::debug!("{} repeats a request: {error}", self.transactional_id);
+                }
             }
             self.cluster.forget_topic(self.topic);
-            self.cluster.forget_coordinator(CoordinatorKind::Transaction, self.name);
-            sleep(dice::ms(10..=200)).await;
+            self.cluster.forget_coordinator(CoordinatorKind::Transaction, self.transactional_id);
+            sleep(random::millis(10..=200)).await;
         }
         attempt().await
     }
 }
 
-fn is_final(error: &anyhow::Error) -> bool {
+fn is_fatal(error: &anyhow::Error) -> bool {
     error.downcast_ref::<ErrorCode>().is_some_and(|code| !code.is_retriable())
 }

@@ -15,9 +15,9 @@ use env::clock::{Deadline, sleep, timeout};
 use super::{
     ACK, CLOSE_CHANNEL, Channel, DECLARE, DURABLE, EMPTY_TABLE, Method, RESERVED, SELECT_CONFIRMS,
 };
-use crate::workloads::Clients;
-use crate::workloads::line::pause;
-use crate::{dice, epochs, history};
+use crate::workloads::clients::Clients;
+use crate::workloads::connection::{ClientStream, random_pause};
+use crate::{epochs, history, random};
 
 const PURGE: Method = [0, 50, 0, 30];
 const DELETE: Method = [0, 50, 0, 40];
@@ -29,99 +29,105 @@ const MANDATORY: u8 = 1;
 const NOT_FOUND: [u8; 2] = 404_u16.to_be_bytes();
 
 /// How long the owner waits for a node to clear the queue, and then for that node's fencing.
-const PATIENCE: Duration = Duration::from_secs(1);
-const FENCED_WITHIN: Duration = Duration::from_secs(4);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+const FENCING_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The number of the owner's queue.
-static QUEUE: AtomicU64 = AtomicU64::new(0);
+static QUEUE_INDEX: AtomicU64 = AtomicU64::new(0);
 
 /// The name of the owner's queue, after its length.
 fn queue_name() -> Vec<u8> {
-    format!("\x0apurged{:04}", QUEUE.load(Relaxed)).into_bytes()
+    format!("\x0apurged{:04}", QUEUE_INDEX.load(Relaxed)).into_bytes()
 }
 
 pub(in crate::workloads) async fn run(clients: &'static Clients) -> Result<()> {
     tokio::join!(
-        own(clients),
-        clients.dial("the janitor of AMQP", Protocol::AMQP, delete_if_empty)
+        run_queue_owner(clients),
+        clients.run_with_reconnect("the janitor of AMQP", Protocol::AMQP, delete_if_empty)
     );
     Ok(())
 }
 
-async fn delete_if_empty(line: crate::workloads::line::Line) -> Result<()> {
-    let mut channel = Channel::connect(line).await?;
+async fn delete_if_empty(stream: ClientStream) -> Result<()> {
+    let mut channel = Channel::connect(stream).await?;
     loop {
-        sleep(dice::ms(0..=3_000)).await;
+        sleep(random::millis(0..=3_000)).await;
         channel.call(DELETE, &[RESERVED, &queue_name(), IF_EMPTY]).await?;
     }
 }
 
-async fn own(clients: &'static Clients) {
-    for number in 1.. {
-        if let Err(error) = round(clients, number).await {
-            history::note(&format!("the owner of a queue tries again: {error:#}"));
+async fn run_queue_owner(clients: &'static Clients) {
+    for message_id in 1.. {
+        if let Err(error) = purge_then_publish(clients, message_id).await {
+            history::log(&format!("the owner of a queue tries again: {error:#}"));
         }
-        pause().await;
+        random_pause().await;
     }
 }
 
-async fn round(clients: &'static Clients, number: u64) -> Result<()> {
-    // Some rounds only clear, so that a fault is likely to find such a request under way.
-    let (node, mut channel) = open(clients).await?;
-    let mut is_void = false;
-    for _ in 0..=dice::below(30) {
-        let epoch = epochs::newest(node);
-        if !matches!(timeout(PATIENCE, clear(&mut channel)).await, Some(Ok(()))) {
-            is_void = true;
+/// Purges the queue repeatedly, then publishes a message, and checks that it can still get that message.
+/// If a purge fails or times out, it waits until that node is fenced. The purge must then never take effect, however late it arrives.
+async fn purge_then_publish(clients: &'static Clients, message_id: u64) -> Result<()> {
+    // Many purges in a row make it likely that a fault finds one in flight.
+    let (node, mut channel) = connect_and_declare(clients).await?;
+    let mut has_abandoned_purge = false;
+    for _ in 0..=random::below(30) {
+        let epoch = epochs::newest_epoch(node);
+        if !matches!(timeout(REQUEST_TIMEOUT, purge_queue(&mut channel)).await, Some(Ok(()))) {
+            has_abandoned_purge = true;
             drop(channel);
-            until_void(node, epoch).await?;
-            history::count("void_requests");
+            wait_until_fenced(node, epoch).await?;
+            history::increment("void_requests");
             break;
         }
-        sleep(dice::ms(0..=100)).await;
+        sleep(random::millis(0..=100)).await;
     }
 
     let queue = queue_name();
     let mut channel = loop {
-        if let Some(Ok((_, channel))) = timeout(PATIENCE, open(clients)).await {
+        if let Some(Ok((_, channel))) = timeout(REQUEST_TIMEOUT, connect_and_declare(clients)).await
+        {
             break channel;
         }
-        pause().await;
+        random_pause().await;
     };
     channel.call(SELECT_CONFIRMS, &[&[0]]).await?;
-    channel.publish_with(&queue, number, MANDATORY).await?;
+    channel.publish_with_flags(&queue, message_id, MANDATORY).await?;
     channel.expect(ACK).await?;
 
-    sleep(dice::ms(if is_void { 4_000..=8_000 } else { 0..=200 })).await;
-    let has_message = get_until(&mut channel, &queue, number).await?;
-    assert!(has_message, "{} has lost the confirmed message {number}", queue.escape_ascii());
-    history::count("purges");
+    // An abandoned purge needs time to arrive.
+    sleep(random::millis(if has_abandoned_purge { 4_000..=8_000 } else { 0..=200 })).await;
+    let has_message = drain_until_message(&mut channel, &queue, message_id).await?;
+    assert!(has_message, "{} has lost the confirmed message {message_id}", queue.escape_ascii());
+    history::increment("purges");
     Ok(())
 }
 
-/// Connects to any node, and declares the queue.
-async fn open(clients: &'static Clients) -> Result<(usize, Channel)> {
-    let (node, line) = clients.connect_to_any(Protocol::AMQP).await?;
-    let mut channel = Channel::connect(line).await?;
+/// Connects to a random node, and declares the queue. Returns the node's id and the channel.
+async fn connect_and_declare(clients: &'static Clients) -> Result<(usize, Channel)> {
+    let (node, stream) = clients.connect_to_any(Protocol::AMQP).await?;
+    let mut channel = Channel::connect(stream).await?;
     channel.call(DECLARE, &[RESERVED, &queue_name(), DURABLE, EMPTY_TABLE]).await?;
     Ok((node, channel))
 }
 
-async fn clear(channel: &mut Channel) -> Result<()> {
+/// Declares and purges the queue. Sometimes deletes it first.
+async fn purge_queue(channel: &mut Channel) -> Result<()> {
     let queue = queue_name();
-    if dice::one_in(8) {
+    if random::one_in(8) {
         channel.call(DELETE, &[RESERVED, &queue, &[0]]).await?;
     }
     channel.call(DECLARE, &[RESERVED, &queue, DURABLE, EMPTY_TABLE]).await?;
     channel.call(PURGE, &[RESERVED, &queue, &[0]]).await
 }
 
-/// Waits until all nodes know that `epoch` of `node` is over. Otherwise takes another queue.
-async fn until_void(node: usize, epoch: broker::link::NodeEpoch) -> Result<()> {
-    let end = Deadline::after(FENCED_WITHIN);
-    while epochs::known_to_all(node) <= epoch {
-        if end.has_passed() {
-            QUEUE.fetch_add(1, Relaxed);
+/// Waits until all other nodes know a broker epoch of `node` after `epoch`, so that they reject its earlier requests.
+/// On a timeout, an old purge may still take effect. So it moves the workload to a new queue, and fails.
+async fn wait_until_fenced(node: usize, epoch: broker::link::NodeEpoch) -> Result<()> {
+    let deadline = Deadline::after(FENCING_TIMEOUT);
+    while epochs::epoch_known_to_all(node) <= epoch {
+        if deadline.has_passed() {
+            QUEUE_INDEX.fetch_add(1, Relaxed);
             anyhow::bail!("node {node} may still clear the queue");
         }
         sleep(Duration::from_millis(20)).await;
@@ -129,23 +135,23 @@ async fn until_void(node: usize, epoch: broker::link::NodeEpoch) -> Result<()> {
     Ok(())
 }
 
-/// Takes messages until it has `number`. Returns false if the queue is empty or gone before that.
-async fn get_until(channel: &mut Channel, queue: &[u8], number: u64) -> Result<bool> {
+/// Gets and acknowledges messages of `queue` until it has the one with `message_id`. Returns false if the queue is empty or deleted before that.
+async fn drain_until_message(channel: &mut Channel, queue: &[u8], message_id: u64) -> Result<bool> {
     loop {
         channel.send(GET, &[RESERVED, queue, &[0]]).await?;
-        let answer = channel.read().await?;
+        let response = channel.read_frame().await?;
         let is_gone =
-            answer.strip_prefix(&CLOSE_CHANNEL).is_some_and(|rest| rest.starts_with(&NOT_FOUND));
-        if is_gone || answer.starts_with(&GET_EMPTY) {
+            response.strip_prefix(&CLOSE_CHANNEL).is_some_and(|rest| rest.starts_with(&NOT_FOUND));
+        if is_gone || response.starts_with(&GET_EMPTY) {
             return Ok(false);
         }
 
-        ensure!(answer.starts_with(&GET_OK), "it says {}", answer.escape_ascii());
-        let tag = answer.get(GET_OK.len()..GET_OK.len() + 8).context("a tag")?;
-        let _header = channel.read().await?;
-        let body = channel.read().await?;
+        ensure!(response.starts_with(&GET_OK), "it says {}", response.escape_ascii());
+        let tag = response.get(GET_OK.len()..GET_OK.len() + 8).context("a tag")?;
+        let _header = channel.read_frame().await?;
+        let body = channel.read_frame().await?;
         channel.send(ACK, &[tag, &[0]]).await?;
-        if body == number.to_string().as_bytes() {
+        if body == message_id.to_string().as_bytes() {
             return Ok(true);
         }
     }

@@ -9,17 +9,17 @@ use env::sim::SimRandom;
 
 static RANDOM: OnceLock<SimRandom> = OnceLock::new();
 
-pub(crate) fn seed(seed: u64) {
+pub(crate) fn set_seed(seed: u64) {
     RANDOM.get_or_init(|| SimRandom::new(seed));
 }
 
-pub(crate) fn number() -> u64 {
+pub(crate) fn next_u64() -> u64 {
     let random: &dyn Random = RANDOM.get().expect("the run has a seed");
     random.next_u64()
 }
 
 pub(crate) fn below(count: usize) -> usize {
-    (number() % count as u64) as usize
+    (next_u64() % count as u64) as usize
 }
 
 pub(crate) fn one_in(count: usize) -> bool {
@@ -30,6 +30,7 @@ pub(crate) fn pick<T: Copy>(choices: &[T]) -> T {
     choices[below(choices.len())]
 }
 
-pub(crate) fn ms(range: RangeInclusive<u64>) -> Duration {
-    Duration::from_millis(range.start() + number() % (range.end() - range.start() + 1))
+/// A random duration, in whole milliseconds from `range`.
+pub(crate) fn millis(range: RangeInclusive<u64>) -> Duration {
+    Duration::from_millis(range.start() + next_u64() % (range.end() - range.start() + 1))
 }

@@ -1,0 +1,68 @@
+//! A file of the broker's write-ahead journal, whose syncs the simulation can slow down.
+
+use std::io::{self, IoSlice};
+use std::os::fd::BorrowedFd;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use env::File;
+
+/// How long a slow sync takes.
+pub(crate) const SYNC_TIME: Duration = Duration::from_millis(200);
+
+static IS_SLOW: AtomicBool = AtomicBool::new(false);
+
+pub(crate) fn slow_down_syncs() {
+    IS_SLOW.store(true, Ordering::Relaxed);
+}
+
+pub(crate) fn restore_sync_speed() {
+    IS_SLOW.store(false, Ordering::Relaxed);
+}
+
+/// A file of a journal. Other threads run during its sync, which would block the simulator if they needed a lock of
+/// the syncing thread. A truncation holds such a lock, so runs with faults have no slow syncs.
+#[derive(Debug)]
+pub(crate) struct JournalFile(pub Arc<dyn File>);
+
+impl File for JournalFile {
+    fn sync_data(&self) -> io::Result<()> {
+        if IS_SLOW.load(Ordering::Relaxed) {
+            env::thread::rest(SYNC_TIME);
+        }
+        self.0.sync_data()
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        self.0.len()
+    }
+
+    fn read_at(&self, bytes: &mut [u8], position: u64) -> io::Result<usize> {
+        self.0.read_at(bytes, position)
+    }
+
+    fn write_all_at(&self, parts: &[IoSlice<'_>], position: u64) -> io::Result<()> {
+        self.0.write_all_at(parts, position)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.0.set_len(len)
+    }
+
+    fn allocate(&self, position: u64, len: u64) -> io::Result<()> {
+        self.0.allocate(position, len)
+    }
+
+    fn modified_ms(&self) -> io::Result<i64> {
+        self.0.modified_ms()
+    }
+
+    fn set_modified_ms(&self, ms: i64) -> io::Result<()> {
+        self.0.set_modified_ms(ms)
+    }
+
+    fn fd(&self) -> Option<BorrowedFd<'_>> {
+        None
+    }
+}
