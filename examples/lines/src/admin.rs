@@ -13,10 +13,10 @@ impl AdminRequest for CountClients {
     const NAME: &'static str = "lines";
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
-        let counting = async {
+        let count_clients = async {
             agent.require_for_cluster(Action::Describe)?;
             crate::driver::count_all(agent.gateway().remote()).await
         };
-        json(&counting.await)
+        json(&count_clients.await)
     }
 }

@@ -8,30 +8,34 @@ use gateway::link::{self};
 use gateway::{Remote, Result};
 use serde::{Deserialize, Serialize};
 
-/// Each client that has logged in holds a clone of the value inside.
+/// Counts this node's authenticated clients: each holds a clone of the `Arc` inside.
 #[derive(Default)]
-pub(crate) struct Clients(pub Arc<()>);
+pub(crate) struct ClientCounter(pub Arc<()>);
 
 /// Asks a node for the number of its clients.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Count;
+pub(crate) struct CountRequest;
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Counted(usize);
+pub(crate) struct CountResponse(usize);
 
-link::request!(Count, "lines.count", Read, Background => Result<Counted>);
+link::request!(CountRequest, "lines.count", Read, Background => Result<CountResponse>);
 
-impl Clients {
-    pub(crate) async fn count_here(self: Arc<Clients>, _: Count) -> Result<Counted> {
-        Ok(Counted(Arc::strong_count(&self.0) - 1))
+impl ClientCounter {
+    pub(crate) async fn count_local(
+        self: Arc<ClientCounter>,
+        _: CountRequest,
+    ) -> Result<CountResponse> {
+        Ok(CountResponse(Arc::strong_count(&self.0) - 1))
     }
 }
 
-/// The clients of all live nodes.
+/// Counts the clients of all live nodes.
 pub(crate) async fn count_all(remote: &Remote) -> Result<usize> {
     let image = remote.node().image();
-    let ask = |node| remote.router.at_node(node, &Count, NODE_WAIT);
-    let answers =
-        join_all(Vec::from_iter(image.brokers().filter(|it| !it.fenced).map(|it| ask(it.id))));
-    answers.await.into_iter().map(|it| Ok(it?.0)).sum()
+    let request_count = |node| remote.router.at_node(node, &CountRequest, NODE_WAIT);
+    let responses = join_all(Vec::from_iter(
+        image.brokers().filter(|broker| !broker.fenced).map(|broker| request_count(broker.id)),
+    ));
+    responses.await.into_iter().map(|response| Ok(response?.0)).sum()
 }

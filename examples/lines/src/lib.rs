@@ -20,12 +20,12 @@ use gateway::Gateway;
 use listeners::{Counts, Limits, Service, Tls};
 
 pub use self::admin::CountClients;
-use self::driver::Clients;
+use self::driver::ClientCounter;
 
 /// Starts what every node runs for the protocol.
 pub fn attach(gateway: &Gateway) {
-    let clients = Arc::new(Clients::default());
-    gateway.remote().router.serve(&clients, Clients::count_here);
+    let clients = Arc::new(ClientCounter::default());
+    gateway.remote().router.serve(&clients, ClientCounter::count_local);
     gateway.attach(&clients);
     gateway.administer::<CountClients>();
 }
@@ -36,7 +36,8 @@ pub fn listen(gateway: Arc<Gateway>, listener: Listener, tls: Tls) -> Service {
     let limits = Limits::of(&gateway.config());
     let service = Service::new(Counts::new("lines", move |_| limits, None), gateway.connections())
         .supervised_by(gateway.env().supervisor.clone());
-    service
-        .listen(listener, move |stream, peer| connection::open(gateway.clone(), stream, peer, tls));
+    service.listen(listener, move |stream, peer| {
+        connection::handshake(gateway.clone(), stream, peer, tls)
+    });
     service
 }

@@ -11,11 +11,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut arguments = std::env::args().skip(1);
     let mut settings = Settings::new();
     let address = arguments.next().ok_or("the first argument is HOST:PORT")?;
-    arguments.try_for_each(|it| settings.set_flag(&it).map_err(|it| it.to_string()))?;
-    let config = BrokerConfig::from_settings(settings).map_err(|it| format!("{it:?}"))?;
+    arguments
+        .try_for_each(|setting| settings.set_flag(&setting).map_err(|error| error.to_string()))?;
+    let config = BrokerConfig::from_settings(settings).map_err(|errors| format!("{errors:?}"))?;
     runtime(&config)?.block_on(Box::pin(run(config, &address)))
 }
 
+/// Runs a broker with a listener for lines at `address`, until a signal arrives or the node fails or is removed.
 async fn run(config: BrokerConfig, address: &str) -> Result<(), Box<dyn Error>> {
     let allows_insecure = config.security.allows_insecure;
     let running = serve(config, std::future::pending()).await?.ok_or("stopped")?;
@@ -24,6 +26,7 @@ async fn run(config: BrokerConfig, address: &str) -> Result<(), Box<dyn Error>> 
     walser_lines::attach(&gateway);
 
     let (listener, address) = listeners::bind::bind(gateway.env(), address, false).await?;
+    // Passwords from other machines need TLS, unless the settings allow insecure listeners.
     let is_trusted = address.ip().is_loopback() || allows_insecure;
     if !is_trusted && gateway.guard().is_open() {
         return Err("other machines may connect only to a broker with a login".into());
