@@ -8,7 +8,7 @@ use anyhow::Result;
 
 use crate::python;
 
-/// Runs the verb.
+/// Runs the subcommand.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     python::build_and_run(
         "compat/faults/chaos/run.py",

@@ -7,9 +7,9 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context, Result, ensure};
 
 use crate::packages::{self, CHROMIUM, NPM};
-use crate::{python, tidy};
+use crate::{paths, python};
 
-/// Runs the verb; the arguments are those of `playwright test`.
+/// Runs the subcommand; the arguments are those of `playwright test`.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     check()?;
     packages::install(&[&CHROMIUM])?;
@@ -24,9 +24,13 @@ pub(crate) fn check() -> Result<ExitCode> {
     npm("run check", &[])
 }
 
-fn npm(words: &str, more: &[String]) -> Result<ExitCode> {
-    let folder = tidy::root()?.join("crates/http/console");
-    let status = Command::new("npm").args(words.split(' ')).args(more).current_dir(folder).status();
-    ensure!(status.context("cannot start npm")?.success(), "`npm {words}` failed");
+fn npm(subcommand: &str, extra_args: &[String]) -> Result<ExitCode> {
+    let directory = paths::repo_root()?.join("crates/http/console");
+    let status = Command::new("npm")
+        .args(subcommand.split(' '))
+        .args(extra_args)
+        .current_dir(directory)
+        .status();
+    ensure!(status.context("cannot start npm")?.success(), "`npm {subcommand}` failed");
     Ok(ExitCode::SUCCESS)
 }

@@ -6,12 +6,11 @@
 
 mod trials;
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Result, bail};
 
-use crate::{python, tidy};
+use crate::python;
 
 const HELP: &str = "cargo xtask crash [WAY] [ARGUMENTS]; WAY --help tells more
 
@@ -23,18 +22,13 @@ const HELP: &str = "cargo xtask crash [WAY] [ARGUMENTS]; WAY --help tells more
   power     power cut: the disk under the log directory is cloned while the broker writes (root, Linux)
 ";
 
-/// The directory of the figures.
-pub(crate) fn reports() -> Result<PathBuf> {
-    Ok(tidy::root()?.join("target/reliability"))
-}
-
-/// Runs the verb.
+/// Runs `cargo xtask crash`. The first argument chooses the kind of crash test, and the default is `kills`.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
-    let (way, rest) = match arguments.split_first() {
-        Some((way, rest)) if !way.starts_with('-') => (way.as_str(), rest),
+    let (test_kind, rest) = match arguments.split_first() {
+        Some((test_kind, rest)) if !test_kind.starts_with('-') => (test_kind.as_str(), rest),
         _ => ("kills", arguments),
     };
-    match way {
+    match test_kind {
         "kills" => {
             python::build_and_run("compat/faults/crash/run.py", rest, &["--kafka", "--self-test"])
         }

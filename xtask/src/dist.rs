@@ -8,7 +8,6 @@
 //! Does not publish anything. The binary has glibc inside, not musl; docs/design/building.md says why.
 
 mod architecture;
-mod commands;
 
 use std::io::Write as _;
 use std::net::{TcpListener, TcpStream};
@@ -19,9 +18,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 
 pub(crate) use self::architecture::Architecture;
-pub(crate) use self::commands::{done, output};
+use crate::commands::{capture_stdout, run_checked};
 use crate::packages::as_root;
-use crate::tidy;
+use crate::paths;
 
 const HELP: &str = "cargo xtask dist [--check] [--profile PROFILE]
 
@@ -34,6 +33,7 @@ Builds the static binary (with profile dist by default) into target/dist-static.
 const HOST: &str = "broker.example";
 const START_SECONDS_MAX: u64 = 30;
 
+/// Runs `cargo xtask dist`: builds the static binary. With `--check`, also tests it in an empty root directory, and checks the container image and the systemd unit.
 pub fn run(arguments: &[String]) -> Result<ExitCode> {
     let mut check = false;
     let mut profile = "dist".to_owned();
@@ -50,40 +50,48 @@ pub fn run(arguments: &[String]) -> Result<ExitCode> {
         }
     }
 
-    let root = tidy::root()?;
-    let dist = Dist::build(&root, &profile, Architecture::own()?)?;
-    dist.is_static()?;
+    let root = paths::repo_root()?;
+    let dist = StaticBuild::build(&root, &profile, Architecture::host()?)?;
+    dist.ensure_static()?;
     if check {
-        dist.serves_alone()?;
+        dist.check_in_chroot()?;
         dist.with_image(|| dist.check_image())?;
-        unit(&root)?;
+        verify_systemd_unit(&root)?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
-pub(crate) struct Dist {
+/// A statically linked broker binary, and the root directory of its container image.
+pub(crate) struct StaticBuild {
     architecture: Architecture,
     dockerfile: PathBuf,
     pub directory: PathBuf,
     pub binary: PathBuf,
 }
 
-impl Dist {
+impl StaticBuild {
+    /// Builds a stripped, statically linked broker in `target/dist-static`, and the root directory of its container image.
     #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
-    pub(crate) fn build(root: &Path, profile: &str, architecture: Architecture) -> Result<Dist> {
+    pub(crate) fn build(
+        root: &Path,
+        profile: &str,
+        architecture: Architecture,
+    ) -> Result<StaticBuild> {
         // Only the program itself gets the flag, so its libraries are not compiled again. The next
         // `cargo build` restores the dynamic binary.
         let mut cargo = Command::new("cargo");
         cargo.args(["rustc", "--quiet", "--locked", "--package", "walser", "--bin", "walser"]);
-        architecture.select(&mut cargo);
-        done(
+        architecture.configure_cargo(&mut cargo);
+        run_checked(
             cargo
                 .args(["--profile", profile, "--", "-Ctarget-feature=+crt-static"])
                 .current_dir(root),
         )?;
 
-        let built = root.join("target").join(architecture.target().unwrap_or_default());
-        let built = built.join(if profile == "dev" { "debug" } else { profile }).join("walser");
+        let cargo_output =
+            root.join("target").join(architecture.cross_target().unwrap_or_default());
+        let cargo_output =
+            cargo_output.join(if profile == "dev" { "debug" } else { profile }).join("walser");
         let directory = root.join("target/dist-static");
         let rootfs = directory.join("rootfs");
         if directory.exists() {
@@ -93,17 +101,24 @@ impl Dist {
         std::fs::create_dir_all(rootfs.join("var/lib/walser"))?;
         let binary = directory.join("walser");
         // Keeps function names for backtraces, and removes what only a debugger reads.
-        done(architecture.tool("strip").arg("--strip-debug").arg(&built).arg("-o").arg(&binary))?;
+        run_checked(
+            architecture
+                .binutils_command("strip")
+                .arg("--strip-debug")
+                .arg(&cargo_output)
+                .arg("-o")
+                .arg(&binary),
+        )?;
         std::fs::copy(&binary, rootfs.join("walser"))?;
         let dockerfile = root.join("packaging/Dockerfile");
-        Ok(Dist { architecture, dockerfile, directory, binary })
+        Ok(StaticBuild { architecture, dockerfile, directory, binary })
     }
 
     /// Fails if the binary needs a program interpreter or a library.
-    pub(crate) fn is_static(&self) -> Result<()> {
-        let said = output(Command::new("readelf").args(["-lWd"]).arg(&self.binary))?;
+    pub(crate) fn ensure_static(&self) -> Result<()> {
+        let elf_headers = capture_stdout(Command::new("readelf").args(["-lWd"]).arg(&self.binary))?;
         if let Some(line) =
-            said.lines().find(|line| line.contains("INTERP") || line.contains("(NEEDED)"))
+            elf_headers.lines().find(|line| line.contains("INTERP") || line.contains("(NEEDED)"))
         {
             bail!("{} is not static: {}", self.binary.display(), line.trim());
         }
@@ -113,32 +128,35 @@ impl Dist {
     }
 
     /// The value of an instruction in the Dockerfile.
-    fn said(&self, word: &str) -> Result<String> {
+    fn dockerfile_value(&self, instruction: &str) -> Result<String> {
         let text = std::fs::read_to_string(&self.dockerfile)?;
-        let line = text.lines().find_map(|line| line.strip_prefix(word));
-        Ok(line.with_context(|| format!("the Dockerfile has no line {word}"))?.trim().to_owned())
+        let line = text.lines().find_map(|line| line.strip_prefix(instruction));
+        Ok(line
+            .with_context(|| format!("the Dockerfile has no line {instruction}"))?
+            .trim()
+            .to_owned())
     }
 
-    /// Starts a broker in an empty root directory, and lets its own client find it by name.
+    /// Checks that the static binary needs no other files. Starts a broker in an empty chroot as the image's user, and produces and consumes a record through a host name.
     #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
-    fn serves_alone(&self) -> Result<()> {
-        let user = self.said("USER")?;
-        let data = self.said("VOLUME")?;
+    fn check_in_chroot(&self) -> Result<()> {
+        let user = self.dockerfile_value("USER")?;
+        let data_dir = self.dockerfile_value("VOLUME")?;
         let root = self.directory.join("root");
-        std::fs::create_dir_all(root.join(data.trim_start_matches('/')))?;
+        std::fs::create_dir_all(root.join(data_dir.trim_start_matches('/')))?;
         std::fs::create_dir_all(root.join("etc"))?;
         std::fs::copy(&self.binary, root.join("walser"))?;
         std::fs::write(root.join("etc/hosts"), format!("127.0.0.1 {HOST}\n"))?;
 
-        let directory = root.join(data.trim_start_matches('/'));
-        done(as_root("chown").arg(&user).arg(&directory))?;
+        let directory = root.join(data_dir.trim_start_matches('/'));
+        run_checked(as_root("chown").arg(&user).arg(&directory))?;
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         let address = format!("{HOST}:{port}");
         let walser = |arguments: &[&str]| {
             let mut command = as_root("env");
             command
                 .args(["-i", "PATH=/usr/sbin:/usr/bin:/sbin:/bin"])
-                .arg(format!("WALSER_LOG_DIRS={data}"))
+                .arg(format!("WALSER_LOG_DIRS={data_dir}"))
                 .arg(format!("WALSER_LISTENERS=PLAINTEXT://{address}"))
                 .arg("WALSER_ALLOW_INSECURE_LISTENERS=true")
                 .arg(format!("WALSER_BOOTSTRAP_SERVER={address}"))
@@ -151,11 +169,11 @@ impl Dist {
             command
         };
 
-        let mut broker = Broker(walser(&["start"]).stdout(Stdio::null()).spawn()?);
+        let mut broker = BrokerProcess(walser(&["start"]).stdout(Stdio::null()).spawn()?);
         let start = Instant::now();
         while TcpStream::connect(("127.0.0.1", port)).is_err() {
-            if let Some(ended) = broker.0.try_wait()? {
-                bail!("the static binary does not start in an empty root directory: {ended}");
+            if let Some(status) = broker.0.try_wait()? {
+                bail!("the static binary does not start in an empty root directory: {status}");
             }
             if start.elapsed() > Duration::from_secs(START_SECONDS_MAX) {
                 bail!("the static binary does not listen after {START_SECONDS_MAX} s");
@@ -163,11 +181,11 @@ impl Dist {
             std::thread::sleep(Duration::from_millis(20));
         }
 
-        output(&mut walser(&["topic", "create", "alone"]))?;
+        capture_stdout(&mut walser(&["topic", "create", "alone"]))?;
         // The broker advertises the name too, so the client resolves it twice.
-        let described = output(&mut walser(&["topic", "describe", "alone"]))?;
-        if !described.contains("durability") {
-            bail!("`topic describe` printed: {described}");
+        let description = capture_stdout(&mut walser(&["topic", "describe", "alone"]))?;
+        if !description.contains("durability") {
+            bail!("`topic describe` printed: {description}");
         }
 
         let mut produce = walser(&["topic", "produce", "alone"]);
@@ -178,9 +196,9 @@ impl Dist {
         }
 
         let consume = ["topic", "consume", "alone", "--from", "start", "--max", "1"];
-        let read = output(&mut walser(&consume))?;
-        if read != "one\n" {
-            bail!("`topic consume` printed: {read:?}");
+        let consumed = capture_stdout(&mut walser(&consume))?;
+        if consumed != "one\n" {
+            bail!("`topic consume` printed: {consumed:?}");
         }
 
         broker.stop()?;
@@ -196,16 +214,16 @@ impl Dist {
         command
     }
 
-    /// Builds the image `walser`, and deletes it after `work`.
+    /// Builds the container image `walser` with buildah, runs `work`, and deletes the image even if that fails.
     fn with_image(&self, work: impl FnOnce() -> Result<()>) -> Result<()> {
         let ignore = self.directory.join("ignore");
-        write(&ignore, "*\n!rootfs\n")?;
+        write_file(&ignore, "*\n!rootfs\n")?;
         let mut build = self.buildah(&["bud", "--isolation=chroot", "-q", "-t", "walser"]);
-        build.args(["--arch", self.architecture.debian, "--ignorefile"]).arg(ignore);
-        let outcome =
-            output(build.arg("-f").arg(&self.dockerfile).arg(&self.directory)).and_then(|_| work());
-        output(&mut self.buildah(&["rm", "-a"]))?;
-        done(as_root("rm").arg("-r").arg(self.directory.join("buildah")))?;
+        build.args(["--arch", self.architecture.debian_name, "--ignorefile"]).arg(ignore);
+        let outcome = capture_stdout(build.arg("-f").arg(&self.dockerfile).arg(&self.directory))
+            .and_then(|_| work());
+        capture_stdout(&mut self.buildah(&["rm", "-a"]))?;
+        run_checked(as_root("rm").arg("-r").arg(self.directory.join("buildah")))?;
         outcome
     }
 
@@ -213,30 +231,30 @@ impl Dist {
     pub(crate) fn save_image(&self, path: &Path, tag: &str) -> Result<()> {
         let destination = format!("docker-archive:{}:walser:{tag}", path.display());
         self.with_image(|| {
-            output(&mut self.buildah(&["push", "-q", "walser", &destination])).map(drop)
+            capture_stdout(&mut self.buildah(&["push", "-q", "walser", &destination])).map(drop)
         })
     }
 
-    /// Checks the image's user, its volume and that its binary runs.
+    /// Checks that the built container image has the Dockerfile's user and volume, that this user owns the volume, and that the binary runs.
     fn check_image(&self) -> Result<()> {
         let buildah = |arguments: &[&str]| self.buildah(arguments);
-        let said = output(&mut buildah(&["inspect", "--type", "image", "walser"]))?;
-        let said: serde_json::Value = serde_json::from_str(&said)?;
-        let config = &said["OCIv1"]["config"];
-        let user = self.said("USER")?;
+        let inspection = capture_stdout(&mut buildah(&["inspect", "--type", "image", "walser"]))?;
+        let inspection: serde_json::Value = serde_json::from_str(&inspection)?;
+        let config = &inspection["OCIv1"]["config"];
+        let user = self.dockerfile_value("USER")?;
         if config["User"].as_str() != Some(&user) {
             bail!("the image runs as {}", config["User"]);
         }
-        if config["Volumes"].get(self.said("VOLUME")?).is_none() {
+        if config["Volumes"].get(self.dockerfile_value("VOLUME")?).is_none() {
             bail!("the image has the volumes {}", config["Volumes"]);
         }
 
-        let container = output(&mut buildah(&["from", "--pull-never", "walser"]))?;
+        let container = capture_stdout(&mut buildah(&["from", "--pull-never", "walser"]))?;
         let version = ["run", "--isolation=chroot", container.trim(), "--", "/walser", "--version"];
-        let version = output(&mut buildah(&version))?;
-        let mounted = output(&mut buildah(&["mount", container.trim()]))?;
-        let data = format!("{}{}", mounted.trim(), self.said("VOLUME")?);
-        let owner = output(as_root("stat").args(["-c", "%u:%g", &data]))?;
+        let version = capture_stdout(&mut buildah(&version))?;
+        let mount_point = capture_stdout(&mut buildah(&["mount", container.trim()]))?;
+        let data_dir = format!("{}{}", mount_point.trim(), self.dockerfile_value("VOLUME")?);
+        let owner = capture_stdout(as_root("stat").args(["-c", "%u:%g", &data_dir]))?;
         if owner.trim() != user {
             bail!("the volume belongs to {}, the broker runs as {user}", owner.trim());
         }
@@ -248,19 +266,19 @@ impl Dist {
 
 /// Verifies the systemd unit. systemd checks that the program exists, so a copy of the unit names another one.
 #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
-fn unit(root: &Path) -> Result<()> {
+fn verify_systemd_unit(root: &Path) -> Result<()> {
     let unit = std::fs::read_to_string(root.join("packaging/walser.service"))?;
     let directory = root.join("target/dist-static/unit");
     std::fs::create_dir_all(&directory)?;
     let copy = directory.join("walser.service");
-    write(&copy, &unit.replace("/usr/local/bin/walser ", "/bin/true "))?;
+    write_file(&copy, &unit.replace("/usr/local/bin/walser ", "/bin/true "))?;
 
     let mut verify = Command::new("systemd-analyze");
-    let ended = verify.args(["verify", "--man=no"]).arg(&copy).output();
-    let ended = ended.context("systemd-analyze is missing (package systemd)")?;
-    let said = String::from_utf8_lossy(&ended.stderr);
-    if !ended.status.success() || said.contains("walser.service") {
-        bail!("systemd-analyze verify: {said}");
+    let result = verify.args(["verify", "--man=no"]).arg(&copy).output();
+    let result = result.context("systemd-analyze is missing (package systemd)")?;
+    let stderr = String::from_utf8_lossy(&result.stderr);
+    if !result.status.success() || stderr.contains("walser.service") {
+        bail!("systemd-analyze verify: {stderr}");
     }
 
     println!("dist: the systemd unit is valid");
@@ -268,20 +286,20 @@ fn unit(root: &Path) -> Result<()> {
 }
 
 /// A broker that is stopped when this is dropped.
-struct Broker(Child);
+struct BrokerProcess(Child);
 
-impl Broker {
+impl BrokerProcess {
     fn stop(&mut self) -> Result<()> {
-        done(as_root("kill").arg("-TERM").arg(self.0.id().to_string()))?;
-        let ended = self.0.wait()?;
-        if !ended.success() {
-            bail!("the broker ended with {ended} after SIGTERM");
+        run_checked(as_root("kill").arg("-TERM").arg(self.0.id().to_string()))?;
+        let status = self.0.wait()?;
+        if !status.success() {
+            bail!("the broker ended with {status} after SIGTERM");
         }
         Ok(())
     }
 }
 
-impl Drop for Broker {
+impl Drop for BrokerProcess {
     fn drop(&mut self) {
         if let Ok(None) = self.0.try_wait() {
             let _ = self.stop();
@@ -290,6 +308,6 @@ impl Drop for Broker {
 }
 
 #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
-fn write(path: &Path, text: &str) -> Result<()> {
+fn write_file(path: &Path, text: &str) -> Result<()> {
     std::fs::write(path, text).with_context(|| path.display().to_string())
 }

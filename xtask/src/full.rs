@@ -15,7 +15,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use self::record::Run;
 use crate::steps::{self, Outcome, Step};
-use crate::{python, tidy};
+use crate::{paths, python};
 
 const HELP: &str = "cargo xtask full [--list] [--stale [--minutes N]] [CHECK...]
 
@@ -29,11 +29,11 @@ Runs all checks in full size, or those named, and records each run in docs/check
 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Options {
-    names: Vec<String>,
+    check_names: Vec<String>,
     lists: bool,
     shows_help: bool,
     only_stale: bool,
-    limit: Option<Duration>,
+    time_limit: Option<Duration>,
 }
 
 impl Options {
@@ -48,32 +48,34 @@ impl Options {
                 "--minutes" => {
                     let minutes = words.next().and_then(|text| text.parse::<u32>().ok());
                     let minutes = minutes.context("--minutes takes a whole number")?;
-                    options.limit = Some(Duration::from_mins(minutes.into()));
+                    options.time_limit = Some(Duration::from_mins(minutes.into()));
                 }
                 _ if word.starts_with('-') => bail!("unknown option {word}; see --help"),
-                _ => options.names.push(checks::named(word)?.name.to_owned()),
+                _ => options.check_names.push(checks::find_by_name(word)?.name.to_owned()),
             }
         }
 
-        ensure!(options.only_stale || options.limit.is_none(), "--minutes needs --stale");
+        ensure!(options.only_stale || options.time_limit.is_none(), "--minutes needs --stale");
         Ok(options)
     }
 }
 
+/// Runs `cargo xtask full`: the named checks or all, each in its full size.
+/// With `--stale`, only those that have not passed on this code. With `--minutes`, it postpones a check whose expected duration no longer fits.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     let options = Options::parse(arguments)?;
     if options.shows_help {
         println!("{HELP}");
     }
 
-    let root = tidy::root()?;
+    let root = paths::repo_root()?;
     let runs = record::read(&root)?;
-    let mut names: Vec<&str> = options.names.iter().map(String::as_str).collect();
+    let mut names: Vec<&str> = options.check_names.iter().map(String::as_str).collect();
     if names.is_empty() {
         names = checks::names();
     }
     if options.only_stale {
-        names = stale::overdue(&names, &runs, |commit| checkout::has_code_of(&root, commit));
+        names = stale::overdue(&names, &runs, |commit| checkout::matches_commit(&root, commit));
     }
     if names.is_empty() {
         println!("nothing is overdue");
@@ -81,20 +83,20 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     }
 
     let only_lists = options.lists || options.shows_help;
-    let mut left = options.limit.unwrap_or(Duration::MAX);
+    let mut time_left = options.time_limit.unwrap_or(Duration::MAX);
     let mut outcomes = Vec::new();
     let mut postponed = Vec::new();
     for &name in &names {
-        let step = checks::named(name)?;
-        let expected = stale::expected(name, &runs);
-        if expected > left {
-            postponed.push(format!("{name} ({})", expected.as_secs().div_ceil(60)));
+        let step = checks::find_by_name(name)?;
+        let expected_duration = stale::expected_duration(name, &runs);
+        if expected_duration > time_left {
+            postponed.push(format!("{name} ({})", expected_duration.as_secs().div_ceil(60)));
         } else if only_lists {
-            println!("  {name:<14} {}", step.about);
-            left -= expected;
+            println!("  {name:<14} {}", step.description);
+            time_left -= expected_duration;
         } else {
             let outcome = run_and_record(&root, step)?;
-            left = left.saturating_sub(Duration::from_secs(outcome.seconds));
+            time_left = time_left.saturating_sub(Duration::from_secs(outcome.seconds));
             outcomes.push(outcome);
         }
     }
@@ -114,10 +116,11 @@ pub(crate) fn passed_commit(root: &Path, name: &str) -> Result<String> {
     record::passed_commit(&record::read(root)?, name)
 }
 
-/// The seconds of the outcome leave out the build of the broker, which only the first check pays for.
-/// A check that could not begin keeps its earlier record.
+/// Runs a check, and records its result, commit and duration in `docs/checks.md`. A check that could not begin keeps its earlier record.
+/// The duration leaves out the build of the broker, which only the first check pays for.
 fn run_and_record(root: &Path, step: &Step) -> Result<Outcome> {
-    let commit = checkout::commit(root)?;
+    let commit = checkout::current_commit(root)?;
+    // A `+` marks code that differs from the commit.
     if commit.ends_with('+') {
         println!(
             "== {} will stay overdue: `git status` lists changes, or XTASK_BINARY is set",
@@ -125,15 +128,20 @@ fn run_and_record(root: &Path, step: &Step) -> Result<Outcome> {
         );
     }
 
-    let built_before = python::build_seconds();
+    let earlier_build_seconds = python::build_seconds();
     let mut outcome = steps::run_one(step);
     if !outcome.has_begun {
         return Ok(outcome);
     }
-    outcome.seconds = outcome.seconds.saturating_sub(python::build_seconds() - built_before);
+    outcome.seconds =
+        outcome.seconds.saturating_sub(python::build_seconds() - earlier_build_seconds);
 
-    let run =
-        Run { passed: outcome.passed, commit, ended: checkout::now()?, seconds: outcome.seconds };
+    let run = Run {
+        passed: outcome.passed,
+        commit,
+        ended_at: checkout::utc_now()?,
+        seconds: outcome.seconds,
+    };
     record::add(root, &checks::names(), step.name, run)?;
     Ok(outcome)
 }

@@ -1,6 +1,6 @@
 //! `cargo xtask fuzz`: builds the fuzz targets of `fuzz/` and runs them.
 //!
-//! The targets also work with cargo-fuzz and its sanitizers, which need a nightly toolchain. This verb
+//! The targets also work with cargo-fuzz and its sanitizers, which need a nightly toolchain. This subcommand
 //! needs only the stable toolchain and a C++ compiler. It sets the coverage flags of cargo-fuzz, but no
 //! sanitizer, because none of our code is `unsafe`.
 //!
@@ -17,8 +17,8 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 
-use crate::cache::Build;
-use crate::tidy;
+use crate::cache::CachedBuild;
+use crate::paths;
 
 const HELP: &str = "cargo xtask fuzz [TARGET...] [--seconds N | --minutes N] [--keep | --input FILE]
 
@@ -30,7 +30,7 @@ Fuzzes the targets given, or all, each for N seconds (5 if not said), two at a t
 
 /// The flags of cargo-fuzz without the sanitizer: counters for edges, and the operands of comparisons,
 /// which let libFuzzer find magic numbers.
-const FLAGS: [&str; 7] = [
+const COVERAGE_FLAGS: [&str; 7] = [
     "--cfg=fuzzing",
     "-Cpasses=sancov-module",
     "-Cllvm-args=-sanitizer-coverage-level=4",
@@ -41,7 +41,7 @@ const FLAGS: [&str; 7] = [
 ];
 
 /// The targets for what a peer sends. They need no disk, so they build without the larger half of the crates.
-const PEER_TARGETS: [&str; 18] = [
+const NETWORK_TARGETS: [&str; 18] = [
     "amqp",
     "batch",
     "codec",
@@ -65,30 +65,37 @@ const PEER_TARGETS: [&str; 18] = [
 /// The target with the planted bug.
 const CANARY: &str = "canary";
 const CANARY_SECONDS: u64 = 60;
-const SECONDS: u64 = 5;
+const DEFAULT_SECONDS: u64 = 5;
 
 /// libFuzzer's options for all targets. The length is enough for errors in length fields. A slow input is
 /// a finding, and so is one that takes too much memory.
-const OPTIONS: [&str; 4] = ["-max_len=4096", "-timeout=10", "-rss_limit_mb=2048", "-verbosity=0"];
+const LIBFUZZER_OPTIONS: [&str; 4] =
+    ["-max_len=4096", "-timeout=10", "-rss_limit_mb=2048", "-verbosity=0"];
 
 /// The longest input in the corpus, and the most files and bytes for each target.
-const KEPT_BYTES_MAX: u64 = 512;
-const KEPT_FILES_MAX: usize = 24;
-const KEPT_TOTAL_MAX: u64 = 6 * 1024;
+const CORPUS_INPUT_BYTES_MAX: u64 = 512;
+const CORPUS_FILES_MAX: usize = 24;
+const CORPUS_BYTES_MAX: u64 = 6 * 1024;
 
 struct Options {
     targets: Vec<String>,
     seconds: u64,
-    keep: bool,
+    updates_corpus: bool,
     input: Option<PathBuf>,
 }
 
+/// Parses the arguments of `cargo xtask fuzz`, and fuzzes the named targets or all.
 pub fn run(arguments: &[String]) -> Result<ExitCode> {
-    let mut options = Options { targets: Vec::new(), seconds: SECONDS, keep: false, input: None };
-    let all = targets()?;
+    let mut options = Options {
+        targets: Vec::new(),
+        seconds: DEFAULT_SECONDS,
+        updates_corpus: false,
+        input: None,
+    };
+    let all_targets = list_targets()?;
     let mut arguments = arguments.iter();
     while let Some(argument) = arguments.next() {
-        let mut number = || -> Result<u64> {
+        let mut parse_number = || -> Result<u64> {
             let value = arguments.next().with_context(|| format!("{argument} needs a number"))?;
             value.parse().with_context(|| format!("{argument} {value}: not a number"))
         };
@@ -98,48 +105,52 @@ pub fn run(arguments: &[String]) -> Result<ExitCode> {
                 return Ok(ExitCode::SUCCESS);
             }
             "--list" => {
-                all.iter().for_each(|target| println!("{target}"));
+                all_targets.iter().for_each(|target| println!("{target}"));
                 return Ok(ExitCode::SUCCESS);
             }
-            "--seconds" => options.seconds = number()?,
-            "--minutes" => options.seconds = number()?.saturating_mul(60),
-            "--keep" => options.keep = true,
+            "--seconds" => options.seconds = parse_number()?,
+            "--minutes" => options.seconds = parse_number()?.saturating_mul(60),
+            "--keep" => options.updates_corpus = true,
             "--input" => {
                 let path = arguments.next().context("--input needs a file")?;
                 options.input = Some(std::path::absolute(path)?);
             }
-            name if all.iter().any(|target| target == name) => options.targets.push(name.into()),
+            name if all_targets.iter().any(|target| target == name) => {
+                options.targets.push(name.into());
+            }
             other => bail!("no target or option {other}\n\n{HELP}"),
         }
     }
 
     if options.targets.is_empty() {
-        options.targets = all;
+        options.targets = all_targets;
     }
-    fuzz(&options)
+    fuzz_targets(&options)
 }
 
+/// Builds the targets, and fuzzes up to four at a time. First checks that fuzzing finds the deliberate bug of the canary target.
+/// With `--input`, only runs one target on that file.
 #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
-fn fuzz(options: &Options) -> Result<ExitCode> {
-    let fuzz = Fuzz::build(&options.targets)?;
+fn fuzz_targets(options: &Options) -> Result<ExitCode> {
+    let fuzzer = Fuzzer::build(&options.targets)?;
     if let Some(input) = &options.input {
         let [target] = options.targets.as_slice() else { bail!("--input needs one target") };
-        let status = fuzz.command(target).arg(input).status()?;
+        let status = fuzzer.command(target).arg(input).status()?;
         return Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }
 
     let start = Instant::now();
-    fuzz.canary()?;
+    fuzzer.check_canary()?;
     println!("fuzz {CANARY}: the planted bug was found after {} s", start.elapsed().as_secs());
-    let waiting: Mutex<VecDeque<&String>> = Mutex::new(options.targets.iter().collect());
+    let pending_targets: Mutex<VecDeque<&String>> = Mutex::new(options.targets.iter().collect());
     let failed = Mutex::new(Vec::new());
-    let lanes = std::thread::available_parallelism().map_or(1, usize::from).min(4);
+    let worker_count = std::thread::available_parallelism().map_or(1, usize::from).min(4);
     std::thread::scope(|scope| {
-        for _ in 0..lanes {
+        for _ in 0..worker_count {
             scope.spawn(|| {
-                while let Some(target) = next(&waiting) {
-                    match fuzz.one(target, options) {
-                        Ok(line) => println!("fuzz {target}: {line}"),
+                while let Some(target) = pop_target(&pending_targets) {
+                    match fuzzer.fuzz_target(target, options) {
+                        Ok(summary) => println!("fuzz {target}: {summary}"),
                         Err(error) => {
                             println!("fuzz {target}: {error:#}");
                             failed.lock().unwrap_or_else(|lock| lock.into_inner()).push(target);
@@ -159,13 +170,13 @@ fn fuzz(options: &Options) -> Result<ExitCode> {
     Ok(ExitCode::FAILURE)
 }
 
-fn next<'a>(waiting: &Mutex<VecDeque<&'a String>>) -> Option<&'a String> {
+fn pop_target<'a>(waiting: &Mutex<VecDeque<&'a String>>) -> Option<&'a String> {
     waiting.lock().unwrap_or_else(|lock| lock.into_inner()).pop_front()
 }
 
-/// All targets, by their files, without the canary.
-fn targets() -> Result<Vec<String>> {
-    let directory = tidy::root()?.join("fuzz/fuzz_targets");
+/// The names of all fuzz targets in `fuzz/fuzz_targets`, except the canary with its deliberate bug.
+fn list_targets() -> Result<Vec<String>> {
+    let directory = paths::repo_root()?.join("fuzz/fuzz_targets");
     let mut targets = Vec::new();
     for entry in std::fs::read_dir(&directory).with_context(|| directory.display().to_string())? {
         let path = entry?.path();
@@ -182,53 +193,59 @@ fn targets() -> Result<Vec<String>> {
 }
 
 /// The built targets.
-struct Fuzz {
+struct Fuzzer {
     /// `fuzz/` in the checkout.
     root: PathBuf,
     /// What a run writes: the binaries, seeds, new inputs.
-    work: PathBuf,
+    work_dir: PathBuf,
 }
 
-impl Fuzz {
-    fn build(targets: &[String]) -> Result<Fuzz> {
-        let root = tidy::root()?;
-        let host = host()?;
-        let build = Build::open("fuzz")?;
+impl Fuzzer {
+    /// Builds the fuzz targets and the canary with coverage instrumentation in the shared cache, and links the binaries into this checkout.
+    fn build(targets: &[String]) -> Result<Fuzzer> {
+        let root = paths::repo_root()?;
+        let host = host_triple()?;
+        let build = CachedBuild::open("fuzz")?;
 
         // With `--target`, cargo does not use the flags for build scripts and macros.
         let mut cargo = Command::new("cargo");
         cargo.args(["build", "--release", "--quiet", "--target", &host, "--bin", CANARY]);
         cargo.args(targets.iter().flat_map(|target| ["--bin", target]));
-        if targets.iter().all(|target| PEER_TARGETS.contains(&target.as_str())) {
+        // These targets need no storage code, which halves the build.
+        if targets.iter().all(|target| NETWORK_TARGETS.contains(&target.as_str())) {
             cargo.arg("--no-default-features");
         }
-        if !build.run("fuzz", cargo.env("CARGO_ENCODED_RUSTFLAGS", FLAGS.join("\u{1f}")))? {
+        if !build.run_cargo(
+            "fuzz",
+            cargo.env("CARGO_ENCODED_RUSTFLAGS", COVERAGE_FLAGS.join("\u{1f}")),
+        )? {
             bail!("the fuzz targets do not build (they need a C++ compiler for libFuzzer)");
         }
 
         // Another checkout may build its own while ours run.
-        let fuzz = Fuzz { root: root.join("fuzz"), work: root.join("target/fuzz") };
-        let binaries = fuzz.scratch("bin")?;
+        let fuzzer = Fuzzer { root: root.join("fuzz"), work_dir: root.join("target/fuzz") };
+        let binaries = fuzzer.create_scratch_dir("bin")?;
         for target in targets.iter().map(String::as_str).chain([CANARY]) {
-            let built = build.target.join(&host).join("release").join(target);
+            let cached_binary = build.target.join(&host).join("release").join(target);
             let binary = binaries.join(target);
-            if std::fs::hard_link(&built, &binary).is_err() {
-                std::fs::copy(&built, &binary).with_context(|| built.display().to_string())?;
+            if std::fs::hard_link(&cached_binary, &binary).is_err() {
+                std::fs::copy(&cached_binary, &binary)
+                    .with_context(|| cached_binary.display().to_string())?;
             }
         }
-        Ok(fuzz)
+        Ok(fuzzer)
     }
 
     fn command(&self, target: &str) -> Command {
-        let mut command = Command::new(self.work.join("bin").join(target));
-        command.args(OPTIONS).current_dir(&self.root).stdin(Stdio::null());
+        let mut command = Command::new(self.work_dir.join("bin").join(target));
+        command.args(LIBFUZZER_OPTIONS).current_dir(&self.root).stdin(Stdio::null());
         command
     }
 
     /// An empty directory of this run.
     #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
-    fn scratch(&self, name: &str) -> Result<PathBuf> {
-        let directory = self.work.join(name);
+    fn create_scratch_dir(&self, name: &str) -> Result<PathBuf> {
+        let directory = self.work_dir.join(name);
         if directory.exists() {
             std::fs::remove_dir_all(&directory)?;
         }
@@ -236,135 +253,156 @@ impl Fuzz {
         Ok(directory)
     }
 
-    /// Fails unless fuzzing finds a planted bug: otherwise it would not find others either.
-    fn canary(&self) -> Result<()> {
-        let found = self.scratch(CANARY)?;
-        let ended = self
+    /// Fuzzes the canary target, which has a deliberate bug. Fails unless that is found, because the setup would not find other bugs either.
+    fn check_canary(&self) -> Result<()> {
+        let artifacts = self.create_scratch_dir(CANARY)?;
+        let result = self
             .command(CANARY)
             .arg(format!("-max_total_time={CANARY_SECONDS}"))
-            .arg(format!("-artifact_prefix={}/", found.display()))
+            .arg(format!("-artifact_prefix={}/", artifacts.display()))
             .output()?;
-        let said = String::from_utf8_lossy(&ended.stderr);
-        if ended.status.success() || !said.contains("the planted bug was found") {
-            bail!("the planted bug was not found in {CANARY_SECONDS} s:\n{}", tail(&said));
+        let stderr = String::from_utf8_lossy(&result.stderr);
+        if result.status.success() || !stderr.contains("the planted bug was found") {
+            bail!(
+                "the planted bug was not found in {CANARY_SECONDS} s:\n{}",
+                output_excerpt(&stderr)
+            );
         }
         Ok(())
     }
 
-    /// Runs one target; returns its line of output.
+    /// Lets a target write its seed inputs, and fuzzes it from those and its corpus. Returns a summary line, or an error with the command that reproduces a finding.
     #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
-    fn one(&self, target: &str, options: &Options) -> Result<String> {
-        let seeds = self.scratch(&format!("seeds/{target}"))?;
-        let written = self.command(target).env("WALSER_FUZZ_SEEDS", &seeds).output()?;
-        if !written.status.success() {
+    fn fuzz_target(&self, target: &str, options: &Options) -> Result<String> {
+        let seeds = self.create_scratch_dir(&format!("seeds/{target}"))?;
+        let seeding = self.command(target).env("WALSER_FUZZ_SEEDS", &seeds).output()?;
+        if !seeding.status.success() {
             bail!(
                 "it did not write its seeds:\n{}",
-                tail(&String::from_utf8_lossy(&written.stderr))
+                output_excerpt(&String::from_utf8_lossy(&seeding.stderr))
             );
         }
 
-        let found = self.scratch(&format!("found/{target}"))?;
+        let new_inputs = self.create_scratch_dir(&format!("found/{target}"))?;
         let corpus = self.root.join("corpus").join(target);
         let artifacts = self.root.join("artifacts").join(target);
         std::fs::create_dir_all(&corpus)?;
         std::fs::create_dir_all(&artifacts)?;
 
         // libFuzzer writes new inputs into the first directory. It replays all three before it tries new ones.
-        let ended = self
+        let result = self
             .command(target)
             .arg(format!("-max_total_time={}", options.seconds))
             .arg(format!("-artifact_prefix={}/", artifacts.display()))
             .arg("-print_final_stats=1")
-            .args([&found, &corpus, &seeds])
+            .args([&new_inputs, &corpus, &seeds])
             .output()?;
 
-        let said = String::from_utf8_lossy(&ended.stderr);
-        if !ended.status.success() {
+        let stderr = String::from_utf8_lossy(&result.stderr);
+        if !result.status.success() {
             let input =
-                said.lines().rev().find_map(|line| line.split("Test unit written to ").nth(1));
-            let again = match input {
+                stderr.lines().rev().find_map(|line| line.split("Test unit written to ").nth(1));
+            let reproduce_command = match input {
                 Some(path) => format!("cargo xtask fuzz {target} --input {path}"),
                 None => format!("cargo xtask fuzz {target}"),
             };
-            bail!("a finding\n{}\n  to reproduce it: {again}", tail(&said));
+            bail!("a finding\n{}\n  to reproduce it: {reproduce_command}", output_excerpt(&stderr));
         }
 
-        let runs = said
+        let runs = stderr
             .lines()
             .find_map(|line| line.strip_prefix("stat::number_of_executed_units:"))
             .map_or("?", str::trim);
-        let new = count(&found)?;
-        let kept = if options.keep { self.keep(target, &found, &corpus, &seeds)? } else { 0 };
+        let new_count = count_files(&new_inputs)?;
+        let added_count = if options.updates_corpus {
+            self.extend_corpus(target, &new_inputs, &corpus, &seeds)?
+        } else {
+            0
+        };
         Ok(format!(
-            "{} in the corpus, {} seeds, {runs} runs, {new} covered something new{}",
-            count(&corpus)?,
-            count(&seeds)?,
-            if options.keep { format!(", {kept} of them kept") } else { String::new() }
+            "{} in the corpus, {} seeds, {runs} runs, {new_count} covered something new{}",
+            count_files(&corpus)?,
+            count_files(&seeds)?,
+            if options.updates_corpus {
+                format!(", {added_count} of them kept")
+            } else {
+                String::new()
+            }
         ))
     }
 
-    /// Adds inputs from `found` to the corpus if they cover code that the corpus and the seeds do not.
-    /// It takes inputs of all lengths until the corpus is full.
-    fn keep(&self, target: &str, found: &Path, corpus: &Path, seeds: &Path) -> Result<usize> {
-        let merged = self.scratch(&format!("merged/{target}"))?;
+    /// Adds inputs from `new_inputs` to the committed corpus if they cover code that the corpus and the seeds do not. Returns how many it has added.
+    /// The corpus is limited, so it takes an even sample of all lengths.
+    fn extend_corpus(
+        &self,
+        target: &str,
+        new_inputs: &Path,
+        corpus: &Path,
+        seeds: &Path,
+    ) -> Result<usize> {
+        let merged = self.create_scratch_dir(&format!("merged/{target}"))?;
         for directory in [seeds, corpus] {
-            for path in files(directory)? {
+            for path in list_files(directory)? {
                 std::fs::copy(&path, merged.join(path.file_name().context("a file's name")?))?;
             }
         }
 
-        let old = files(&merged)?;
-        let ended = self.command(target).arg("-merge=1").args([&merged, found]).output()?;
-        if !ended.status.success() {
-            bail!("the merge failed:\n{}", tail(&String::from_utf8_lossy(&ended.stderr)));
+        let existing = list_files(&merged)?;
+        let result = self.command(target).arg("-merge=1").args([&merged, new_inputs]).output()?;
+        if !result.status.success() {
+            bail!(
+                "the merge failed:\n{}",
+                output_excerpt(&String::from_utf8_lossy(&result.stderr))
+            );
         }
 
-        let mut total: u64 = files(corpus)?.iter().map(|path| len(path)).sum();
-        let mut new = files(&merged)?;
-        new.retain(|path| !old.contains(path) && len(path) <= KEPT_BYTES_MAX);
-        new.sort_by_key(|path| len(path));
+        let mut corpus_bytes: u64 = list_files(corpus)?.iter().map(|path| file_size(path)).sum();
+        let mut candidates = list_files(&merged)?;
+        candidates
+            .retain(|path| !existing.contains(path) && file_size(path) <= CORPUS_INPUT_BYTES_MAX);
+        candidates.sort_by_key(|path| file_size(path));
 
-        let room = KEPT_FILES_MAX.saturating_sub(count(corpus)?);
-        let step = new.len().div_ceil(room.max(1)).max(1);
-        let mut kept = 0;
-        for path in new.into_iter().step_by(step).take(room) {
-            total += len(&path);
-            if total > KEPT_TOTAL_MAX {
+        let free_slots = CORPUS_FILES_MAX.saturating_sub(count_files(corpus)?);
+        let step = candidates.len().div_ceil(free_slots.max(1)).max(1);
+        let mut added_count = 0;
+        for path in candidates.into_iter().step_by(step).take(free_slots) {
+            corpus_bytes += file_size(&path);
+            if corpus_bytes > CORPUS_BYTES_MAX {
                 break;
             }
             std::fs::copy(&path, corpus.join(path.file_name().context("a file's name")?))?;
-            kept += 1;
+            added_count += 1;
         }
-        Ok(kept)
+        Ok(added_count)
     }
 }
 
-fn files(directory: &Path) -> Result<Vec<PathBuf>> {
+fn list_files(directory: &Path) -> Result<Vec<PathBuf>> {
     let entries = std::fs::read_dir(directory).with_context(|| directory.display().to_string())?;
     entries.map(|entry| Ok(entry?.path())).collect()
 }
 
-fn count(directory: &Path) -> Result<usize> {
-    Ok(files(directory)?.len())
+fn count_files(directory: &Path) -> Result<usize> {
+    Ok(list_files(directory)?.len())
 }
 
-fn len(path: &Path) -> u64 {
+fn file_size(path: &Path) -> u64 {
     path.metadata().map_or(0, |metadata| metadata.len())
 }
 
 /// The target triple of this machine.
-fn host() -> Result<String> {
-    let said = Command::new("rustc").arg("-vV").output().context("rustc cannot be started")?;
-    let said = String::from_utf8_lossy(&said.stdout);
-    let host = said.lines().find_map(|line| line.strip_prefix("host: "));
+fn host_triple() -> Result<String> {
+    let version = Command::new("rustc").arg("-vV").output().context("rustc cannot be started")?;
+    let version = String::from_utf8_lossy(&version.stdout);
+    let host = version.lines().find_map(|line| line.strip_prefix("host: "));
     Ok(host.context("rustc -vV names no host")?.to_owned())
 }
 
 /// The part of a long output that a person needs: from the panic on, or the end.
-fn tail(said: &str) -> String {
-    let lines: Vec<&str> = said.lines().collect();
+fn output_excerpt(output: &str) -> String {
+    let lines: Vec<&str> = output.lines().collect();
     let panic = lines.iter().position(|line| line.contains("panicked at"));
-    let from = panic.unwrap_or_else(|| lines.len().saturating_sub(20));
-    let shown = lines.iter().skip(from).take(20);
-    shown.map(|line| format!("  | {line}")).collect::<Vec<_>>().join("\n")
+    let first_line = panic.unwrap_or_else(|| lines.len().saturating_sub(20));
+    let excerpt = lines.iter().skip(first_line).take(20);
+    excerpt.map(|line| format!("  | {line}")).collect::<Vec<_>>().join("\n")
 }

@@ -14,6 +14,8 @@ use anyhow::{Context, Result, bail, ensure};
 mod tests;
 mod values;
 
+use self::values::Constant;
+
 pub(crate) const PAGE: &str = "docs/guide/limits.md";
 
 const INTRODUCTION: &str = "\
@@ -33,12 +35,12 @@ maximum request size still limits it.
 /// The limits of one protocol.
 struct Table {
     title: &'static str,
-    /// Without a peer, every constant of `own` that is not internal gets a row.
+    /// The other broker whose defaults the table compares. Without one, every constant of `protocol_file` that is not internal gets a row.
     peer: Option<&'static str>,
     /// The protocol's own file.
-    own: Option<&'static str>,
+    protocol_file: Option<&'static str>,
     /// Files of lower layers. Only the constants that name the peer count.
-    shared: &'static [&'static str],
+    shared_files: &'static [&'static str],
 }
 
 const GATEWAY: &str = "crates/edge/gateway/src/limits.rs";
@@ -53,93 +55,99 @@ const TABLES: &[Table] = &[
     Table {
         title: "Kafka",
         peer: Some("Kafka"),
-        own: None,
-        shared: &[METADATA, REPLICAS, GROUPS, QUEUES, TRANSACTIONS],
+        protocol_file: None,
+        shared_files: &[METADATA, REPLICAS, GROUPS, QUEUES, TRANSACTIONS],
     },
     Table {
         title: "RocketMQ 5",
         peer: Some("RocketMQ"),
-        own: Some("crates/protocols/rocketmq/src/limits.rs"),
-        shared: &[GATEWAY, DELAYS],
+        protocol_file: Some("crates/protocols/rocketmq/src/limits.rs"),
+        shared_files: &[GATEWAY, DELAYS],
     },
     Table {
         title: "RocketMQ's classic clients",
         peer: Some("RocketMQ"),
-        own: Some("crates/protocols/rocketmq/src/remoting/limits.rs"),
-        shared: &[GROUPS, DELAYS],
+        protocol_file: Some("crates/protocols/rocketmq/src/remoting/limits.rs"),
+        shared_files: &[GROUPS, DELAYS],
     },
     Table {
         title: "MQTT",
         peer: Some("Mosquitto"),
-        own: Some("crates/protocols/mqtt/src/limits.rs"),
-        shared: &[],
+        protocol_file: Some("crates/protocols/mqtt/src/limits.rs"),
+        shared_files: &[],
     },
     Table {
         title: "AMQP",
         peer: Some("RabbitMQ"),
-        own: Some("crates/protocols/amqp/src/limits.rs"),
-        shared: &[METADATA, QUEUES, GATEWAY],
+        protocol_file: Some("crates/protocols/amqp/src/limits.rs"),
+        shared_files: &[METADATA, QUEUES, GATEWAY],
     },
     Table {
         title: "STOMP (the AMQP queue limits also apply)",
         peer: Some("RabbitMQ"),
-        own: Some("crates/protocols/amqp/src/stomp/limits.rs"),
-        shared: &[],
+        protocol_file: Some("crates/protocols/amqp/src/stomp/limits.rs"),
+        shared_files: &[],
     },
     Table {
         title: "NATS",
         peer: Some("nats-server"),
-        own: Some("crates/protocols/nats/src/limits.rs"),
-        shared: &[],
+        protocol_file: Some("crates/protocols/nats/src/limits.rs"),
+        shared_files: &[],
     },
     Table {
         title: "Actors",
         peer: None,
-        own: Some("crates/protocols/nats/actors/src/limits.rs"),
-        shared: &[],
+        protocol_file: Some("crates/protocols/nats/actors/src/limits.rs"),
+        shared_files: &[],
     },
-    Table { title: "HTTP", peer: None, own: Some("crates/http/src/limits.rs"), shared: &[] },
+    Table {
+        title: "HTTP",
+        peer: None,
+        protocol_file: Some("crates/http/src/limits.rs"),
+        shared_files: &[],
+    },
 ];
 
-/// A constant as its source file has it.
-struct Constant<'a> {
-    name: &'a str,
-    expression: &'a str,
-    comment: Vec<&'a str>,
-    is_internal: bool,
+/// Whether a file of limits belongs to one protocol or to a lower layer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FileKind {
+    Protocol,
+    Shared,
 }
 
-/// Runs the verb.
+/// Runs the subcommand.
 #[expect(clippy::disallowed_methods, reason = "xtask is not simulated")]
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     ensure!(arguments.is_empty(), "it takes no arguments, and writes {PAGE}");
-    let root = crate::tidy::root()?;
-    std::fs::write(root.join(PAGE), page(&root)?)?;
+    let root = crate::paths::repo_root()?;
+    std::fs::write(root.join(PAGE), render_page(&root)?)?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// The complaints of `tidy`. Takes the paths of all files of the repository.
+/// Reports whether `docs/guide/limits.md` is out of date, and each protocol that it lacks. Takes the paths of all files of the repository.
 pub(crate) fn check(root: &Path, files: &[String]) -> Vec<String> {
-    let mut complaints = files_without_table(files);
-    match page(root) {
-        Ok(page) if std::fs::read_to_string(root.join(PAGE)).is_ok_and(|it| it == page) => {}
-        Ok(_) => complaints.push(format!("{PAGE} is out of date; `cargo xtask limits` writes it")),
-        Err(error) => complaints.push(format!("{error:#}")),
+    let mut problems = files_without_table(files);
+    match render_page(root) {
+        Ok(page) if std::fs::read_to_string(root.join(PAGE)).is_ok_and(|text| text == page) => {}
+        Ok(_) => problems.push(format!("{PAGE} is out of date; `cargo xtask limits` writes it")),
+        Err(error) => problems.push(format!("{error:#}")),
     }
-    complaints
+    problems
 }
 
+/// Reports each protocol's `limits.rs` that has no table on the page of limits.
 fn files_without_table(files: &[String]) -> Vec<String> {
     files
         .iter()
         .filter(|file| file.starts_with("crates/protocols/") && file.ends_with("/limits.rs"))
         .filter(|file| !file.contains("/tests/"))
-        .filter(|file| TABLES.iter().all(|table| table.own != Some(file.as_str())))
+        .filter(|file| TABLES.iter().all(|table| table.protocol_file != Some(file.as_str())))
         .map(|file| format!("{file} has no table in xtask/src/limits.rs"))
         .collect()
 }
 
-fn page(root: &Path) -> Result<String> {
+/// Renders `docs/guide/limits.md`, with a table for each protocol from the constants in its source files.
+fn render_page(root: &Path) -> Result<String> {
     let mut page = INTRODUCTION.to_owned();
     for table in TABLES {
         write!(page, "\n## {}\n\n", table.title)?;
@@ -148,52 +156,58 @@ fn page(root: &Path) -> Result<String> {
             None => writeln!(page, "| limit | Walser |\n|---|--:|")?,
         }
 
-        for &file in table.own.iter().chain(table.shared) {
+        for &file in table.protocol_file.iter().chain(table.shared_files) {
             let source = std::fs::read_to_string(root.join(file)).context(file)?;
-            page += &rows(&source, table.peer, table.own == Some(file)).context(file)?;
+            let kind = if table.protocol_file == Some(file) {
+                FileKind::Protocol
+            } else {
+                FileKind::Shared
+            };
+            page += &render_rows(&source, table.peer, kind).context(file)?;
         }
     }
     Ok(page)
 }
 
-/// The rows that one file adds to the table with this peer.
-fn rows(source: &str, peer: Option<&str>, is_own: bool) -> Result<String> {
-    let constants = constants(source);
+/// Renders a Markdown table row for each constant in `source` that is not marked as internal. `peer` is the other broker, such as RabbitMQ, whose default each doc comment gives.
+/// A constant without that default is an error in a protocol's file, and is skipped in a shared file.
+fn render_rows(source: &str, peer: Option<&str>, kind: FileKind) -> Result<String> {
+    let constants = parse_constants(source);
     let mut rows = String::new();
-    for constant in constants.iter().filter(|it| !it.is_internal) {
+    for constant in constants.iter().filter(|constant| !constant.is_internal) {
         let name = constant.name;
         let peer_cell = match peer {
             None => String::new(),
-            Some(peer) => match constant.comment.iter().find_map(|it| default_of(peer, it)) {
+            Some(peer) => match constant.comment.iter().find_map(|line| peer_default(peer, line)) {
                 Some(default) => format!(" {default} |"),
-                None if is_own => bail!(
+                None if kind == FileKind::Protocol => bail!(
                     "{name} needs a line `/// {peer}: DEFAULT.` for {PAGE}, or `// internal` at the end of its line"
                 ),
                 None => continue,
             },
         };
 
-        let mut what = constant.comment.clone();
-        what.retain(|line| !names_a_peer(line));
-        ensure!(!what.is_empty(), "{name} needs a doc comment that says what it limits");
+        let mut description = constant.comment.clone();
+        description.retain(|line| !names_a_peer(line));
+        ensure!(!description.is_empty(), "{name} needs a doc comment that says what it limits");
 
-        let value = values::show(constant, &constants)
+        let value = values::format_value(constant, &constants)
             .with_context(|| format!("xtask/src/limits/values.rs cannot compute {name}"))?;
-        writeln!(rows, "| {} | {value} |{peer_cell}", what.join(" "))?;
+        writeln!(rows, "| {} | {value} |{peer_cell}", description.join(" "))?;
     }
     Ok(rows)
 }
 
-fn default_of<'a>(peer: &str, line: &'a str) -> Option<&'a str> {
+fn peer_default<'a>(peer: &str, line: &'a str) -> Option<&'a str> {
     Some(line.strip_prefix(peer)?.strip_prefix(": ")?.trim_end_matches('.'))
 }
 
 fn names_a_peer(line: &str) -> bool {
-    TABLES.iter().filter_map(|table| table.peer).any(|peer| default_of(peer, line).is_some())
+    TABLES.iter().filter_map(|table| table.peer).any(|peer| peer_default(peer, line).is_some())
 }
 
-/// The expression of a constant that takes several lines is empty.
-fn constants(source: &str) -> Vec<Constant<'_>> {
+/// Finds the top-level constants in Rust source text, each with its doc comment. The expression of a constant that takes several lines is empty.
+fn parse_constants(source: &str) -> Vec<Constant<'_>> {
     let mut constants = Vec::new();
     let mut comment = Vec::new();
     for line in source.lines() {
@@ -205,13 +219,13 @@ fn constants(source: &str) -> Vec<Constant<'_>> {
         let comment = std::mem::take(&mut comment);
         let item = line.trim_start_matches("pub(crate) ").trim_start_matches("pub(super) ");
         let item = item.trim_start_matches("pub ").strip_prefix("const ");
-        if let Some((name, rest)) = item.and_then(|it| it.split_once(": "))
+        if let Some((name, rest)) = item.and_then(|item| item.split_once(": "))
             && !name.starts_with("fn ")
         {
-            let expression = rest.split_once(" = ").and_then(|(_, it)| it.split_once(';'));
+            let expression = rest.split_once(" = ").and_then(|(_, rest)| rest.split_once(';'));
             constants.push(Constant {
                 name,
-                expression: expression.map_or("", |(it, _)| it),
+                expression: expression.map_or("", |(expression, _)| expression),
                 comment,
                 is_internal: line.ends_with("// internal"),
             });

@@ -34,7 +34,7 @@ pub(crate) const VALGRIND: Program = Program { name: "valgrind", package: "valgr
 pub(crate) fn install(programs: &[&Program]) -> Result<()> {
     let missing: Vec<&str> = programs
         .iter()
-        .filter(|program| !is_there(program.name))
+        .filter(|program| !is_installed(program.name))
         .map(|program| program.package)
         .collect();
     if missing.is_empty() {
@@ -42,7 +42,7 @@ pub(crate) fn install(programs: &[&Program]) -> Result<()> {
     }
 
     println!("    installing the Debian packages {}", missing.join(", "));
-    let by_hand = || format!("install by hand what the packages {} have", missing.join(", "));
+    let advice = || format!("install by hand what the packages {} have", missing.join(", "));
     for arguments in [&["update", "-qq"][..], &["install", "-y", "-qq", "--no-install-recommends"]]
     {
         let packages = if arguments.contains(&"install") { missing.as_slice() } else { &[] };
@@ -52,21 +52,21 @@ pub(crate) fn install(programs: &[&Program]) -> Result<()> {
             .args(packages)
             .env("DEBIAN_FRONTEND", "noninteractive")
             .output()
-            .with_context(by_hand)?;
+            .with_context(advice)?;
         if !output.status.success() {
-            let said = String::from_utf8_lossy(&output.stderr);
-            return Err(anyhow::anyhow!("apt-get {} failed: {said}", arguments.join(" ")))
-                .with_context(by_hand);
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            return Err(anyhow::anyhow!("apt-get {} failed: {stderr}", arguments.join(" ")))
+                .with_context(advice);
         }
     }
 
-    match programs.iter().find(|program| !is_there(program.name)) {
+    match programs.iter().find(|program| !is_installed(program.name)) {
         Some(program) => bail!("{} is still missing", program.name),
         None => Ok(()),
     }
 }
 
-fn is_there(program: &str) -> bool {
+fn is_installed(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path).any(|directory| directory.join(program).is_file())
 }

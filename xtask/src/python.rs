@@ -8,8 +8,8 @@ use std::time::Instant;
 
 use anyhow::{Context, anyhow};
 
+use crate::paths;
 use crate::steps::NotBegun;
-use crate::tidy;
 
 /// Names the broker that the checks start, instead of the release binary. `compat/harness/install.py` reads it too.
 pub(crate) const BINARY_VARIABLE: &str = "XTASK_BINARY";
@@ -27,47 +27,47 @@ pub(crate) fn build_broker() -> anyhow::Result<()> {
     if std::env::var_os(BINARY_VARIABLE).is_none() {
         let start = Instant::now();
         let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-        let built = Command::new(cargo)
+        let status = Command::new(cargo)
             .args(["build", "--release", "--package", "walser"])
-            .current_dir(tidy::root()?)
+            .current_dir(paths::repo_root()?)
             .status()
             .context("cannot start cargo")?;
         BUILD_SECONDS.fetch_add(start.elapsed().as_secs(), Relaxed);
-        if !built.success() {
+        if !status.success() {
             return Err(anyhow!("the release binary does not build").context(NotBegun));
         }
     }
     Ok(())
 }
 
-/// Builds the broker, unless an argument says that it is not needed, then runs `program`.
+/// Runs the Python script `program`. First builds the broker, unless the arguments have `--help` or one of `flags_without_build`.
 pub(crate) fn build_and_run(
     program: &str,
     arguments: &[String],
-    without_binary: &[&str],
+    flags_without_build: &[&str],
 ) -> anyhow::Result<ExitCode> {
-    let needless = |argument: &String| {
+    let skips_build = |argument: &String| {
         let name = argument.split('=').next().unwrap_or_default();
-        ["--help", "-h"].contains(&name) || without_binary.contains(&name)
+        ["--help", "-h"].contains(&name) || flags_without_build.contains(&name)
     };
-    if !arguments.iter().any(needless) {
+    if !arguments.iter().any(skips_build) {
         build_broker()?;
     }
 
     run(program, arguments)
 }
 
-/// Runs `program` in the root of the checkout.
+/// Runs the Python script `program` in the root of the checkout, and returns its exit code.
 pub(crate) fn run(program: &str, arguments: &[String]) -> anyhow::Result<ExitCode> {
-    let root = tidy::root()?;
-    let ended = Command::new("python3")
+    let root = paths::repo_root()?;
+    let status = Command::new("python3")
         .arg(root.join(program))
         .args(arguments)
         .current_dir(&root)
         .status()
         .context("cannot start python3; install Python 3.11 or newer")?;
 
-    Ok(match ended.code() {
+    Ok(match status.code() {
         Some(code) => ExitCode::from(u8::try_from(code).unwrap_or(1)),
         None => ExitCode::FAILURE,
     })

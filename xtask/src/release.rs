@@ -11,9 +11,10 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context, Result, bail, ensure};
 
 use self::files::{Release, VERSION};
-use crate::dist::{Architecture, Dist, done, output};
+use crate::commands::{capture_stdout, run_checked};
+use crate::dist::{Architecture, StaticBuild};
 use crate::packages::{self, BUILDAH, DEBOOTSTRAP, DPKG, NSPAWN, PGREP, PYTHON};
-use crate::tidy;
+use crate::paths;
 
 const HELP: &str = "cargo xtask release [--check] [--arch x86_64|aarch64] [--profile PROFILE] [--tag TAG] [--dirty]
 
@@ -25,8 +26,9 @@ Makes an archive, a Debian package, a container image and a Python wheel in targ
   --dirty    allows changes that are not committed
 ";
 
+/// Runs `cargo xtask release`: builds the archive, Debian package, container image and wheel of each architecture, and their checksums. With `--check`, also installs and tries them.
 pub fn run(arguments: &[String]) -> Result<ExitCode> {
-    let mut checks = false;
+    let mut runs_checks = false;
     let mut may_be_dirty = false;
     let mut profile = "dist";
     let mut architectures = Architecture::ALL.to_vec();
@@ -38,10 +40,10 @@ pub fn run(arguments: &[String]) -> Result<ExitCode> {
                 print!("{HELP}");
                 return Ok(ExitCode::SUCCESS);
             }
-            "--check" => checks = true,
+            "--check" => runs_checks = true,
             "--dirty" => may_be_dirty = true,
             "--profile" => profile = value()?,
-            "--arch" => architectures = vec![Architecture::named(value()?)?],
+            "--arch" => architectures = vec![Architecture::from_name(value()?)?],
             "--tag" => {
                 let tag = value()?;
                 ensure!(
@@ -57,7 +59,7 @@ pub fn run(arguments: &[String]) -> Result<ExitCode> {
         }
     }
 
-    let root = &tidy::root()?;
+    let root = &paths::repo_root()?;
     let changes = git(root, &["status", "--porcelain"])?;
     ensure!(
         may_be_dirty || changes.is_empty(),
@@ -65,31 +67,40 @@ pub fn run(arguments: &[String]) -> Result<ExitCode> {
     );
 
     // Before the first build, which takes long.
-    architectures.iter().try_for_each(|it| it.prepare())?;
+    architectures.iter().try_for_each(|architecture| architecture.install_cross_tools())?;
     packages::install(&[&BUILDAH, &DPKG, &PYTHON])?;
-    if checks {
+    if runs_checks {
         packages::install(&[&DEBOOTSTRAP, &NSPAWN, &PGREP])?;
     }
 
-    let folder = root.join("target/release-files");
-    files::empty(&folder)?;
+    let output_dir = root.join("target/release-files");
+    files::create_empty_dir(&output_dir)?;
 
-    let time = git(root, &["log", "-1", "--format=%ct"])?;
+    let commit_time = git(root, &["log", "-1", "--format=%ct"])?;
     for architecture in architectures {
-        let dist = Dist::build(root, profile, architecture)?;
-        dist.is_static()?;
-        Release { root, folder: &folder, dist: &dist, architecture, time: time.trim() }.make()?;
+        let dist = StaticBuild::build(root, profile, architecture)?;
+        dist.ensure_static()?;
+        Release {
+            root,
+            output_dir: &output_dir,
+            dist: &dist,
+            architecture,
+            commit_time: commit_time.trim(),
+        }
+        .build_packages()?;
     }
 
-    print!("{}", files::write_checksums(&folder)?);
-    if checks {
-        done(
-            Command::new("python3").arg(root.join("compat/packages/release/run.py")).arg(&folder),
+    print!("{}", files::write_checksums(&output_dir)?);
+    if runs_checks {
+        run_checked(
+            Command::new("python3")
+                .arg(root.join("compat/packages/release/run.py"))
+                .arg(&output_dir),
         )?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
 fn git(root: &Path, arguments: &[&str]) -> Result<String> {
-    output(Command::new("git").args(arguments).current_dir(root))
+    capture_stdout(Command::new("git").args(arguments).current_dir(root))
 }

@@ -3,7 +3,7 @@
 //! All figures on the page come from a run. `docs/reliability.json` has the raw ones, and a missing figure
 //! is an error.
 
-mod page;
+pub(crate) mod page;
 
 use std::path::Path;
 use std::process::{Command, ExitCode};
@@ -11,7 +11,7 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context, Result, bail};
 use serde_json::{Map, Value, json};
 
-use crate::{crash, full, tidy};
+use crate::{full, paths};
 
 const HELP: &str = "cargo xtask reliability [--render]
 
@@ -59,61 +59,57 @@ const REPORTS: [&str; 16] = [
     "chaos-growth",
 ];
 
+/// Runs `cargo xtask reliability`: writes `docs/reliability.md` and its raw JSON from the results of the last fault tests. With `--render`, only renders the page from that JSON.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
-    let root = tidy::root()?;
-    let page = root.join("docs/reliability.md");
-    let kept = root.join("docs/reliability.json");
+    let root = paths::repo_root()?;
+    let page_path = root.join("docs/reliability.md");
+    let json_path = root.join("docs/reliability.json");
 
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [] => {
-            let figures = collect(&root)?;
-            write(&page, &page::render(&figures)?)?;
-            write(&kept, &format!("{}\n", serde_json::to_string_pretty(&figures)?))?;
+            let results = collect_results(&root)?;
+            write(&page_path, &page::render(&results)?)?;
+            write(&json_path, &format!("{}\n", serde_json::to_string_pretty(&results)?))?;
         }
-        ["--render"] => write(&page, &page_of(&read(&kept)?)?)?,
+        ["--render"] => write(&page_path, &page::render_from_json(&read(&json_path)?)?)?,
         ["--help" | "-h"] => print!("{HELP}"),
         _ => bail!("{HELP}"),
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// The page out of the text of docs/reliability.json.
-pub(crate) fn page_of(figures: &str) -> Result<String> {
-    page::render(&serde_json::from_str(figures)?)
-}
-
-/// Reads the figures of all runs, and adds when, of what and where they were measured.
-fn collect(root: &Path) -> Result<Value> {
+/// Merges the JSON reports of all fault tests, and adds the date, the tested commits and the machine.
+fn collect_results(root: &Path) -> Result<Value> {
     let mut commits = Map::new();
     for name in CHECKS {
         commits.insert(name.to_owned(), json!(full::passed_commit(root, name)?));
     }
 
-    let mut figures = Map::new();
-    figures.insert("date".to_owned(), json!(said(&["date", "-u", "+%Y-%m-%d"])?));
-    figures.insert("commits".to_owned(), Value::Object(commits));
-    figures.insert("machine".to_owned(), json!(machine()?));
+    let mut results = Map::new();
+    results.insert("date".to_owned(), json!(command_output(&["date", "-u", "+%Y-%m-%d"])?));
+    results.insert("commits".to_owned(), Value::Object(commits));
+    results.insert("machine".to_owned(), json!(describe_machine()?));
 
-    let directory = crash::reports()?;
+    let directory = paths::reports_dir()?;
     for name in REPORTS {
         let text = read(&directory.join(format!("{name}.json")))?;
-        figures.insert(name.to_owned(), serde_json::from_str(&text)?);
+        results.insert(name.to_owned(), serde_json::from_str(&text)?);
     }
-    Ok(Value::Object(figures))
+    Ok(Value::Object(results))
 }
 
-fn machine() -> Result<String> {
+fn describe_machine() -> Result<String> {
     let processor = read(Path::new("/proc/cpuinfo"))?;
     let model = processor.lines().find_map(|line| line.strip_prefix("model name"));
     let model = model.map_or("", |rest| rest.trim_start_matches([' ', '\t', ':']));
     let cores = std::thread::available_parallelism()?;
-    Ok(format!("{cores} cores of {model}, Linux {}", said(&["uname", "-r"])?))
+    Ok(format!("{cores} cores of {model}, Linux {}", command_output(&["uname", "-r"])?))
 }
 
 /// The output of a program.
-fn said(command: &[&str]) -> Result<String> {
+fn command_output(command: &[&str]) -> Result<String> {
     let (program, arguments) = command.split_first().context("no program")?;
-    let output = Command::new(program).args(arguments).current_dir(tidy::root()?).output()?;
+    let output = Command::new(program).args(arguments).current_dir(paths::repo_root()?).output()?;
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::{ci, tidy};
+use crate::{commands, paths};
 
 const HELP: &str = "\
 cargo xtask sim [--seed N | (--seeds N | --minutes N) [--from SEED] [--twice]] [--debug]
@@ -31,7 +31,7 @@ It also counts the syncs that each acknowledgement waits for.
 const SECONDS_MAX: &str = "300";
 
 /// The counters of the workloads and rare paths that the fixed seeds have to reach.
-const REACHED: &str = "actors amqp delays groups half_messages kafka purges void_requests mqtt1 mqtt2 shares stomp transactions \
+const REQUIRED_COUNTERS: &str = "actors amqp delays groups half_messages kafka purges void_requests mqtt1 mqtt2 shares stomp transactions \
     aborts awaited_replicas compactions demotions frees shrunk_logs hung_disks majorities promotions repairs repeated_requests restores snapshots takeovers truncations uploads";
 
 const ACCEPT_LATE: &str = "--accept-late-requests";
@@ -41,37 +41,57 @@ const HOLD_REQUESTS: &str = "--hold-requests";
 /// So many seeds of [`HOLD_REQUESTS`] may run until one finds a late request.
 const LATE_REQUEST_SEEDS_MAX: u64 = 40;
 
+/// How often each seed runs.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Repetition {
+    #[default]
+    Once,
+    /// Both runs must be the same.
+    Twice,
+}
+
+/// How the simulator is built.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Profile {
+    #[default]
+    Optimized,
+    /// Shares the build of the tests.
+    Debug,
+}
+
 #[derive(Default)]
 struct Options {
     seed: Option<u64>,
-    seeds: Option<u64>,
+    seed_count: Option<u64>,
     minutes: Option<u64>,
-    from: Option<u64>,
-    is_repeated: bool,
-    is_debug: bool,
+    first_seed: Option<u64>,
+    repetition: Repetition,
+    profile: Profile,
     flags: Vec<&'static str>,
 }
 
+/// Runs `cargo xtask sim`: one seed with its history, a series of seeds, or by default the checks of CI.
+/// Those count the syncs of each acknowledgement, run each fixed seed twice, and require that these seeds reach each rare code path.
 #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     let mut options = Options::default();
     let mut arguments = arguments.iter();
     while let Some(argument) = arguments.next() {
-        let mut number = || {
+        let mut parse_number = || {
             arguments
                 .next()
-                .and_then(|it| it.parse().ok())
+                .and_then(|value| value.parse().ok())
                 .with_context(|| format!("{argument} needs a number"))
         };
         match argument.as_str() {
-            "--seed" => options.seed = Some(number()?),
-            "--seeds" => options.seeds = Some(number()?),
-            "--debug" => options.is_debug = true,
-            "--minutes" => options.minutes = Some(number()?),
-            "--from" => options.from = Some(number()?),
+            "--seed" => options.seed = Some(parse_number()?),
+            "--seeds" => options.seed_count = Some(parse_number()?),
+            "--debug" => options.profile = Profile::Debug,
+            "--minutes" => options.minutes = Some(parse_number()?),
+            "--from" => options.first_seed = Some(parse_number()?),
             ACCEPT_LATE => options.flags.push(ACCEPT_LATE),
             HOLD_REQUESTS => options.flags.push(HOLD_REQUESTS),
-            "--twice" => options.is_repeated = true,
+            "--twice" => options.repetition = Repetition::Twice,
             "--help" | "-h" => {
                 println!("{HELP}");
                 return Ok(ExitCode::SUCCESS);
@@ -80,46 +100,51 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
         }
     }
 
-    let is_series = options.seeds.or(options.minutes).is_some();
+    let is_series = options.seed_count.or(options.minutes).is_some();
     ensure!(!is_series || options.seed.is_none(), "--seed runs one seed; --from begins a series");
     ensure!(
-        is_series || (options.from.is_none() && !options.is_repeated),
+        is_series || (options.first_seed.is_none() && options.repetition == Repetition::Once),
         "--from and --twice need --seeds or --minutes"
     );
 
     let has_passed = if let Some(seed) = options.seed {
-        Simulator::build(options.is_debug)?.command(seed).arg("--history").status()?.success()
+        Simulator::build(options.profile)?.command(seed).arg("--history").status()?.success()
     } else if is_series {
-        let mut simulator = Simulator::build(options.is_debug)?;
+        let mut simulator = Simulator::build(options.profile)?;
         simulator.flags = options.flags;
-        let begun = Instant::now();
-        let seeds = (options.from.unwrap_or(1)..=u64::MAX)
-            .take(options.seeds.unwrap_or(u64::MAX).try_into()?)
+        let started_at = Instant::now();
+        let seeds = (options.first_seed.unwrap_or(1)..=u64::MAX)
+            .take(options.seed_count.unwrap_or(u64::MAX).try_into()?)
             .take_while(|_| {
-                options.minutes.is_none_or(|most| begun.elapsed().as_secs() / 60 < most)
+                options
+                    .minutes
+                    .is_none_or(|minutes_max| started_at.elapsed().as_secs() / 60 < minutes_max)
             });
-        let tally = simulator.run_all(seeds, options.is_repeated)?;
+        let summary = simulator.run_all(seeds, options.repetition)?;
         println!(
             "{} s on {} cores",
-            begun.elapsed().as_secs(),
+            started_at.elapsed().as_secs(),
             std::thread::available_parallelism()?
         );
-        tally.has_passed()
+        summary.has_passed()
     } else {
-        let simulator = Simulator::build(true)?;
-        let counted = simulator.command(1).arg("--syncs").status()?;
-        ensure!(counted.success(), "the count of the syncs has failed");
+        let simulator = Simulator::build(Profile::Debug)?;
+        let sync_count_status = simulator.command(1).arg("--syncs").status()?;
+        ensure!(sync_count_status.success(), "the count of the syncs has failed");
 
-        let tally = simulator.run_all(fixed_seeds()?.into_iter(), true)?;
-        let missed = Vec::from_iter(
-            REACHED.split_whitespace().filter(|name| !tally.sums.contains_key(*name)),
+        let summary = simulator.run_all(fixed_seeds()?.into_iter(), Repetition::Twice)?;
+        let missing_counters = Vec::from_iter(
+            REQUIRED_COUNTERS
+                .split_whitespace()
+                .filter(|name| !summary.counter_sums.contains_key(*name)),
         );
+        // Failed seeds add nothing to the counters, and their failure is the better report.
         ensure!(
-            missed.is_empty() || !tally.has_passed(),
-            "no seed of sim/seeds.txt reaches {missed:?}; add one"
+            missing_counters.is_empty() || !summary.has_passed(),
+            "no seed of sim/seeds.txt reaches {missing_counters:?}; add one"
         );
-        simulator.require_late_request_found()?;
-        tally.has_passed()
+        simulator.check_late_request_detection()?;
+        summary.has_passed()
     };
     Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -134,28 +159,32 @@ struct Simulator {
     /// Seeds the random numbers of the standard library.
     library: PathBuf,
     flags: Vec<&'static str>,
-    is_debug: bool,
+    profile: Profile,
 }
 
 impl Simulator {
-    fn build(is_debug: bool) -> Result<Simulator> {
-        let root = tidy::root()?;
-        let profile = if is_debug { "dev" } else { "sim" };
-        let folder = root.join("target").join(if is_debug { "debug" } else { "sim" });
+    /// Builds the simulator, and the preloaded library that makes the operating system's random numbers follow the seed.
+    fn build(profile: Profile) -> Result<Simulator> {
+        let root = paths::repo_root()?;
+        let (cargo_profile, profile_dir) = match profile {
+            Profile::Debug => ("dev", "debug"),
+            Profile::Optimized => ("sim", "sim"),
+        };
+        let build_dir = root.join("target").join(profile_dir);
         ensure!(
-            ci::cargo(&["build", "--profile", profile, "--package", "walser-sim"])?
+            commands::cargo(&["build", "--profile", cargo_profile, "--package", "walser-sim"])?
                 == ExitCode::SUCCESS,
             "the simulator does not build"
         );
 
-        let library = folder.join("seeded.so");
-        let compiled = Command::new("cc")
+        let library = build_dir.join("seeded.so");
+        let cc_status = Command::new("cc")
             .args(["-shared", "-fPIC", "-o"])
             .arg(&library)
             .arg(root.join("sim/seeded.c"))
             .status();
-        ensure!(compiled.context("cannot start cc")?.success(), "sim/seeded.c does not compile");
-        Ok(Simulator { program: folder.join("walser-sim"), library, is_debug, flags: Vec::new() })
+        ensure!(cc_status.context("cannot start cc")?.success(), "sim/seeded.c does not compile");
+        Ok(Simulator { program: build_dir.join("walser-sim"), library, profile, flags: Vec::new() })
     }
 
     fn command(&self, seed: u64) -> Command {
@@ -165,15 +194,16 @@ impl Simulator {
         command
     }
 
-    /// Finds a seed that loses a message once the link checks no request. That seed has to pass with the check.
-    fn require_late_request_found(&self) -> Result<()> {
+    /// Checks that the simulation can catch requests which arrive after their node was fenced.
+    /// Searches for a seed that loses a message when the nodes accept such requests. That seed has to pass when they reject them.
+    fn check_late_request_detection(&self) -> Result<()> {
         for seed in 1..=LATE_REQUEST_SEEDS_MAX {
             let output = self.command(seed).args([HOLD_REQUESTS, ACCEPT_LATE]).output()?;
-            let said = [output.stdout, output.stderr].concat();
-            if String::from_utf8_lossy(&said).contains("has lost the confirmed message") {
+            let text = [output.stdout, output.stderr].concat();
+            if String::from_utf8_lossy(&text).contains("has lost the confirmed message") {
                 println!("seed {seed} finds a late request if the link accepts it");
-                let checked = self.command(seed).arg(HOLD_REQUESTS).status()?;
-                ensure!(checked.success(), "seed {seed} fails with {HOLD_REQUESTS}");
+                let status = self.command(seed).arg(HOLD_REQUESTS).status()?;
+                ensure!(status.success(), "seed {seed} fails with {HOLD_REQUESTS}");
                 return Ok(());
             }
         }
@@ -182,33 +212,39 @@ impl Simulator {
         )
     }
 
-    /// The last line of a run.
-    fn verdict(&self, seed: u64) -> Result<String> {
+    /// Runs a seed, and returns its last line, which says whether it has passed.
+    fn run_seed(&self, seed: u64) -> Result<String> {
         let output = self.command(seed).output()?;
         let last = String::from_utf8_lossy(&output.stdout).lines().last().map(str::to_owned);
         Ok(last.unwrap_or_else(|| format!("hung or crashed, with {}", output.status)))
     }
 
-    fn judge(&self, seed: u64, is_repeated: bool) -> Result<String> {
-        let verdict = self.verdict(seed)?;
-        if is_repeated && self.verdict(seed)? != verdict {
+    fn run_seed_repeatedly(&self, seed: u64, repetition: Repetition) -> Result<String> {
+        let verdict = self.run_seed(seed)?;
+        if repetition == Repetition::Twice && self.run_seed(seed)? != verdict {
             return Ok(format!("two runs differ; the first {verdict}"));
         }
         Ok(verdict)
     }
 
-    /// Prints each failure, and the sums of the counters.
-    fn run_all(&self, mut seeds: impl Iterator<Item = u64>, is_repeated: bool) -> Result<Tally> {
+    /// Runs the seeds on all cores. Prints the command that reproduces each failure, and the sums of the counters.
+    fn run_all(
+        &self,
+        mut seeds: impl Iterator<Item = u64>,
+        repetition: Repetition,
+    ) -> Result<SeedSummary> {
         let cores = std::thread::available_parallelism()?.get();
         let (sender, verdicts) = mpsc::channel();
-        let mut tally = Tally::default();
+        let mut summary = SeedSummary::default();
         let mut running = 0;
 
         std::thread::scope(|scope| {
             loop {
                 for seed in seeds.by_ref().take(cores - running) {
                     let sender = sender.clone();
-                    scope.spawn(move || sender.send((seed, self.judge(seed, is_repeated))));
+                    scope.spawn(move || {
+                        sender.send((seed, self.run_seed_repeatedly(seed, repetition)))
+                    });
                     running += 1;
                 }
                 if running == 0 {
@@ -218,34 +254,34 @@ impl Simulator {
                 let (seed, verdict) = verdicts.recv()?;
                 running -= 1;
                 let verdict = verdict?;
-                if !tally.add(&verdict)? {
-                    let build = if self.is_debug { " --debug" } else { "" };
-                    println!("cargo xtask sim --seed {seed}{build}    # {verdict}");
+                if !summary.add(&verdict)? {
+                    let debug_flag = if self.profile == Profile::Debug { " --debug" } else { "" };
+                    println!("cargo xtask sim --seed {seed}{debug_flag}    # {verdict}");
                 }
             }
         })?;
 
-        let Tally { passed, failed, sums } = &tally;
+        let SeedSummary { passed, failed, counter_sums: sums } = &summary;
         let sums = Vec::from_iter(sums.iter().map(|(name, sum)| format!("{name}={sum}")));
         println!("{passed} seeds passed, {failed} failed: {}", sums.join(" "));
-        Ok(tally)
+        Ok(summary)
     }
 }
 
 #[derive(Default)]
-struct Tally {
+struct SeedSummary {
     passed: u64,
     failed: u64,
     /// The counters of the seeds that have passed.
-    sums: BTreeMap<String, u64>,
+    counter_sums: BTreeMap<String, u64>,
 }
 
-impl Tally {
+impl SeedSummary {
     fn has_passed(&self) -> bool {
         self.passed > 0 && self.failed == 0
     }
 
-    /// Returns whether the seed has passed.
+    /// Counts the last line of a simulator run. If the seed has passed, adds its `name=count` counters and returns true.
     fn add(&mut self, verdict: &str) -> Result<bool> {
         if !verdict.starts_with("passed") {
             self.failed += 1;
@@ -254,7 +290,7 @@ impl Tally {
 
         self.passed += 1;
         for (name, count) in verdict.split(' ').filter_map(|word| word.split_once('=')) {
-            *self.sums.entry(name.to_owned()).or_default() += count.parse::<u64>()?;
+            *self.counter_sums.entry(name.to_owned()).or_default() += count.parse::<u64>()?;
         }
         Ok(true)
     }

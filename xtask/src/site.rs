@@ -2,10 +2,11 @@
 
 use std::process::{Command, ExitCode};
 
-use crate::{dist, tidy};
+use crate::{commands, paths};
 
-/// Runs the verb; the arguments are the script's own.
+/// Runs the subcommand; the arguments are the script's own.
 pub(crate) fn run(arguments: &[String]) -> anyhow::Result<ExitCode> {
-    let script = tidy::root()?.join("compat/packages/site/run.py");
-    dist::done(Command::new("python3").arg(script).args(arguments)).map(|()| ExitCode::SUCCESS)
+    let script = paths::repo_root()?.join("compat/packages/site/run.py");
+    commands::run_checked(Command::new("python3").arg(script).args(arguments))
+        .map(|()| ExitCode::SUCCESS)
 }

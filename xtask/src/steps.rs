@@ -14,9 +14,9 @@ pub(crate) struct Step {
     /// What it is called on the command line.
     pub(crate) name: &'static str,
     /// What it checks, in one line.
-    pub(crate) about: &'static str,
+    pub(crate) description: &'static str,
     /// Programs it starts, which are installed if they are missing.
-    pub(crate) needs: &'static [&'static Program],
+    pub(crate) required_programs: &'static [&'static Program],
     /// Runs it; anything but success or an exit code of zero is a failure.
     pub(crate) run: fn() -> Result<ExitCode>,
 }
@@ -41,11 +41,11 @@ pub(crate) struct Outcome {
 }
 
 impl Outcome {
-    fn line(&self) -> String {
+    fn summary_line(&self) -> String {
         let Outcome { name, seconds, .. } = self;
-        let sign = if self.passed { "passed" } else { "FAILED" };
+        let verdict = if self.passed { "passed" } else { "FAILED" };
         let cpu = self.cpu_seconds.map(|cpu| format!(", {cpu} s of CPU time"));
-        format!("{name:<13} {sign} after {seconds} s{}", cpu.unwrap_or_default())
+        format!("{name:<13} {verdict} after {seconds} s{}", cpu.unwrap_or_default())
     }
 }
 
@@ -60,33 +60,34 @@ pub(crate) fn run(steps: &[&Step]) -> Result<()> {
     summarize(&outcomes, steps.len())
 }
 
-/// Installs what a check needs, runs it, and prints its verdict.
+/// Installs the programs that a check needs, runs it, and prints whether it has passed and how long it took.
 #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
 pub(crate) fn run_one(step: &Step) -> Outcome {
-    println!("== {}: {}", step.name, step.about);
+    println!("== {}: {}", step.name, step.description);
     let start = Instant::now();
-    let cpu = children_cpu_seconds();
+    let cpu_before = children_cpu_seconds();
 
-    let ended = packages::install(step.needs).context(NotBegun).and_then(|()| (step.run)());
-    if let Err(error) = &ended {
+    let result =
+        packages::install(step.required_programs).context(NotBegun).and_then(|()| (step.run)());
+    if let Err(error) = &result {
         println!("{}: {error:#}", step.name);
     }
 
     let outcome = Outcome {
         name: step.name,
-        has_begun: !ended.as_ref().is_err_and(anyhow::Error::is::<NotBegun>),
-        passed: ended.is_ok_and(|code| code == ExitCode::SUCCESS),
+        has_begun: !result.as_ref().is_err_and(anyhow::Error::is::<NotBegun>),
+        passed: result.is_ok_and(|code| code == ExitCode::SUCCESS),
         seconds: start.elapsed().as_secs(),
-        cpu_seconds: children_cpu_seconds().zip(cpu).map(|(after, before)| after - before),
+        cpu_seconds: children_cpu_seconds().zip(cpu_before).map(|(after, before)| after - before),
     };
-    println!("== {}", outcome.line());
+    println!("== {}", outcome.summary_line());
     outcome
 }
 
 /// Prints the table of a run that had `planned` checks. An error names those that failed.
 pub(crate) fn summarize(outcomes: &[Outcome], planned: usize) -> Result<()> {
     println!("\n{} of {planned} checks ran:", outcomes.len());
-    outcomes.iter().for_each(|outcome| println!("  {}", outcome.line()));
+    outcomes.iter().for_each(|outcome| println!("  {}", outcome.summary_line()));
     let failed: Vec<&str> =
         outcomes.iter().filter(|outcome| !outcome.passed).map(|outcome| outcome.name).collect();
     if !failed.is_empty() {

@@ -1,7 +1,7 @@
 //! `cargo xtask tidy`: rules that the compiler does not check.
 //!
 //! - a crate uses only the crates below it;
-//! - files form no circle, connections have no node's rights, and the gateway names no protocol ([`parts`]);
+//! - files form no import cycle, connections have no node's permissions, and the gateway names no protocol ([`parts`]);
 //! - every protocol and every internal topic has a way in the contract ([`ways`]);
 //! - every source file opens by saying what it owns;
 //! - CI runs README's two commands, and they share one build ([`sharing`]);
@@ -12,15 +12,16 @@
 //! - no test is ignored or left out of the build, and no code is left to be written;
 //! - no file has a path of the machine it was written on.
 //!
-//! Each check is a function that takes texts and returns complaints, so that its test can plant a fault.
+//! Each check is a function that takes texts and returns problems, so that its test can plant a fault.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, bail};
 
-use crate::{limits, reliability};
+use crate::reliability::page as reliability_page;
+use crate::{limits, paths};
 
 mod parts;
 mod sharing;
@@ -97,42 +98,36 @@ const LAYERS: &[(&str, &[&str])] = &[
 const README_COMMANDS: [&str; 2] =
     ["cargo run --features dev -- quickstart", "cargo test --workspace"];
 
-/// The verb.
+/// Runs `cargo xtask tidy`.
 pub fn run(arguments: &[String]) -> Result<ExitCode> {
     if !arguments.is_empty() {
         bail!("cargo xtask tidy takes no arguments");
     }
-    check(&root()?)?;
+    check(&paths::repo_root()?)?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// The root of the checkout.
-pub fn root() -> Result<PathBuf> {
-    let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    Ok(here.parent().context("xtask lies in the repository")?.to_owned())
-}
-
-/// Runs every check over the repository at `root`.
+/// Checks the repository at `root` against the rules that the compiler does not check, and prints each problem.
 pub fn check(root: &Path) -> Result<()> {
-    let files = tracked(root)?;
-    let mut complaints = layers(&dependencies(root)?);
+    let files = tracked_files(root)?;
+    let mut problems = check_layers(&workspace_dependencies(root)?);
     for file in &files {
         let path = root.join(file);
         let Ok(text) = std::fs::read_to_string(&path) else { continue };
         if file.ends_with(".rs") {
-            complaints.extend(header(file, &text));
-            complaints.extend(left_behind(file, &text));
+            problems.extend(check_header(file, &text));
+            problems.extend(check_unfinished_code(file, &text));
         }
         if file.ends_with(".md") {
-            complaints.extend(links(file, &text, &files));
+            problems.extend(check_links(file, &text, &files));
         }
-        complaints.extend(machine_names(file, &text));
+        problems.extend(check_local_paths(file, &text));
     }
 
     let read = |name: &str| {
         std::fs::read_to_string(root.join(name)).with_context(|| format!("{name} is missing"))
     };
-    complaints.extend(readme(&read("README.md")?, &read(".ci/run")?));
+    problems.extend(check_readme_commands(&read("README.md")?, &read(".ci/run")?));
 
     let sources: Vec<(String, String)> = files
         .iter()
@@ -143,45 +138,47 @@ pub fn check(root: &Path) -> Result<()> {
         .collect();
 
     for manifest in files.iter().filter(|file| file.ends_with("/Cargo.toml")) {
-        complaints.extend(unbuilt_tests(manifest, &read(manifest)?, &sources));
+        problems.extend(check_disabled_tests(manifest, &read(manifest)?, &sources));
     }
 
-    complaints.extend(sharing::check(root)?);
-    complaints.extend(parts::check(&sources));
-    complaints.extend(ways::check(&read(ways::TABLE)?, &sources));
-    complaints.extend(architecture(&read("ARCHITECTURE.md")?, &files, &sources));
-    complaints.extend(limits::check(root, &files));
+    problems.extend(sharing::check(root)?);
+    problems.extend(parts::check(&sources));
+    problems.extend(ways::check(&read(ways::TABLE)?, &sources));
+    problems.extend(check_architecture_names(&read("ARCHITECTURE.md")?, &files, &sources));
+    problems.extend(limits::check(root, &files));
 
-    if reliability::page_of(&read("docs/reliability.json")?)? != read("docs/reliability.md")? {
-        complaints.push(
+    if reliability_page::render_from_json(&read("docs/reliability.json")?)?
+        != read("docs/reliability.md")?
+    {
+        problems.push(
             "docs/reliability.md is out of date; `cargo xtask reliability --render` writes it"
                 .to_owned(),
         );
     }
 
-    if complaints.is_empty() {
+    if problems.is_empty() {
         println!("tidy: {} files are fine", files.len());
         return Ok(());
     }
 
-    for complaint in &complaints {
-        eprintln!("tidy: {complaint}");
+    for problem in &problems {
+        eprintln!("tidy: {problem}");
     }
-    bail!("tidy: {} complaints", complaints.len());
+    bail!("tidy: {} complaints", problems.len());
 }
 
 /// Files git knows of, relative to the root.
-fn tracked(root: &Path) -> Result<Vec<String>> {
-    let listed = Command::new("git").args(["ls-files"]).current_dir(root).output()?;
-    if !listed.status.success() {
-        bail!("git ls-files failed: {}", String::from_utf8_lossy(&listed.stderr));
+fn tracked_files(root: &Path) -> Result<Vec<String>> {
+    let listing = Command::new("git").args(["ls-files"]).current_dir(root).output()?;
+    if !listing.status.success() {
+        bail!("git ls-files failed: {}", String::from_utf8_lossy(&listing.stderr));
     }
-    let listed = String::from_utf8(listed.stdout).context("a file name is not UTF-8")?;
-    Ok(listed.lines().map(str::to_owned).filter(|file| root.join(file).exists()).collect())
+    let listing = String::from_utf8(listing.stdout).context("a file name is not UTF-8")?;
+    Ok(listing.lines().map(str::to_owned).filter(|file| root.join(file).exists()).collect())
 }
 
-/// The crates of ours that each crate of ours uses, by short name.
-fn dependencies(root: &Path) -> Result<BTreeMap<String, BTreeSet<String>>> {
+/// Maps each crate of the workspace to the workspace crates that it depends on, without dev-dependencies. The names lack the prefix `walser-`.
+fn workspace_dependencies(root: &Path) -> Result<BTreeMap<String, BTreeSet<String>>> {
     let output = Command::new("cargo")
         .args(["metadata", "--format-version", "1", "--no-deps"])
         .current_dir(root)
@@ -192,11 +189,11 @@ fn dependencies(root: &Path) -> Result<BTreeMap<String, BTreeSet<String>>> {
 
     let metadata: serde_json::Value = serde_json::from_slice(&output.stdout)?;
     let packages = metadata["packages"].as_array().context("cargo metadata has no packages")?;
-    let short = |name: &str| name.strip_prefix("walser-").unwrap_or(name).to_owned();
-    let ours: BTreeSet<&str> =
+    let short_name = |name: &str| name.strip_prefix("walser-").unwrap_or(name).to_owned();
+    let workspace_crates: BTreeSet<&str> =
         packages.iter().filter_map(|package| package["name"].as_str()).collect();
 
-    let mut found = BTreeMap::new();
+    let mut dependencies_by_crate = BTreeMap::new();
     for package in packages {
         let name = package["name"].as_str().context("a package has no name")?;
         let uses = package["dependencies"]
@@ -205,146 +202,158 @@ fn dependencies(root: &Path) -> Result<BTreeMap<String, BTreeSet<String>>> {
             .flatten()
             .filter(|dependency| dependency["kind"].as_str() != Some("dev"))
             .filter_map(|dependency| dependency["name"].as_str())
-            .filter(|dependency| ours.contains(dependency))
-            .map(short)
+            .filter(|dependency| workspace_crates.contains(dependency))
+            .map(short_name)
             .collect();
-        found.insert(short(name), uses);
+        dependencies_by_crate.insert(short_name(name), uses);
     }
-    Ok(found)
+    Ok(dependencies_by_crate)
 }
 
-fn layers(uses: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
+/// Reports each dependency between workspace crates that the table `LAYERS` does not allow, and each crate that it lacks.
+fn check_layers(uses: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
     let table: BTreeMap<&str, &[&str]> = LAYERS.iter().copied().collect();
-    let mut complaints = Vec::new();
+    let mut problems = Vec::new();
     for (name, uses) in uses {
         let Some(allowed) = table.get(name.as_str()) else {
-            complaints
+            problems
                 .push(format!("crate {name} has no row in the layer table of xtask/src/tidy.rs"));
             continue;
         };
         for used in uses.iter().filter(|used| !allowed.contains(&used.as_str())) {
-            complaints.push(format!("crate {name} uses {used}, which is not below it"));
+            problems.push(format!("crate {name} uses {used}, which is not below it"));
         }
     }
-    complaints
+    problems
 }
 
-fn header(file: &str, text: &str) -> Option<String> {
-    let says = text.lines().next().is_some_and(|first| first.starts_with("//!"));
-    (!says).then(|| format!("{file} must open with //! and say what it owns"))
+fn check_header(file: &str, text: &str) -> Option<String> {
+    let has_header = text.lines().next().is_some_and(|first| first.starts_with("//!"));
+    (!has_header).then(|| format!("{file} must open with //! and say what it owns"))
 }
 
-fn left_behind(file: &str, text: &str) -> Vec<String> {
-    // Put together here, so that this file does not complain of itself.
-    let words =
+/// Reports each ignored test, and each macro that stands for unwritten code.
+fn check_unfinished_code(file: &str, text: &str) -> Vec<String> {
+    // Split, so that this file does not report itself.
+    let markers =
         ["#[ig".to_owned() + "nore", "to".to_owned() + "do!(", "unimple".to_owned() + "mented!("];
-    let mut complaints = Vec::new();
-    for (number, line) in (1..).zip(text.lines()) {
-        for word in words.iter().filter(|word| line.contains(word.as_str())) {
-            complaints.push(format!("{file}:{number} has {word}"));
+    let mut problems = Vec::new();
+    for (line_number, line) in (1..).zip(text.lines()) {
+        for marker in markers.iter().filter(|marker| line.contains(marker.as_str())) {
+            problems.push(format!("{file}:{line_number} has {marker}"));
         }
     }
-    complaints
+    problems
 }
 
-fn machine_names(file: &str, text: &str) -> Vec<String> {
-    let words = ["/wo".to_owned() + "rk/", "/ro".to_owned() + "ot/"];
-    let mut complaints = Vec::new();
-    for (number, line) in (1..).zip(text.lines()) {
-        if words.iter().any(|word| line.contains(word.as_str())) {
-            complaints.push(format!("{file}:{number} names a directory of one machine"));
+/// Reports each line with an absolute path that exists only on a developer's machine.
+fn check_local_paths(file: &str, text: &str) -> Vec<String> {
+    // Split, so that this file does not report itself.
+    let prefixes = ["/wo".to_owned() + "rk/", "/ro".to_owned() + "ot/"];
+    let mut problems = Vec::new();
+    for (line_number, line) in (1..).zip(text.lines()) {
+        if prefixes.iter().any(|prefix| line.contains(prefix.as_str())) {
+            problems.push(format!("{file}:{line_number} names a directory of one machine"));
         }
     }
-    complaints
+    problems
 }
 
-fn readme(readme: &str, ci: &str) -> Vec<String> {
-    let mut complaints = Vec::new();
-    let screen: Vec<&str> = readme.lines().take(40).collect();
+/// Checks that the first 40 lines of README show the commands to run and test the broker, and that the CI script runs the same.
+fn check_readme_commands(readme: &str, ci_script: &str) -> Vec<String> {
+    let mut problems = Vec::new();
+    let first_screen: Vec<&str> = readme.lines().take(40).collect();
     for command in README_COMMANDS {
-        if !screen.contains(&command) {
-            complaints.push(format!("README's first screen does not show `{command}`"));
+        if !first_screen.contains(&command) {
+            problems.push(format!("README's first screen does not show `{command}`"));
         }
-        if !ci.contains(command) {
-            complaints.push(format!(".ci/run does not run README's `{command}`"));
+        if !ci_script.contains(command) {
+            problems.push(format!(".ci/run does not run README's `{command}`"));
         }
     }
-    complaints
+    problems
 }
 
 /// The inline code of a Markdown text. Blocks between fences are pictures and examples, and name nothing.
 fn inline_code(text: &str) -> Vec<String> {
     let mut prose = String::new();
-    let mut fenced = false;
+    let mut in_code_block = false;
     for line in text.lines() {
-        let fence = line.trim_start().starts_with("```");
-        fenced ^= fence;
+        let is_fence = line.trim_start().starts_with("```");
+        in_code_block ^= is_fence;
         // A backtick without its partner must not turn the rest of the document inside out.
-        prose.push_str(if fence || fenced { "" } else { line });
+        prose.push_str(if is_fence || in_code_block { "" } else { line });
         prose.push('\n');
     }
 
-    let names = |paragraph: &str| {
+    let code_spans = |paragraph: &str| {
         let code = paragraph.split('`').skip(1).step_by(2);
         code.map(|name| name.split_whitespace().collect::<Vec<_>>().join(" ")).collect::<Vec<_>>()
     };
-    prose.split("\n\n").flat_map(names).collect()
+    prose.split("\n\n").flat_map(code_spans).collect()
 }
 
-/// What ARCHITECTURE.md names in inline code: paths and files must exist, types must be defined, and their
-/// methods and variants must be somewhere in the sources. Anything else is a setting, a value or a command.
-fn architecture(text: &str, files: &[String], sources: &[(String, String)]) -> Vec<String> {
-    let mut words = BTreeSet::new();
+/// Reports each name in the inline code of ARCHITECTURE.md that does not exist: a path, a type, or a type's method or variant.
+/// Any other inline code is a setting, a value or a command, and is not checked.
+fn check_architecture_names(
+    text: &str,
+    files: &[String],
+    sources: &[(String, String)],
+) -> Vec<String> {
+    let mut identifiers = BTreeSet::new();
     let mut types = BTreeSet::new();
     for (_, source) in sources {
-        let mut before = "";
+        let mut previous_word = "";
         for word in source.split(|c: char| !c.is_ascii_alphanumeric() && c != '_') {
-            if matches!(before, "struct" | "enum" | "trait" | "type") {
+            if matches!(previous_word, "struct" | "enum" | "trait" | "type") {
                 types.insert(word);
             }
             if !word.is_empty() {
-                words.insert(word);
-                before = word;
+                identifiers.insert(word);
+                previous_word = word;
             }
         }
     }
 
     let exists = |name: &str| {
         if is_path(name) {
-            return is_file(name, files);
+            return path_exists(name, files);
         }
         let mut parts = name.trim_end_matches("()").split("::");
         !is_type(name)
             || (parts.next().is_some_and(|first| types.contains(first))
-                && parts.all(|part| words.contains(part)))
+                && parts.all(|part| identifiers.contains(part)))
     };
     let mut names = inline_code(text);
     names.retain(|name| !exists(name));
     names.iter().map(|name| format!("ARCHITECTURE.md names {name}, which does not exist")).collect()
 }
 
-/// `log.rs`, `crates/base/log`, `log/src/log.rs`; not `application/json`, `--key=a/b` or `/metrics`.
+/// Whether `name` looks like a path in the repository: `log.rs` or `crates/base/log`, but not `application/json`, `--key=a/b` or `/metrics`.
 fn is_path(name: &str) -> bool {
-    let top =
+    let top_dirs =
         ["bench", "crates", "compat", "docs", "examples", "fuzz", "packaging", "sim", "xtask"];
-    let plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
-    plain
+    let has_only_path_chars = name.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
+    has_only_path_chars
         && (name.ends_with(".rs")
-            || name.split_once('/').is_some_and(|(first, _)| top.contains(&first)))
+            || name.split_once('/').is_some_and(|(first, _)| top_dirs.contains(&first)))
 }
 
 /// Whether a file or a directory has this path, or ends with it.
-fn is_file(name: &str, files: &[String]) -> bool {
+fn path_exists(name: &str, files: &[String]) -> bool {
     let name = name.trim_end_matches('/');
-    let below = format!("{name}/");
-    let end = format!("/{name}");
-    let inside = format!("/{name}/");
+    let prefix = format!("{name}/");
+    let suffix = format!("/{name}");
+    let infix = format!("/{name}/");
     files.iter().any(|file| {
-        file == name || file.starts_with(&below) || file.ends_with(&end) || file.contains(&inside)
+        file == name
+            || file.starts_with(&prefix)
+            || file.ends_with(&suffix)
+            || file.contains(&infix)
     })
 }
 
-/// `Log` or `Log::read`; not `ISR`, `EIO` or a sentence.
+/// Whether `name` looks like a type or its member: `Log` or `Log::read`, but not `ISR`, `EIO` or a sentence.
 fn is_type(name: &str) -> bool {
     name.starts_with(|c: char| c.is_ascii_uppercase())
         && name.contains(|c: char| c.is_ascii_lowercase())
@@ -354,9 +363,9 @@ fn is_type(name: &str) -> bool {
             .all(|c| c.is_ascii_alphanumeric() || matches!(c, ':' | '_'))
 }
 
-/// Links to files of the repository, `[text](path)`, that lead nowhere.
-fn links(file: &str, text: &str, files: &[String]) -> Vec<String> {
-    let mut complaints = Vec::new();
+/// Reports each relative Markdown link in `text` whose target is no file or directory of the repository.
+fn check_links(file: &str, text: &str, files: &[String]) -> Vec<String> {
+    let mut problems = Vec::new();
     for link in
         text.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(link, _)| link)
     {
@@ -365,42 +374,47 @@ fn links(file: &str, text: &str, files: &[String]) -> Vec<String> {
             continue;
         }
 
-        let mut place: Vec<&str> = file.split('/').collect();
-        place.pop();
+        let mut segments: Vec<&str> = file.split('/').collect();
+        segments.pop();
         for part in path.split('/') {
             match part {
                 "." => {}
-                ".." => drop(place.pop()),
-                name => place.push(name),
+                ".." => drop(segments.pop()),
+                name => segments.push(name),
             }
         }
 
-        let target = place.join("/");
-        let below = format!("{target}/");
-        if !files.iter().any(|file| *file == target || file.starts_with(&below)) {
-            complaints.push(format!("{file} links to {link}, which does not exist"));
+        let target = segments.join("/");
+        let dir_prefix = format!("{target}/");
+        if !files.iter().any(|file| *file == target || file.starts_with(&dir_prefix)) {
+            problems.push(format!("{file} links to {link}, which does not exist"));
         }
     }
-    complaints
+    problems
 }
 
-/// A library without tests turns them off, to shorten the build. Cargo would then skip its first test in silence.
-fn unbuilt_tests(manifest: &str, text: &str, sources: &[(String, String)]) -> Vec<String> {
-    let folder = manifest.replace("Cargo.toml", "src/");
-    let library = text.split("\n[").find(|table| table.starts_with("lib]")).unwrap_or_default();
+/// Reports tests and doctests in a library whose manifest turns them off. A library without tests does that to shorten the build, and cargo would then skip its first test silently.
+fn check_disabled_tests(
+    manifest: &str,
+    manifest_text: &str,
+    sources: &[(String, String)],
+) -> Vec<String> {
+    let source_dir = manifest.replace("Cargo.toml", "src/");
+    let lib_section =
+        manifest_text.split("\n[").find(|table| table.starts_with("lib]")).unwrap_or_default();
 
-    let mut complaints = Vec::new();
-    for (file, source) in sources.iter().filter(|(file, _)| file.starts_with(&folder)) {
+    let mut problems = Vec::new();
+    for (file, source) in sources.iter().filter(|(file, _)| file.starts_with(&source_dir)) {
         let has_test = source.contains("#[test]") || source.contains("#[tokio::test");
         let fences =
             source.lines().filter(|line| line.contains("/// ```") || line.contains("//! ```"));
         let has_example = fences.step_by(2).any(|opening| !opening.ends_with("text"));
 
-        for (switch, is_needed) in [("test = false", has_test), ("doctest = false", has_example)] {
-            if is_needed && library.lines().any(|line| line == switch) {
-                complaints.push(format!("{file} has a test; remove `{switch}` from {manifest}"));
+        for (setting, is_needed) in [("test = false", has_test), ("doctest = false", has_example)] {
+            if is_needed && lib_section.lines().any(|line| line == setting) {
+                problems.push(format!("{file} has a test; remove `{setting}` from {manifest}"));
             }
         }
     }
-    complaints
+    problems
 }

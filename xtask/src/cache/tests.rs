@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::{Duration, SystemTime};
 
-use super::mirror;
+use super::sync_tree;
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
@@ -17,7 +17,7 @@ fn only_what_differs_is_written() {
     fs::write(from.join("src/changed.rs"), "before").unwrap();
     fs::write(from.join("src/old/gone.rs"), "gone").unwrap();
     fs::write(from.join("target/built"), "").unwrap();
-    mirror(&from, &to).unwrap();
+    sync_tree(&from, &to).unwrap();
 
     let time = |name: &str| fs::metadata(to.join(name)).unwrap().modified().unwrap();
     let same = time("src/same.rs");
@@ -28,7 +28,7 @@ fn only_what_differs_is_written() {
     file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(1)).unwrap();
     fs::remove_dir_all(from.join("src/old")).unwrap();
     fs::write(from.join("src/old"), "now a file").unwrap();
-    mirror(&from, &to).unwrap();
+    sync_tree(&from, &to).unwrap();
 
     assert_eq!(fs::read_to_string(to.join("src/changed.rs")).unwrap(), "after.");
     assert!(time("src/changed.rs") > changed);

@@ -10,8 +10,7 @@ use std::process::{Command, ExitCode, Stdio};
 use anyhow::{Context, Result, bail};
 use serde_json::{Map, Value, json};
 
-use super::reports;
-use crate::tidy;
+use crate::paths;
 
 const HELP: &str = "cargo xtask crash trials [--trials N] [--from SEED] [--seed SEED] [--only KIND]
 
@@ -23,57 +22,59 @@ const HELP: &str = "cargo xtask crash trials [--trials N] [--from SEED] [--seed 
 ";
 
 /// The default number of trials of the log.
-const TRIALS: u64 = 200_000;
+const DEFAULT_TRIALS: u64 = 200_000;
 /// How many trials of the log there are for each of compaction.
-const FOR_EACH_OF_COMPACTION: u64 = 20;
+const LOG_TRIALS_PER_COMPACTION_TRIAL: u64 = 20;
 
-/// Trials that are tests of `crates/base/log`.
+/// A test of `crates/base/log` that runs trials: seeded operations and a crash on a simulated disk.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Kind {
+struct TrialSuite {
     /// The name of the test program.
-    name: &'static str,
-    /// The name in the figures and after `--only`.
-    figures: &'static str,
+    test_binary: &'static str,
+    /// The name in the report and after `--only`.
+    label: &'static str,
     /// The start of the test's name.
-    trials: &'static str,
+    test_filter: &'static str,
     /// The prefix of the environment variables with its seeds.
-    variables: &'static str,
+    env_prefix: &'static str,
 }
 
-const LOG: Kind = Kind {
-    name: "crash",
-    figures: "log",
-    trials: "nothing_acknowledged",
-    variables: "WALSER_CRASH",
+const LOG: TrialSuite = TrialSuite {
+    test_binary: "crash",
+    label: "log",
+    test_filter: "nothing_acknowledged",
+    env_prefix: "WALSER_CRASH",
 };
 
-const COMPACTION: Kind = Kind {
-    name: "compaction",
-    figures: "compaction",
-    trials: "the_last_value",
-    variables: "WALSER_COMPACTION",
+const COMPACTION: TrialSuite = TrialSuite {
+    test_binary: "compaction",
+    label: "compaction",
+    test_filter: "the_last_value",
+    env_prefix: "WALSER_COMPACTION",
 };
 
+/// Runs `cargo xtask crash trials`: seeded crash tests on a simulated disk, of the log, compaction and the metadata log.
+/// A complete run first checks that the tests catch deliberately planted bugs, and at the end saves its counts as JSON.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
-    let mut trials = TRIALS;
-    let mut from = 0;
+    let mut trials = DEFAULT_TRIALS;
+    let mut first_seed = 0;
     let mut seed = None;
-    let mut only = None;
+    let mut only_suite = None;
     let mut rest = arguments.iter();
     while let Some(name) = rest.next() {
         let mut value = || rest.next().with_context(|| format!("{name} needs a value"));
-        let mut number = || -> Result<u64> {
+        let mut parse_number = || -> Result<u64> {
             let value = value()?;
             value.parse().with_context(|| format!("{name} needs a number, not {value}"))
         };
         match name.as_str() {
-            "--trials" => trials = number()?,
-            "--from" => from = number()?,
-            "--seed" => seed = Some(number()?),
+            "--trials" => trials = parse_number()?,
+            "--from" => first_seed = parse_number()?,
+            "--seed" => seed = Some(parse_number()?),
             "--only" => {
                 let kind = value()?;
-                let known = [LOG, COMPACTION].into_iter().find(|known| known.figures == kind);
-                only = Some(known.with_context(|| format!("no trials of {kind}\n\n{HELP}"))?);
+                let suite = [LOG, COMPACTION].into_iter().find(|suite| suite.label == kind);
+                only_suite = Some(suite.with_context(|| format!("no trials of {kind}\n\n{HELP}"))?);
             }
             "--help" | "-h" => {
                 print!("{HELP}");
@@ -86,35 +87,36 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
         bail!("--trials must be at least 1");
     }
     if let Some(seed) = seed {
-        let passed = only.unwrap_or(LOG).replay(seed)?;
+        let passed = only_suite.unwrap_or(LOG).replay(seed)?;
         return Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }
-    if let Some(kind) = only {
-        let report = kind.search(trials, from)?;
+    if let Some(kind) = only_suite {
+        let report = kind.run_trials(trials, first_seed)?;
         return Ok(if report.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }
 
-    let mut figures = Map::new();
-    let mut planted = Vec::new();
+    let mut results = Map::new();
+    let mut caught_bugs = Vec::new();
     for kind in [LOG, COMPACTION] {
-        let (passed, lines) = test(&kind.command(), "planted_bugs", &[])?;
-        let noticed: Vec<Value> = lines.iter().filter_map(|line| planted_bug(line)).collect();
-        if !passed || noticed.is_empty() {
+        let (passed, lines) = run_cargo_test(&kind.cargo_args(), "planted_bugs", &[])?;
+        let suite_bugs: Vec<Value> =
+            lines.iter().filter_map(|line| parse_caught_bug(line)).collect();
+        if !passed || suite_bugs.is_empty() {
             bail!("the trials did not catch a planted bug, so they would prove nothing");
         }
-        planted.extend(noticed);
+        caught_bugs.extend(suite_bugs);
     }
-    figures.insert("planted".to_owned(), Value::Array(planted));
+    results.insert("planted".to_owned(), Value::Array(caught_bugs));
 
-    for (kind, share) in [(LOG, 1), (COMPACTION, FOR_EACH_OF_COMPACTION)] {
-        let Some(report) = kind.search(trials.div_ceil(share), from / share)? else {
+    for (kind, divisor) in [(LOG, 1), (COMPACTION, LOG_TRIALS_PER_COMPACTION_TRIAL)] {
+        let Some(report) = kind.run_trials(trials.div_ceil(divisor), first_seed / divisor)? else {
             return Ok(ExitCode::FAILURE);
         };
-        figures.insert(kind.figures.to_owned(), report);
+        results.insert(kind.label.to_owned(), report);
     }
 
-    let metadata = ["test", "--quiet", "--package", "walser-metadata", "--lib"];
-    let (passed, lines) = test(&metadata, "quorum::tests::crash", &[])?;
+    let metadata_args = ["test", "--quiet", "--package", "walser-metadata", "--lib"];
+    let (passed, lines) = run_cargo_test(&metadata_args, "quorum::tests::crash", &[])?;
     let crashes = lines.iter().filter_map(|line| line.split_once(" crashes over "));
     // Dots of the test runner may stand before the number.
     let counts = crashes.map(|(count, _)| count.trim_start_matches('.').trim().parse::<u64>());
@@ -122,36 +124,39 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     if !passed || crashes == 0 {
         bail!("the crash tests of the metadata log failed, or there were none");
     }
-    figures.insert("metadata".to_owned(), json!({ "crashes": crashes }));
-    keep(&Value::Object(figures))?;
+    results.insert("metadata".to_owned(), json!({ "crashes": crashes }));
+    save_report(&Value::Object(results))?;
     Ok(ExitCode::SUCCESS)
 }
 
-impl Kind {
-    fn command(self) -> [&'static str; 7] {
-        ["test", "--release", "--quiet", "--package", "walser-log", "--test", self.name]
+impl TrialSuite {
+    fn cargo_args(self) -> [&'static str; 7] {
+        ["test", "--release", "--quiet", "--package", "walser-log", "--test", self.test_binary]
     }
 
+    /// Runs the trial of one seed, and returns whether it has passed.
     fn replay(self, seed: u64) -> Result<bool> {
-        let variable = format!("{}_SEED", self.variables);
+        let variable = format!("{}_SEED", self.env_prefix);
         let seed = seed.to_string();
-        let (passed, lines) = test(&self.command(), self.trials, &[(&variable, &seed)])?;
+        let (passed, lines) =
+            run_cargo_test(&self.cargo_args(), self.test_filter, &[(&variable, &seed)])?;
         // A filter that matches no test succeeds too.
         Ok(passed && lines.iter().any(|line| line.contains(" 1 passed")))
     }
 
-    /// Runs trials and returns their figures, or `None` if one failed.
-    fn search(self, trials: u64, from: u64) -> Result<Option<Value>> {
-        println!("-- {trials} trials of {}, starting with seed {from}", self.figures);
-        let names = (format!("{}_TRIALS", self.variables), format!("{}_FROM", self.variables));
-        let counts = (trials.to_string(), from.to_string());
-        let seeds = [(&*names.0, &*counts.0), (&*names.1, &*counts.1)];
-        let (passed, lines) = test(&self.command(), self.trials, &seeds)?;
+    /// Runs `trials` crash trials with consecutive seeds. Returns the JSON report that the test prints, or `None` if a trial failed.
+    fn run_trials(self, trials: u64, first_seed: u64) -> Result<Option<Value>> {
+        println!("-- {trials} trials of {}, starting with seed {first_seed}", self.label);
+        let trials_variable = format!("{}_TRIALS", self.env_prefix);
+        let from_variable = format!("{}_FROM", self.env_prefix);
+        let env_vars =
+            [(&*trials_variable, &*trials.to_string()), (&from_variable, &first_seed.to_string())];
+        let (passed, lines) = run_cargo_test(&self.cargo_args(), self.test_filter, &env_vars)?;
 
         if !passed {
             println!(
                 "a trial failed; `cargo xtask crash trials --only {} --seed SEED` replays it",
-                self.figures
+                self.label
             );
             return Ok(None);
         }
@@ -161,20 +166,24 @@ impl Kind {
     }
 }
 
-/// `planted: NAME; noticed by trial N: WHY`.
-fn planted_bug(line: &str) -> Option<Value> {
+/// Parses a test's line `planted: NAME; noticed by trial N: WHY`, which says that a deliberate bug was caught.
+fn parse_caught_bug(line: &str) -> Option<Value> {
     let (name, rest) = line.strip_prefix("planted: ")?.split_once("; noticed by trial ")?;
     let (trial, _) = rest.split_once(": ")?;
     Some(json!({ "bug": name, "noticed by trial": trial.parse::<u64>().ok()? }))
 }
 
-/// Runs the tests of that name; prints and returns their output.
-fn test(command: &[&str], name: &str, seeds: &[(&str, &str)]) -> Result<(bool, Vec<String>)> {
+/// Runs the tests that match `filter`, and prints their output except for the JSON report. Returns whether they have passed, and all their lines.
+fn run_cargo_test(
+    cargo_args: &[&str],
+    filter: &str,
+    env_vars: &[(&str, &str)],
+) -> Result<(bool, Vec<String>)> {
     let mut child = Command::new("cargo")
-        .args(command)
-        .args([name, "--", "--nocapture"])
-        .envs(seeds.iter().copied())
-        .current_dir(tidy::root()?)
+        .args(cargo_args)
+        .args([filter, "--", "--nocapture"])
+        .envs(env_vars.iter().copied())
+        .current_dir(paths::repo_root()?)
         .stdout(Stdio::piped())
         .spawn()
         .context("cargo cannot be started")?;
@@ -191,9 +200,9 @@ fn test(command: &[&str], name: &str, seeds: &[(&str, &str)]) -> Result<(bool, V
 }
 
 #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
-fn keep(figures: &Value) -> Result<()> {
-    let directory = reports()?;
+fn save_report(report: &Value) -> Result<()> {
+    let directory = paths::reports_dir()?;
     std::fs::create_dir_all(&directory)?;
-    let text = format!("{}\n", serde_json::to_string_pretty(figures)?);
+    let text = format!("{}\n", serde_json::to_string_pretty(report)?);
     std::fs::write(directory.join("trials.json"), text).context("cannot write trials.json")
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use super::commands::output;
+use crate::commands::capture_stdout;
 use crate::packages::{self, Program};
 
 #[derive(Clone, Copy)]
@@ -13,7 +13,7 @@ pub(crate) struct Architecture {
     /// As Rust, Python and `uname` call it.
     pub name: &'static str,
     /// As Debian and container images call it.
-    pub debian: &'static str,
+    pub debian_name: &'static str,
     compiler: Program,
     /// The static C library, by its path.
     library: Program,
@@ -24,7 +24,7 @@ impl Architecture {
     pub(crate) const ALL: [Architecture; 2] = [
         Architecture {
             name: "x86_64",
-            debian: "amd64",
+            debian_name: "amd64",
             compiler: Program { name: "x86_64-linux-gnu-gcc", package: "gcc-x86-64-linux-gnu" },
             library: Program {
                 name: "/usr/x86_64-linux-gnu/lib/libc.a",
@@ -34,7 +34,7 @@ impl Architecture {
         },
         Architecture {
             name: "aarch64",
-            debian: "arm64",
+            debian_name: "arm64",
             compiler: Program { name: "aarch64-linux-gnu-gcc", package: "gcc-aarch64-linux-gnu" },
             library: Program {
                 name: "/usr/aarch64-linux-gnu/lib/libc.a",
@@ -44,25 +44,31 @@ impl Architecture {
         },
     ];
 
-    pub(crate) fn named(name: &str) -> Result<Architecture> {
-        let found = Architecture::ALL.into_iter().find(|it| it.name == name);
-        found.with_context(|| format!("there is no build for {name}, only for x86_64 and aarch64"))
+    pub(crate) fn from_name(name: &str) -> Result<Architecture> {
+        let architecture =
+            Architecture::ALL.into_iter().find(|architecture| architecture.name == name);
+        architecture
+            .with_context(|| format!("there is no build for {name}, only for x86_64 and aarch64"))
     }
 
-    pub(crate) fn own() -> Result<Architecture> {
-        Architecture::named(std::env::consts::ARCH)
+    pub(crate) fn host() -> Result<Architecture> {
+        Architecture::from_name(std::env::consts::ARCH)
     }
 
     /// Cargo's `--target`. `None` for this machine, whose builds need none.
-    pub(super) fn target(self) -> Option<String> {
+    pub(super) fn cross_target(self) -> Option<String> {
         (self.name != std::env::consts::ARCH).then(|| format!("{}-unknown-linux-gnu", self.name))
     }
 
-    /// Installs what a build for another machine needs.
-    pub(crate) fn prepare(self) -> Result<()> {
-        let Some(target) = self.target() else { return Ok(()) };
-        let library =
-            output(Command::new("rustc").args(["--print", "target-libdir", "--target", &target]))?;
+    /// Installs the compiler, C library and emulator for a cross build. Does nothing for this machine's architecture.
+    pub(crate) fn install_cross_tools(self) -> Result<()> {
+        let Some(target) = self.cross_target() else { return Ok(()) };
+        let library = capture_stdout(Command::new("rustc").args([
+            "--print",
+            "target-libdir",
+            "--target",
+            &target,
+        ]))?;
         ensure!(
             Path::new(library.trim()).exists(),
             "Rust's standard library for {target} is missing; run `rustup target add {target}`, or choose with --arch"
@@ -70,9 +76,9 @@ impl Architecture {
         packages::install(&[&self.compiler, &self.library, &self.emulator])
     }
 
-    /// Makes a call of Cargo build for it.
-    pub(super) fn select(self, cargo: &mut Command) {
-        if let Some(target) = self.target() {
+    /// Adds the target and linker of a cross build to a `cargo` command. Does nothing for this machine's architecture.
+    pub(super) fn configure_cargo(self, cargo: &mut Command) {
+        if let Some(target) = self.cross_target() {
             let linker = format!("target.{target}.linker='{}'", self.compiler.name);
             cargo.args(["--target", &target, "--config", &linker]);
             if self.name == "aarch64" {
@@ -84,16 +90,17 @@ impl Architecture {
         }
     }
 
-    /// One of GNU's tools for its binaries, such as `strip`.
-    pub(super) fn tool(self, name: &str) -> Command {
+    /// A command for one of GNU's binutils for this architecture, such as `strip`.
+    pub(super) fn binutils_command(self, name: &str) -> Command {
         Command::new(
-            self.target().map_or(name.to_owned(), |_| format!("{}-linux-gnu-{name}", self.name)),
+            self.cross_target()
+                .map_or(name.to_owned(), |_| format!("{}-linux-gnu-{name}", self.name)),
         )
     }
 
-    /// Runs one of its binaries.
+    /// A command that runs a binary of this architecture, under QEMU if it is not this machine's.
     pub(crate) fn command(self, binary: &Path) -> Command {
-        if self.target().is_none() {
+        if self.cross_target().is_none() {
             return Command::new(binary);
         }
         let mut command = Command::new(self.emulator.name);

@@ -4,9 +4,8 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::ci::{
-    CLIPPY, FMT, GUIDE, HARNESS, HELM, PYTHON_LINTS, QUICKSTART, TESTS, TIDY, cargo, words,
-};
+use crate::ci::{CLIPPY, FMT, GUIDE, HARNESS, HELM, PYTHON_LINTS, QUICKSTART, TESTS, TIDY};
+use crate::commands::{cargo, split_args};
 use crate::packages::{BUILDAH, CXX, IP, PYTHON, SYSTEMD, VALGRIND};
 use crate::steps::Step;
 use crate::{crash, differential, dist, fuzz, pytest};
@@ -18,85 +17,92 @@ const STEPS: &[&Step] = &[
     &CLIPPY,
     &Step {
         name: "features",
-        about: "the broker without each of its optional protocols",
-        needs: &[],
-        run: || features(&["", "http,nats", "amqp,mqtt,registry", "export,outbox,rocketmq,stomp"]),
+        description: "the broker without each of its optional protocols",
+        required_programs: &[],
+        run: || {
+            lint_feature_sets(&[
+                "",
+                "http,nats",
+                "amqp,mqtt,registry",
+                "export,outbox,rocketmq,stomp",
+            ])
+        },
     },
     &PYTHON_LINTS,
     &TESTS,
     &Step {
         name: "differential",
-        about: "our codec against the kafka-protocol crate and Kafka's own classes",
-        needs: &[&PYTHON],
+        description: "our codec against the kafka-protocol crate and Kafka's own classes",
+        required_programs: &[&PYTHON],
         run: || differential::run(&[]),
     },
     &Step {
         name: "clients",
-        about: "all real clients, all flows; docs/compatibility.md must not change",
-        needs: &[&PYTHON],
+        description: "all real clients, all flows; docs/compatibility.md must not change",
+        required_programs: &[&PYTHON],
         run: || pytest::full("clients/test_kafka.py::test_flows"),
     },
     &Step {
         name: "failover",
-        about: "all real clients against three nodes that die and come back",
-        needs: &[&PYTHON],
+        description: "all real clients against three nodes that die and come back",
+        required_programs: &[&PYTHON],
         run: || pytest::full("clients/test_kafka.py::test_failover"),
     },
     &Step {
         name: "scram",
-        about: "all real clients over SASL_SSL",
-        needs: &[&PYTHON],
+        description: "all real clients over SASL_SSL",
+        required_programs: &[&PYTHON],
         run: || pytest::full("clients/test_kafka.py::test_login[scram]"),
     },
     &Step {
         name: "certificates",
-        about: "all real clients with a client certificate",
-        needs: &[&PYTHON],
+        description: "all real clients with a client certificate",
+        required_programs: &[&PYTHON],
         run: || pytest::full("clients/test_kafka.py::test_login[certificate]"),
     },
     &Step {
         name: "security",
-        about: "three nodes with TLS: certificates, every way to log in, Kafka's tools for ACLs and quotas",
-        needs: &[&PYTHON],
+        description: "three nodes with TLS: certificates, every way to log in, Kafka's tools for ACLs and quotas",
+        required_programs: &[&PYTHON],
         run: || pytest::full("tools/test_security.py"),
     },
     &Step {
         name: "balance",
-        about: "Kafka's --throttle, and reads from a follower in the rack",
-        needs: &[&PYTHON],
+        description: "Kafka's --throttle, and reads from a follower in the rack",
+        required_programs: &[&PYTHON],
         run: || pytest::full("tools/test_balance.py"),
     },
     &Step {
         name: "containers",
-        about: "the Compose file and the StatefulSet, as processes in network namespaces (root, Linux)",
-        needs: &[&PYTHON, &IP],
+        description: "the Compose file and the StatefulSet, as processes in network namespaces (root, Linux)",
+        required_programs: &[&PYTHON, &IP],
         run: || pytest::full("packages/test_containers.py"),
     },
     &HELM,
     &Step {
         name: "kubernetes",
-        about: "the chart in a real control plane, with its pods under Podman (root, Linux)",
-        needs: &[&PYTHON, &IP],
+        description: "the chart in a real control plane, with its pods under Podman (root, Linux)",
+        required_programs: &[&PYTHON, &IP],
         run: || pytest::full("packages/test_kubernetes.py"),
     },
     &Step {
         name: "programs",
-        about: "Kafka Streams, Connect, MirrorMaker 2 and others, while processes are killed",
-        needs: &[&PYTHON],
+        description: "Kafka Streams, Connect, MirrorMaker 2 and others, while processes are killed",
+        required_programs: &[&PYTHON],
         run: || pytest::full("clients/test_programs.py"),
     },
     &QUICKSTART,
     &GUIDE,
     &Step {
         name: "console",
-        about: "every page of the console in Chromium, also with 10,000 topics and on three nodes",
-        needs: &[],
+        description: "every page of the console in Chromium, also with 10,000 topics and on three nodes",
+        required_programs: &[],
         run: || crate::console::run(&[]),
     },
     &Step {
         name: "http",
-        about: "the HTTP API and the metrics, on one node and on three; schemathesis",
-        needs: &[&PYTHON],
+        description: "the HTTP API and the metrics, on one node and on three; schemathesis",
+        required_programs: &[&PYTHON],
         run: || {
             pytest::full(
                 "clients/http_api/test_access.py clients/http_api/test_admin.py clients/http_api/test_health.py clients/http_api/test_records.py clients/http_api/test_schema.py",
@@ -105,68 +111,68 @@ const STEPS: &[&Step] = &[
     },
     &Step {
         name: "import",
-        about: "a real Kafka's log directory, imported and compared",
-        needs: &[&PYTHON],
+        description: "a real Kafka's log directory, imported and compared",
+        required_programs: &[&PYTHON],
         run: || pytest::full("peers/test_importing.py"),
     },
     &Step {
         name: "queues",
-        about: "share consumers and their tools, on one node and on three",
-        needs: &[&PYTHON],
+        description: "share consumers and their tools, on one node and on three",
+        required_programs: &[&PYTHON],
         run: || pytest::full("clients/test_queues.py"),
     },
     &Step {
         name: "from-rabbitmq",
-        about: "an import and the management API beside RabbitMQ, and its tools (root, micromamba)",
-        needs: &[&PYTHON],
+        description: "an import and the management API beside RabbitMQ, and its tools (root, micromamba)",
+        required_programs: &[&PYTHON],
         run: || pytest::full("peers/test_from_rabbitmq.py"),
     },
     &Step {
         name: "from-mosquitto",
-        about: "an import and a bridge beside Mosquitto, special names, and HAProxy (needs micromamba)",
-        needs: &[&PYTHON],
+        description: "an import and a bridge beside Mosquitto, special names, and HAProxy (needs micromamba)",
+        required_programs: &[&PYTHON],
         run: || pytest::full("peers/test_from_mosquitto.py"),
     },
     &Step {
         name: "insight",
-        about: "the views for operators on one node and on three, and with 10,000 queues and connections",
-        needs: &[&PYTHON],
+        description: "the views for operators on one node and on three, and with 10,000 queues and connections",
+        required_programs: &[&PYTHON],
         run: || pytest::full("tools/test_insight.py"),
     },
     &Step {
         name: "prometheus",
-        about: "the dashboard's queries and the alert rules in a real Prometheus",
-        needs: &[&PYTHON],
+        description: "the dashboard's queries and the alert rules in a real Prometheus",
+        required_programs: &[&PYTHON],
         run: || pytest::full("clients/http_api/test_prometheus.py"),
     },
     &Step {
         name: "alerts",
-        about: "each alert rule, raised by a real cause in a real Prometheus (root, Linux)",
-        needs: &[&PYTHON, &IP],
+        description: "each alert rule, raised by a real cause in a real Prometheus (root, Linux)",
+        required_programs: &[&PYTHON, &IP],
         run: || pytest::full("faults/test_alerts.py"),
     },
     &Step {
         name: "rocketmq",
-        about: "the official RocketMQ clients, on one node and on three",
-        needs: &[&PYTHON],
+        description: "the official RocketMQ clients, on one node and on three",
+        required_programs: &[&PYTHON],
         run: || pytest::full("clients/test_rocketmq.py"),
     },
     &Step {
         name: "remoting",
-        about: "RocketMQ's classic clients and mqadmin, on one node and on three",
-        needs: &[&PYTHON],
+        description: "RocketMQ's classic clients and mqadmin, on one node and on three",
+        required_programs: &[&PYTHON],
         run: || pytest::full("clients/test_remoting.py::test_remoting"),
     },
     &Step {
         name: "edges",
-        about: "corner cases of Remoting, with raw frames",
-        needs: &[&PYTHON],
+        description: "corner cases of Remoting, with raw frames",
+        required_programs: &[&PYTHON],
         run: || pytest::full("clients/test_remoting.py::test_edges"),
     },
     &Step {
         name: "find",
-        about: "the index of keys with quotas and moves",
-        needs: &[&PYTHON],
+        description: "the index of keys with quotas and moves",
+        required_programs: &[&PYTHON],
         run: || {
             pytest::full(
                 "tools/test_find.py::test_quota tools/test_find.py::test_frequent_key tools/test_find.py::test_move_between_log_dirs tools/test_find.py::test_move_between_nodes",
@@ -175,174 +181,174 @@ const STEPS: &[&Step] = &[
     },
     &Step {
         name: "schemas",
-        about: "the schema registry with five real clients, kills and rights",
-        needs: &[&PYTHON],
+        description: "the schema registry with five real clients, kills and rights",
+        required_programs: &[&PYTHON],
         run: || pytest::full("clients/test_schemas.py"),
     },
     &Step {
         name: "avro",
-        about: "our verdicts on 100,000 pairs of schemas against Apache Avro's",
-        needs: &[&PYTHON],
+        description: "our verdicts on 100,000 pairs of schemas against Apache Avro's",
+        required_programs: &[&PYTHON],
         run: || pytest::full("peers/test_avro.py"),
     },
     &Step {
         name: "export",
-        about: "DuckDB and Spark read exports, through kills and changes of schemas",
-        needs: &[&PYTHON],
+        description: "DuckDB and Spark read exports, through kills and changes of schemas",
+        required_programs: &[&PYTHON],
         run: || pytest::full("tools/test_export.py"),
     },
     &Step {
         name: "outbox",
-        about: "the outbox, the inbox and their examples with PostgreSQL, also on three nodes and on Kafka",
-        needs: &[&PYTHON],
+        description: "the outbox, the inbox and their examples with PostgreSQL, also on three nodes and on Kafka",
+        required_programs: &[&PYTHON],
         run: || pytest::full("tools/test_outbox.py"),
     },
     &Step {
         name: "tiers",
-        about: "tiered storage and backups with SeaweedFS, also on three nodes",
-        needs: &[&PYTHON],
+        description: "tiered storage and backups with SeaweedFS, also on three nodes",
+        required_programs: &[&PYTHON],
         run: || pytest::full("tools/test_tiers.py"),
     },
     &Step {
         name: "mirror",
-        about: "the traps of a mirror, and a Streams application that moves from three nodes of Kafka",
-        needs: &[&PYTHON],
+        description: "the traps of a mirror, and a Streams application that moves from three nodes of Kafka",
+        required_programs: &[&PYTHON],
         run: || pytest::full("tools/test_mirror.py::test_mirror"),
     },
     &Step {
         name: "mirror-faults",
-        about: "the check of each trap fails when its guard is off",
-        needs: &[&PYTHON],
+        description: "the check of each trap fails when its guard is off",
+        required_programs: &[&PYTHON],
         run: || {
             pytest::without_broker("tools/test_mirror.py::test_a_check_fails_without_its_guard")
         },
     },
     &Step {
         name: "levels",
-        about: "each level of delivery keeps its promise under kills and splits (root, Linux)",
-        needs: &[&PYTHON, &IP],
+        description: "each level of delivery keeps its promise under kills and splits (root, Linux)",
+        required_programs: &[&PYTHON, &IP],
         run: || pytest::full("faults/test_levels.py"),
     },
     &Step {
         name: "mqtt",
-        about: "MQTT's statements and clients on one node, on three and on Mosquitto (needs micromamba)",
-        needs: &[&PYTHON],
+        description: "MQTT's statements and clients on one node, on three and on Mosquitto (needs micromamba)",
+        required_programs: &[&PYTHON],
         run: || pytest::full("clients/test_mqtt.py"),
     },
     &Step {
         name: "amqp",
-        about: "the clients of AMQP 0-9-1 on one node, on three and on RabbitMQ (needs micromamba)",
-        needs: &[&PYTHON],
+        description: "the clients of AMQP 0-9-1 on one node, on three and on RabbitMQ (needs micromamba)",
+        required_programs: &[&PYTHON],
         run: || pytest::full("clients/test_amqp.py"),
     },
     &Step {
         name: "amqp10",
-        about: "Qpid JMS, Proton and rhea, also on Artemis and RabbitMQ (root, micromamba)",
-        needs: &[&PYTHON],
+        description: "Qpid JMS, Proton and rhea, also on Artemis and RabbitMQ (root, micromamba)",
+        required_programs: &[&PYTHON],
         run: || pytest::full("clients/test_amqp10.py"),
     },
     &Step {
         name: "stomp",
-        about: "the clients of STOMP, also on RabbitMQ (root, micromamba)",
-        needs: &[&PYTHON],
+        description: "the clients of STOMP, also on RabbitMQ (root, micromamba)",
+        required_programs: &[&PYTHON],
         run: || pytest::full("clients/test_stomp.py"),
     },
     &Step {
         name: "nats",
-        about: "the clients of NATS, also on nats-server, and services",
-        needs: &[&PYTHON],
+        description: "the clients of NATS, also on nats-server, and services",
+        required_programs: &[&PYTHON],
         run: || pytest::full("clients/test_nats.py clients/test_nats_examples.py"),
     },
     &Step {
         name: "peers-nats",
-        about: "random client programs beside nats-server",
-        needs: &[&PYTHON],
+        description: "random client programs beside nats-server",
+        required_programs: &[&PYTHON],
         run: || pytest::full("peers/test_random_programs.py::test_random_programs[nats]"),
     },
     &Step {
         name: "peers-mqtt",
-        about: "random client programs beside Mosquitto",
-        needs: &[&PYTHON],
+        description: "random client programs beside Mosquitto",
+        required_programs: &[&PYTHON],
         run: || pytest::full("peers/test_random_programs.py::test_random_programs[mqtt]"),
     },
     &Step {
         name: "peers-amqp",
-        about: "random programs with exchanges and queues beside RabbitMQ",
-        needs: &[&PYTHON],
+        description: "random programs with exchanges and queues beside RabbitMQ",
+        required_programs: &[&PYTHON],
         run: || pytest::full("peers/test_random_programs.py::test_random_programs[amqp]"),
     },
     &Step {
         name: "peers-channels",
-        about: "random programs with channels and consumers beside RabbitMQ",
-        needs: &[&PYTHON],
+        description: "random programs with channels and consumers beside RabbitMQ",
+        required_programs: &[&PYTHON],
         run: || pytest::full("peers/test_random_programs.py::test_random_programs[amqp-channels]"),
     },
     &Step {
         name: "peers-remoting",
-        about: "random programs of a classic client beside Apache RocketMQ",
-        needs: &[&PYTHON],
+        description: "random programs of a classic client beside Apache RocketMQ",
+        required_programs: &[&PYTHON],
         run: || pytest::full("peers/test_random_programs.py::test_random_programs[remoting]"),
     },
     &Step {
         name: "peers-grpc",
-        about: "random programs of a gRPC client beside Apache RocketMQ",
-        needs: &[&PYTHON],
+        description: "random programs of a gRPC client beside Apache RocketMQ",
+        required_programs: &[&PYTHON],
         run: || pytest::full("peers/test_random_programs.py::test_random_programs[grpc]"),
     },
     &Step {
         name: "notify",
-        about: "notices: their rules, rights and channels, and kills at each step",
-        needs: &[&PYTHON],
+        description: "notices: their rules, rights and channels, and kills at each step",
+        required_programs: &[&PYTHON],
         run: || pytest::full("clients/test_notify.py"),
     },
     &Step {
         name: "limits",
-        about: "each limit and just above, and 200 clients of each protocol that read nothing",
-        needs: &[&PYTHON],
+        description: "each limit and just above, and 200 clients of each protocol that read nothing",
+        required_programs: &[&PYTHON],
         run: || pytest::full("faults/test_bounds.py"),
     },
     &Step {
         name: "slips",
-        about: "forgotten options, denials on the broker's own writes, and printed advice, on one node and on three",
-        needs: &[&PYTHON, &IP],
+        description: "forgotten options, denials on the broker's own writes, and printed advice, on one node and on three",
+        required_programs: &[&PYTHON, &IP],
         run: || pytest::full("faults/test_slips.py"),
     },
     &Step {
         name: "sim",
-        about: "a whole cluster under simulated faults, one seed after another for ten minutes",
-        needs: &[],
-        run: || crate::sim::run(&words("--minutes 10")),
+        description: "a whole cluster under simulated faults, one seed after another for ten minutes",
+        required_programs: &[],
+        run: || crate::sim::run(&split_args("--minutes 10")),
     },
     &Step {
         name: "pairs",
-        about: "arbitrary messages through every pair of protocols, and counts that leave out the broker's records",
-        needs: &[&PYTHON],
+        description: "arbitrary messages through every pair of protocols, and counts that leave out the broker's records",
+        required_programs: &[&PYTHON],
         run: || pytest::full("clients/test_pairs.py clients/test_faithful.py"),
     },
     &Step {
         name: "admin",
-        about: "Kafka's tools: the table of APIs beside Kafka's, settings, moves under load",
-        needs: &[&PYTHON],
+        description: "Kafka's tools: the table of APIs beside Kafka's, settings, moves under load",
+        required_programs: &[&PYTHON],
         run: || pytest::full("tools/test_admin.py"),
     },
     &Step {
         name: "slim",
-        about: "a cluster in which two nodes are built without a protocol that it uses",
-        needs: &[&PYTHON],
+        description: "a cluster in which two nodes are built without a protocol that it uses",
+        required_programs: &[&PYTHON],
         run: || pytest::full("faults/test_slim.py"),
     },
     &Step {
         name: "package",
-        about: "the static binary, the image and the systemd unit",
-        needs: &[&BUILDAH, &SYSTEMD],
-        run: || dist::run(&words("--check --profile release")),
+        description: "the static binary, the image and the systemd unit",
+        required_programs: &[&BUILDAH, &SYSTEMD],
+        run: || dist::run(&split_args("--check --profile release")),
     },
     &Step {
         name: "release",
-        about: "the files of a release for this machine, each installed in a clean place",
-        needs: &[],
+        description: "the files of a release for this machine, each installed in a clean place",
+        required_programs: &[],
         run: || {
-            crate::release::run(&words(&format!(
+            crate::release::run(&split_args(&format!(
                 "--check --dirty --profile release --arch {}",
                 std::env::consts::ARCH
             )))
@@ -350,14 +356,14 @@ const STEPS: &[&Step] = &[
     },
     &Step {
         name: "pip",
-        about: "pip install from a clone, a git URL and an sdist, and the inbox without the binary",
-        needs: &[&PYTHON],
+        description: "pip install from a clone, a git URL and an sdist, and the inbox without the binary",
+        required_programs: &[&PYTHON],
         run: || pytest::without_broker("packages/test_python.py"),
     },
     &Step {
         name: "portable",
-        about: "the tests, with the system calls that are used on macOS",
-        needs: &[],
+        description: "the tests, with the system calls that are used on macOS",
+        required_programs: &[],
         run: || {
             // These need a limit on what the kernel takes for a socket, and `syncfs`.
             let skipped = "--skip loses_or_doubles --skip loses_nor_doubles --skip synced_through_a_descriptor";
@@ -367,105 +373,105 @@ const STEPS: &[&Step] = &[
     },
     &Step {
         name: "site",
-        about: "the manual as a site, and the links in it",
-        needs: &[&PYTHON],
+        description: "the manual as a site, and the links in it",
+        required_programs: &[&PYTHON],
         run: || pytest::without_broker("packages/test_site.py"),
     },
     &Step {
         name: "instructions",
-        about: "instructions per request, against the counts in the repository",
-        needs: &[&VALGRIND],
-        run: || crate::bench::run(&words("--counts")),
+        description: "instructions per request, against the counts in the repository",
+        required_programs: &[&VALGRIND],
+        run: || crate::bench::run(&split_args("--counts")),
     },
     &Step {
         name: "trials",
-        about: "crashes and faults of simulated disks",
-        needs: &[],
-        run: || crash::run(&words("trials --trials 200000")),
+        description: "crashes and faults of simulated disks",
+        required_programs: &[],
+        run: || crash::run(&split_args("trials --trials 200000")),
     },
     &Step {
         name: "schedules",
-        about: "a million simulated schedules of replication",
-        needs: &[],
-        run: || schedules(1_000_000),
+        description: "a million simulated schedules of replication",
+        required_programs: &[],
+        run: || run_replication_schedules(1_000_000),
     },
     &Step {
         name: "kills",
-        about: "kill -9 of the release binary under load",
-        needs: &[&PYTHON],
+        description: "kill -9 of the release binary under load",
+        required_programs: &[&PYTHON],
         run: || pytest::full("faults/test_crash.py::test_kills"),
     },
     &Step {
         name: "power",
-        about: "power cuts while the broker writes (root, Linux)",
-        needs: &[&PYTHON],
+        description: "power cuts while the broker writes (root, Linux)",
+        required_programs: &[&PYTHON],
         run: || pytest::full("faults/test_crash.py::test_power"),
     },
     &Step {
         name: "damage",
-        about: "truncation and flipped bits in every kind of file",
-        needs: &[&PYTHON],
+        description: "truncation and flipped bits in every kind of file",
+        required_programs: &[&PYTHON],
         run: || pytest::full("faults/test_crash.py::test_damage"),
     },
     &Step {
         name: "calls",
-        about: "each system call on the log directory fails once",
-        needs: &[&PYTHON],
+        description: "each system call on the log directory fails once",
+        required_programs: &[&PYTHON],
         run: || pytest::full("faults/test_crash.py::test_calls"),
     },
     &Step {
         name: "log-dirs",
-        about: "each system call on one of two log directories fails once",
-        needs: &[&PYTHON],
+        description: "each system call on one of two log directories fails once",
+        required_programs: &[&PYTHON],
         run: || pytest::full("faults/test_crash.py::test_log_dirs"),
     },
     &Step {
         name: "contract",
-        about: "every rule, for every way in, under every event (root, Linux)",
-        needs: &[&PYTHON, &IP],
+        description: "every rule, for every way in, under every event (root, Linux)",
+        required_programs: &[&PYTHON, &IP],
         run: || pytest::full("faults/test_contract.py::test_events"),
     },
     &Step {
         name: "contract-hour",
-        about: "the contract's events in random order for an hour, under load (root, Linux)",
-        needs: &[&PYTHON, &IP],
+        description: "the contract's events in random order for an hour, under load (root, Linux)",
+        required_programs: &[&PYTHON, &IP],
         run: || pytest::full("faults/test_contract.py::test_random_events_for_an_hour"),
     },
     &Step {
         name: "chaos",
-        about: "three nodes of real processes under faults, for 20 minutes (root, Linux)",
-        needs: &[&PYTHON, &IP],
+        description: "three nodes of real processes under faults, for 20 minutes (root, Linux)",
+        required_programs: &[&PYTHON, &IP],
         run: || pytest::full("faults/test_chaos.py::test_chaos[plain-nodes3]"),
     },
     &Step {
         name: "chaos-tiered",
-        about: "the same with tiered storage (root, Linux)",
-        needs: &[&PYTHON, &IP],
+        description: "the same with tiered storage (root, Linux)",
+        required_programs: &[&PYTHON, &IP],
         run: || pytest::full("faults/test_chaos.py::test_chaos[tiered-nodes3]"),
     },
     &Step {
         name: "chaos-tls",
-        about: "five nodes with TLS under faults, for 30 minutes (root, Linux)",
-        needs: &[&PYTHON, &IP],
+        description: "five nodes with TLS under faults, for 30 minutes (root, Linux)",
+        required_programs: &[&PYTHON, &IP],
         run: || pytest::full("faults/test_chaos.py::test_chaos[tls-nodes5]"),
     },
     &Step {
         name: "chaos-growing",
-        about: "a cluster that grows to six nodes and shrinks under faults (root, Linux)",
-        needs: &[&PYTHON, &IP],
+        description: "a cluster that grows to six nodes and shrinks under faults (root, Linux)",
+        required_programs: &[&PYTHON, &IP],
         run: || pytest::full("faults/test_chaos.py::test_chaos[growing-nodes6]"),
     },
     &Step {
         name: "chaos-planted",
-        about: "the checks of those clusters find each planted fault (root, Linux)",
-        needs: &[&PYTHON, &IP],
+        description: "the checks of those clusters find each planted fault (root, Linux)",
+        required_programs: &[&PYTHON, &IP],
         run: || pytest::full("faults/test_chaos.py::test_a_planted_fault_is_found"),
     },
     &Step {
         name: "fuzz",
-        about: "hostile bytes for every decoder, a minute each",
-        needs: &[&CXX],
-        run: || fuzz::run(&words("--minutes 1")),
+        description: "hostile bytes for every decoder, a minute each",
+        required_programs: &[&CXX],
+        run: || fuzz::run(&split_args("--minutes 1")),
     },
 ];
 
@@ -473,38 +479,39 @@ pub(super) fn names() -> Vec<&'static str> {
     STEPS.iter().map(|step| step.name).collect()
 }
 
-pub(super) fn named(name: &str) -> Result<&'static Step> {
+pub(super) fn find_by_name(name: &str) -> Result<&'static Step> {
     let step = STEPS.iter().copied().find(|step| step.name == name);
     step.with_context(|| format!("no check {name}; --list names all"))
 }
 
-/// Runs so many schedules of the replication rules.
-fn schedules(count: u32) -> Result<ExitCode> {
+/// Runs the replication simulation test with `count` random schedules of messages, crashes and elections.
+fn run_replication_schedules(count: u32) -> Result<ExitCode> {
     let mut test = Command::new("cargo");
-    test.args(words(
+    test.args(split_args(
         "test --quiet --lib --release --package walser-replication machine::simulation::schedules",
     ));
     let output = test.env("REPLICATION_SCHEDULES", count.to_string()).output()?;
-    let said = [output.stdout, output.stderr].concat();
-    let said = String::from_utf8_lossy(&said);
+    let text = [output.stdout, output.stderr].concat();
+    let text = String::from_utf8_lossy(&text);
     // A filter that matches no test succeeds too.
-    ensure!(output.status.success() && said.contains(" 1 passed"), "{said}");
+    ensure!(output.status.success() && text.contains(" 1 passed"), "{text}");
     Ok(ExitCode::SUCCESS)
 }
 
-fn features(builds: &[&str]) -> Result<ExitCode> {
-    for &kept in builds {
+/// Runs clippy on the broker once for each comma-separated set of Cargo features, without the default ones.
+fn lint_feature_sets(feature_sets: &[&str]) -> Result<ExitCode> {
+    for &features in feature_sets {
         let lint = [
             "clippy",
             "--quiet",
             "--no-default-features",
             "--features",
-            kept,
+            features,
             "--",
             "-D",
             "warnings",
         ];
-        ensure!(cargo(&lint)? == ExitCode::SUCCESS, "the build with only '{kept}' fails");
+        ensure!(cargo(&lint)? == ExitCode::SUCCESS, "the build with only '{features}' fails");
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 pub(super) const PAGE: &str = "docs/checks.md";
 
-const HEAD: &str = "\
+const PAGE_HEADER: &str = "\
 # What has been checked
 
 `cargo xtask full` writes this page. It has the last run of each check in full size; CI runs shorter forms of many for every change.
@@ -32,7 +32,7 @@ pub(super) struct Run {
     pub(super) passed: bool,
     pub(super) commit: String,
     /// In UTC, as `2026-01-31 23:59`, so that the order of the texts is that of the times.
-    pub(super) ended: String,
+    pub(super) ended_at: String,
     pub(super) seconds: u64,
 }
 
@@ -48,12 +48,12 @@ pub(super) fn read(root: &Path) -> Result<Runs> {
     }
 }
 
-/// Replaces the run of the check `name`. The page gets a row for each of `checks`.
+/// Stores `run` as the last run of the check `name` in `docs/checks.md`. The page gets a row for each of `checks`.
 #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
 pub(super) fn add(root: &Path, checks: &[&str], name: &str, run: Run) -> Result<()> {
     let path = root.join(PAGE);
-    let locked = OpenOptions::new().create(true).append(true).open(&path).context(PAGE)?;
-    locked.lock()?;
+    let lock_file = OpenOptions::new().create(true).append(true).open(&path).context(PAGE)?;
+    lock_file.lock()?;
 
     let mut runs = read(root)?;
     runs.insert(name.to_owned(), run);
@@ -67,11 +67,12 @@ pub(super) fn passed_commit(runs: &Runs, name: &str) -> Result<String> {
     Ok(run.commit.clone())
 }
 
+/// Parses the Markdown table of `docs/checks.md` into the last run of each check.
 fn parse(text: &str) -> Result<Runs> {
     let mut runs = Runs::new();
     let rows = text.lines().map(str::trim).skip_while(|line| !line.starts_with('|')).skip(2);
     for row in rows.filter(|row| !row.is_empty()) {
-        let wrong = || format!("{PAGE} has a wrong row; correct or delete it: {row}");
+        let invalid_row = || format!("{PAGE} has a wrong row; correct or delete it: {row}");
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
         match cells[..] {
             ["", _, NOT_RUN, ..] => {}
@@ -79,22 +80,23 @@ fn parse(text: &str) -> Result<Runs> {
                 let run = Run {
                     passed: verdict == "passed",
                     commit: commit.to_owned(),
-                    ended: ended.to_owned(),
-                    seconds: seconds.parse().with_context(wrong)?,
+                    ended_at: ended.to_owned(),
+                    seconds: seconds.parse().with_context(invalid_row)?,
                 };
                 runs.insert(name.to_owned(), run);
             }
-            _ => bail!(wrong()),
+            _ => bail!(invalid_row()),
         }
     }
     Ok(runs)
 }
 
+/// Renders `docs/checks.md`, with a table row for the last run of each check.
 fn render(checks: &[&str], runs: &Runs) -> String {
-    let mut text = HEAD.to_owned();
+    let mut text = PAGE_HEADER.to_owned();
     for &name in checks {
         text += &match runs.get(name) {
-            Some(Run { passed, commit, ended, seconds }) => {
+            Some(Run { passed, commit, ended_at: ended, seconds }) => {
                 let verdict = if *passed { "passed" } else { "FAILED" };
                 format!("| {name} | {verdict} | {commit} | {ended} | {seconds} |\n")
             }

@@ -1,12 +1,15 @@
 //! The command line of `cargo xtask full`.
 
 use super::*;
-use crate::ci::words;
+use crate::commands::split_args;
 
 #[test]
 fn minutes_have_two_spellings() {
     for line in ["--stale --minutes 2", "--minutes=2 --stale"] {
-        assert_eq!(Options::parse(&words(line)).unwrap().limit, Some(Duration::from_secs(120)));
+        assert_eq!(
+            Options::parse(&split_args(line)).unwrap().time_limit,
+            Some(Duration::from_secs(120))
+        );
     }
 }
 
@@ -19,7 +22,7 @@ fn a_wrong_line_names_its_cause() {
         ("--stail", "unknown option --stail"),
         ("tidy mqt", "no check mqt"),
     ] {
-        let error = Options::parse(&words(line)).unwrap_err().to_string();
+        let error = Options::parse(&split_args(line)).unwrap_err().to_string();
         assert!(error.contains(cause), "{line}: {error}");
     }
 }
@@ -33,10 +36,16 @@ fn a_failure_is_recorded_only_if_its_check_has_begun() {
         "init -q",
         "-c user.name=test -c user.email= commit -q --no-gpg-sign --allow-empty -m first",
     ] {
-        let git = std::process::Command::new("git").args(words(line)).current_dir(&root).status();
+        let git =
+            std::process::Command::new("git").args(split_args(line)).current_dir(&root).status();
         assert!(git.unwrap().success());
     }
-    let fails = Step { name: "fmt", about: "", needs: &[], run: || Ok(ExitCode::FAILURE) };
+    let fails = Step {
+        name: "fmt",
+        description: "",
+        required_programs: &[],
+        run: || Ok(ExitCode::FAILURE),
+    };
     let unbuilt = Step { name: "tidy", run: || None.context(steps::NotBegun), ..fails };
 
     for step in [fails, unbuilt] {
@@ -45,8 +54,8 @@ fn a_failure_is_recorded_only_if_its_check_has_begun() {
 
     let runs = record::read(&root).unwrap();
     assert_eq!(Vec::from_iter(runs.keys()), ["fmt"]);
-    assert!(checkout::has_code_of(&root, &runs["fmt"].commit), "the page is no change");
+    assert!(checkout::matches_commit(&root, &runs["fmt"].commit), "the page is no change");
     std::fs::write(root.join("new.rs"), "").unwrap();
-    assert!(checkout::commit(&root).unwrap().ends_with('+'));
+    assert!(checkout::current_commit(&root).unwrap().ends_with('+'));
     std::fs::remove_dir_all(root).unwrap();
 }

@@ -1,9 +1,9 @@
 //! The rows of the page, and each complaint against a planted fault.
 
-use super::{files_without_table, rows};
+use super::{FileKind, files_without_table, render_rows};
 
 fn own_rows(source: &str) -> anyhow::Result<String> {
-    rows(source, Some("RabbitMQ"), true)
+    render_rows(source, Some("RabbitMQ"), FileKind::Protocol)
 }
 
 #[test]
@@ -42,8 +42,8 @@ fn a_constant_that_cannot_get_a_row_is_found() {
 fn a_shared_file_gives_only_the_rows_of_the_peer() {
     let source =
         "/// A.\n/// Kafka: 1.\n/// RabbitMQ: 2.\nconst A: u8 = 3;\n/// B.\nconst B: u8 = 4;";
-    assert_eq!(rows(source, Some("Kafka"), false).unwrap(), "| A. | 3 | 1 |\n");
-    assert_eq!(rows(source, Some("Mosquitto"), false).unwrap(), "");
+    assert_eq!(render_rows(source, Some("Kafka"), FileKind::Shared).unwrap(), "| A. | 3 | 1 |\n");
+    assert_eq!(render_rows(source, Some("Mosquitto"), FileKind::Shared).unwrap(), "");
 }
 
 #[test]

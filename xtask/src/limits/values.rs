@@ -2,7 +2,13 @@
 //!
 //! Knows numbers, `<<`, `+`, `*`, parentheses, other constants of the file, and a `Duration` of seconds or milliseconds.
 
-use super::Constant;
+/// A constant as its source file has it.
+pub(super) struct Constant<'a> {
+    pub name: &'a str,
+    pub expression: &'a str,
+    pub comment: Vec<&'a str>,
+    pub is_internal: bool,
+}
 
 /// Each unit with its size, the largest first.
 type Units = &'static [(u64, &'static str)];
@@ -13,9 +19,9 @@ const MILLISECONDS: Units =
 const SECONDS: Units = &[(1, " s")];
 const COUNT: Units = &[(1, "")];
 
-/// The unit follows from the type or the name.
-pub(super) fn show(constant: &Constant<'_>, all: &[Constant<'_>]) -> Option<String> {
-    let has_word = |word| constant.name.split('_').any(|it| it == word);
+/// Evaluates a constant, and formats it in the largest unit that divides it, such as `4 MiB`. The kind of unit follows from its type or its name. `None` if it cannot be evaluated.
+pub(super) fn format_value(constant: &Constant<'_>, constants: &[Constant<'_>]) -> Option<String> {
+    let has_word = |word| constant.name.split('_').any(|part| part == word);
     let units = if constant.expression.starts_with("Duration::") || has_word("MS") {
         MILLISECONDS
     } else if has_word("SECONDS") {
@@ -26,7 +32,7 @@ pub(super) fn show(constant: &Constant<'_>, all: &[Constant<'_>]) -> Option<Stri
         COUNT
     };
 
-    let value = compute(constant.expression, all)?;
+    let value = evaluate(constant.expression, constants)?;
     // "24 h" avoids "1 days".
     let fits =
         |size: u64, unit: &str| value.is_multiple_of(size) && (unit != " days" || value > size);
@@ -34,25 +40,27 @@ pub(super) fn show(constant: &Constant<'_>, all: &[Constant<'_>]) -> Option<Stri
     Some(format!("{}{unit}", with_commas(value / size)))
 }
 
-/// A `Duration` counts in milliseconds.
-fn compute(text: &str, all: &[Constant<'_>]) -> Option<u64> {
+/// Evaluates a Rust expression of integers, `<<`, `+`, `*`, durations and other `constants`. A `Duration` counts in milliseconds. `None` for anything else.
+fn evaluate(text: &str, constants: &[Constant<'_>]) -> Option<u64> {
     let text = text.trim();
+    // The operator that binds least is split first.
     if let Some((left, right)) = split_outside_parentheses(text, "<<") {
-        return compute(left, all)?.checked_shl(compute(right, all)?.try_into().ok()?);
+        return evaluate(left, constants)?
+            .checked_shl(evaluate(right, constants)?.try_into().ok()?);
     }
     if let Some((left, right)) = split_outside_parentheses(text, "+") {
-        return compute(left, all)?.checked_add(compute(right, all)?);
+        return evaluate(left, constants)?.checked_add(evaluate(right, constants)?);
     }
     if let Some((left, right)) = split_outside_parentheses(text, "*") {
-        return compute(left, all)?.checked_mul(compute(right, all)?);
+        return evaluate(left, constants)?.checked_mul(evaluate(right, constants)?);
     }
 
-    match text.strip_suffix(')').and_then(|it| it.split_once('(')) {
-        Some(("" | "Duration::from_millis", inner)) => compute(inner, all),
-        Some(("Duration::from_secs", inner)) => compute(inner, all)?.checked_mul(1_000),
+    match text.strip_suffix(')').and_then(|call| call.split_once('(')) {
+        Some(("" | "Duration::from_millis", inner)) => evaluate(inner, constants),
+        Some(("Duration::from_secs", inner)) => evaluate(inner, constants)?.checked_mul(1_000),
         Some(_) => None,
-        None => match all.iter().find(|it| it.name == text) {
-            Some(other) => compute(other.expression, all),
+        None => match constants.iter().find(|constant| constant.name == text) {
+            Some(other) => evaluate(other.expression, constants),
             None => text.replace('_', "").parse().ok(),
         },
     }
@@ -60,7 +68,7 @@ fn compute(text: &str, all: &[Constant<'_>]) -> Option<u64> {
 
 fn split_outside_parentheses<'a>(text: &'a str, operator: &str) -> Option<(&'a str, &'a str)> {
     text.rmatch_indices(operator)
-        .map(|(at, _)| (&text[..at], &text[at + operator.len()..]))
+        .map(|(index, _)| (&text[..index], &text[index + operator.len()..]))
         .find(|(left, _)| left.matches('(').count() == left.matches(')').count())
 }
 

@@ -10,7 +10,8 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use serde_json::Value;
 
-use crate::dist::{Architecture, output};
+use crate::commands::capture_stdout;
+use crate::dist::Architecture;
 
 const OPENING: &str = "\
 Walser's binary contains the following work of others.
@@ -22,58 +23,63 @@ The console contains Preact, Copyright (c) 2015-present Jason Miller, under the 
 ";
 
 const LGPL: &str = "/usr/share/common-licenses/LGPL-2.1";
-const FILES: [&str; 5] = ["LICENSE", "LICENCE", "COPYING", "NOTICE", "UNLICENSE"];
+const LICENCE_FILE_PREFIXES: [&str; 5] = ["LICENSE", "LICENCE", "COPYING", "NOTICE", "UNLICENSE"];
 
-/// Each crate with its licence, and then each distinct text once.
-pub(super) fn text(root: &Path, architecture: Architecture) -> Result<String> {
+/// Renders the third-party notices of a release: each linked crate with its licence, and then each distinct licence text once.
+pub(super) fn render(root: &Path, architecture: Architecture) -> Result<String> {
     let target = format!("{}-unknown-linux-gnu", architecture.name);
     let cargo = |arguments: &str| {
         let mut cargo = Command::new("cargo");
-        output(cargo.args(arguments.split(' ')).args([&target, "--locked"]).current_dir(root))
+        capture_stdout(
+            cargo.args(arguments.split(' ')).args([&target, "--locked"]).current_dir(root),
+        )
     };
     let tree = cargo("tree --package walser --edges normal,no-proc-macro --prefix none --target")?;
-    let linked =
-        BTreeSet::from_iter(tree.lines().map(|it| Vec::from_iter(it.split(' ').take(2)).join(" ")));
+    let linked = BTreeSet::from_iter(
+        tree.lines().map(|line| Vec::from_iter(line.split(' ').take(2)).join(" ")),
+    );
     let metadata: Value =
         serde_json::from_str(&cargo("metadata --format-version 1 --filter-platform")?)?;
-    let mut all = format!("{OPENING}\n");
-    let mut texts = BTreeMap::<String, Vec<String>>::new();
-    texts.insert(fs::read_to_string(LGPL).context(LGPL)?, vec!["The GNU C Library".to_owned()]);
+    let mut notices = format!("{OPENING}\n");
+    let mut crates_by_text = BTreeMap::<String, Vec<String>>::new();
+    crates_by_text
+        .insert(fs::read_to_string(LGPL).context(LGPL)?, vec!["The GNU C Library".to_owned()]);
 
     for package in metadata["packages"].as_array().context("the packages")? {
         let field = |name: &str| package[name].as_str().unwrap_or_default();
         let name = format!("{} v{}", field("name"), field("version"));
+        // A package without a source is one of this workspace.
         if field("source").is_empty() || !linked.contains(&name) {
             continue;
         }
 
-        writeln!(all, "{name}: {}", field("license"))?;
+        writeln!(notices, "{name}: {}", field("license"))?;
         for file in licence_files(Path::new(field("manifest_path")).parent().context("a folder")?)?
         {
             let text = String::from_utf8_lossy(&fs::read(file)?).into_owned();
-            texts.entry(text).or_default().push(name.clone());
+            crates_by_text.entry(text).or_default().push(name.clone());
         }
     }
 
-    for (text, names) in texts {
-        write!(all, "\n==== {} ====\n\n{text}", names.join(", "))?;
+    for (text, names) in crates_by_text {
+        write!(notices, "\n==== {} ====\n\n{text}", names.join(", "))?;
     }
-    Ok(all)
+    Ok(notices)
 }
 
-/// Those in subfolders too, where a crate keeps the C library that it wraps.
-fn licence_files(folder: &Path) -> Result<Vec<PathBuf>> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(folder)? {
+/// Finds the licence files of a crate. Also looks in subdirectories, where a crate keeps the C library that it wraps.
+fn licence_files(directory: &Path) -> Result<Vec<PathBuf>> {
+    let mut paths = Vec::new();
+    for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().to_uppercase();
         if entry.file_type()?.is_dir() {
-            found.extend(licence_files(&entry.path())?);
-        } else if FILES.iter().any(|it| name.starts_with(it)) {
-            found.push(entry.path());
+            paths.extend(licence_files(&entry.path())?);
+        } else if LICENCE_FILE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
+            paths.push(entry.path());
         }
     }
 
-    found.sort();
-    Ok(found)
+    paths.sort();
+    Ok(paths)
 }

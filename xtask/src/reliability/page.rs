@@ -3,22 +3,24 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-/// The figure at a JSON pointer, as text.
-fn figure(figures: &Value, place: &str) -> Result<String> {
-    let found = figures.pointer(place).with_context(|| format!("no figure {place}"))?;
-    Ok(match found {
-        Value::Number(number) if number.is_u64() => grouped(number.as_u64().unwrap_or(0)),
+/// Formats the value at a JSON pointer. An integer gets thousands separators.
+fn format_value_at(results: &Value, pointer: &str) -> Result<String> {
+    let value = results.pointer(pointer).with_context(|| format!("no figure {pointer}"))?;
+    Ok(match value {
+        Value::Number(number) if number.is_u64() => {
+            with_thousands_separators(number.as_u64().unwrap_or(0))
+        }
         Value::String(text) => text.clone(),
         other => other.to_string(),
     })
 }
 
 /// 1234567 as 1,234,567.
-fn grouped(number: u64) -> String {
+fn with_thousands_separators(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             text.push(',');
         }
         text.push(digit);
@@ -26,22 +28,29 @@ fn grouped(number: u64) -> String {
     text
 }
 
-/// Renders the page; `{/place}` in the template is a JSON pointer to a figure.
-pub(super) fn render(figures: &Value) -> Result<String> {
-    for place in PLANTED {
-        ensure!(figure(figures, &format!("/{place}/noticed"))? == "true", "not noticed: {place}");
+/// Renders the reliability page by replacing each `{/pointer}` in the template with that value of `results`.
+/// Fails if a run has missed its deliberately planted bug or has found problems, because the page says otherwise.
+pub(super) fn render(results: &Value) -> Result<String> {
+    for pointer in PLANTED_BUG_RUNS {
+        ensure!(
+            format_value_at(results, &format!("/{pointer}/noticed"))? == "true",
+            "not noticed: {pointer}"
+        );
     }
 
-    for run in CLEAN {
-        ensure!(figure(figures, &format!("/{run}/problems"))? == "0", "problems in the run {run}");
+    for run in LOSSLESS_RUNS {
+        ensure!(
+            format_value_at(results, &format!("/{run}/problems"))? == "0",
+            "problems in the run {run}"
+        );
     }
 
     let mut page = String::new();
     let mut rest = TEMPLATE;
     while let Some((before, after)) = rest.split_once("{/") {
-        let (place, after) = after.split_once('}').context("an open brace in the template")?;
+        let (pointer, after) = after.split_once('}').context("an open brace in the template")?;
         page.push_str(before);
-        page.push_str(&figure(figures, &format!("/{place}"))?);
+        page.push_str(&format_value_at(results, &format!("/{pointer}"))?);
         rest = after;
     }
 
@@ -49,8 +58,13 @@ pub(super) fn render(figures: &Value) -> Result<String> {
     Ok(page)
 }
 
+/// Renders the page from the text of docs/reliability.json.
+pub(crate) fn render_from_json(json: &str) -> Result<String> {
+    render(&serde_json::from_str(json)?)
+}
+
 /// The runs that must have caught a planted bug.
-const PLANTED: [&str; 6] = [
+const PLANTED_BUG_RUNS: [&str; 6] = [
     "power-no-syncs",
     "power-no-journal-syncs",
     "kills-plant",
@@ -60,7 +74,7 @@ const PLANTED: [&str; 6] = [
 ];
 
 /// The runs of which the page says that they lost nothing.
-const CLEAN: [&str; 9] = [
+const LOSSLESS_RUNS: [&str; 9] = [
     "kills",
     "power",
     "calls",

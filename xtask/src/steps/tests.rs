@@ -12,9 +12,19 @@ fn a_failed_check_fails_the_run_and_stops_it_only_if_told() {
         RAN.fetch_add(1, Relaxed);
         Ok(ExitCode::SUCCESS)
     }
-    let good = Step { name: "good", about: "", needs: &[], run: passes };
-    let code = Step { name: "code", about: "", needs: &[], run: || Ok(ExitCode::FAILURE) };
-    let error = Step { name: "error", about: "", needs: &[], run: || anyhow::bail!("broken") };
+    let good = Step { name: "good", description: "", required_programs: &[], run: passes };
+    let code = Step {
+        name: "code",
+        description: "",
+        required_programs: &[],
+        run: || Ok(ExitCode::FAILURE),
+    };
+    let error = Step {
+        name: "error",
+        description: "",
+        required_programs: &[],
+        run: || anyhow::bail!("broken"),
+    };
     let steps = [&good, &code, &error, &good];
 
     let said = summarize(&steps.map(run_one), 4).expect_err("two have failed").to_string();

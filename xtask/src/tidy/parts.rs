@@ -42,36 +42,44 @@ const WITH_DRIVER: [&str; 12] = [
 /// No name in the gateway's code has one of these.
 const PROTOCOLS: [&str; 6] = ["amqp", "mqtt", "nats", "rocketmq", "stomp", "ledger::"];
 
+/// Reports violations of the crates' inner structure: import cycles between modules, protocol names in the gateway crate, and code that names an internal type which would give it more access than it needs.
 /// Takes the path and the text of every source file.
 pub(super) fn check(sources: &[(String, String)]) -> Vec<String> {
-    let mut complaints = Vec::new();
+    let mut problems = Vec::new();
     let crates = sources.iter().filter_map(|(file, _)| Some(file.split_once("/src/")?.0));
-    for home in BTreeSet::from_iter(crates.filter(|it| it.starts_with("crates/"))) {
-        let root = &format!("{home}/src/");
+    for crate_dir in
+        BTreeSet::from_iter(crates.filter(|directory| directory.starts_with("crates/")))
+    {
+        let root = &format!("{crate_dir}/src/");
         let files = sources
             .iter()
             .filter(|(file, _)| !file.ends_with("tests.rs") && !file.contains("/tests/"));
-        let files =
-            files.filter_map(|(file, text)| Some((module(file.strip_prefix(root)?), code(text))));
+        let files = files.filter_map(|(file, text)| {
+            Some((module_path(file.strip_prefix(root)?), strip_to_code(text)))
+        });
         let files = files.collect();
-        let mut imports = imports(&files);
-        if home == CHECKED_BY_FOLDER {
-            imports = by_folder(imports);
+        let mut imports = import_graph(&files);
+        if crate_dir == CHECKED_BY_FOLDER {
+            imports = merge_submodules(imports);
         }
 
-        if let Some(circle) = circle(&imports) {
-            complaints.push(format!(
+        if let Some(cycle) = find_cycle(&imports) {
+            problems.push(format!(
                 "in {root}, these modules import each other: {}",
-                circle.join(" -> ")
+                cycle.join(" -> ")
             ));
         }
     }
 
-    for (file, text) in sources.iter().filter(|it| it.0.starts_with("crates/edge/gateway/src/")) {
-        let code = code(text).to_lowercase();
-        let named = PROTOCOLS.iter().filter(|it| code.contains(*it));
-        complaints.extend(
-            named.map(|it| format!("{file} names {it}; that code belongs to the protocol")),
+    for (file, text) in
+        sources.iter().filter(|source| source.0.starts_with("crates/edge/gateway/src/"))
+    {
+        let code = strip_to_code(text).to_lowercase();
+        let named_protocols = PROTOCOLS.iter().filter(|protocol| code.contains(*protocol));
+        problems.extend(
+            named_protocols.map(|protocol| {
+                format!("{file} names {protocol}; that code belongs to the protocol")
+            }),
         );
     }
 
@@ -81,129 +89,143 @@ pub(super) fn check(sources: &[(String, String)]) -> Vec<String> {
             _ if serves_connections(file) => &AROUND_THE_GATEWAY,
             _ => continue,
         };
-        let code = code(text);
+        let code = strip_to_code(text);
 
-        // `Scope::Broker` is a variant, and `broker::Broker` the type.
+        // `Scope::Broker` is a variant, and `broker::BrokerProcess` the type.
         let is_named = |path: &str, name: &str| {
-            let mut parts =
-                path.split("::").skip_while(|it| it.starts_with(char::is_lowercase) && *it != name);
+            let mut parts = path
+                .split("::")
+                .skip_while(|segment| segment.starts_with(char::is_lowercase) && *segment != name);
             parts.next() == Some(name)
         };
 
-        for name in forbidden.iter().filter(|name| paths(&code).any(|path| is_named(path, name))) {
-            complaints.push(format!(
+        for name in
+            forbidden.iter().filter(|name| rust_paths(&code).any(|path| is_named(path, name)))
+        {
+            problems.push(format!(
                 "{file} uses {name}; give it the part that it needs, or an operation of the gateway"
             ));
         }
     }
-    complaints
+    problems
 }
 
+/// Whether `file` serves clients' connections, and so must reach the cluster only through permission checks.
+/// That holds for the HTTP crate, and for each protocol or application but Kafka, except for its modules in `WITH_DRIVER`.
 fn serves_connections(file: &str) -> bool {
-    let Some((home, inside)) = file.split_once("/src/") else { return false };
-    let is_protocol = ["crates/protocols/", "crates/apps/"]
+    let Some((crate_dir, relative_path)) = file.split_once("/src/") else { return false };
+    let is_protocol = ["crates/protocols/", "crates/apps/"].iter().any(|parent| {
+        crate_dir.strip_prefix(parent).is_some_and(|name| name != "kafka" && !name.contains('/'))
+    });
+    let top_module = relative_path.split('/').next().unwrap_or_default();
+    let may_use_driver = WITH_DRIVER
         .iter()
-        .any(|it| home.strip_prefix(it).is_some_and(|name| name != "kafka" && !name.contains('/')));
-    let first = inside.split('/').next().unwrap_or_default();
-    let has_driver =
-        WITH_DRIVER.iter().any(|it| *it == first || *it == first.trim_end_matches(".rs"));
-    home == "crates/http" || (is_protocol && !has_driver)
+        .any(|name| *name == top_module || *name == top_module.trim_end_matches(".rs"));
+    crate_dir == "crates/http" || (is_protocol && !may_use_driver)
 }
 
 /// `queues/led.rs` is `queues::led`, and the root is empty.
-fn module(file: &str) -> String {
+fn module_path(file: &str) -> String {
     file.trim_end_matches(".rs").trim_start_matches("lib").replace('/', "::")
 }
 
-/// Without comments, texts and tests.
-fn code(text: &str) -> String {
+/// Source text without comments, string literals and the test module.
+fn strip_to_code(text: &str) -> String {
     let text = text.split(")]\nmod tests {").next().unwrap_or_default();
     let lines = text.lines().filter(|line| !line.trim_start().starts_with("//"));
     lines.flat_map(|line| line.split('"').step_by(2).chain(["\n"])).collect()
 }
 
-fn paths(code: &str) -> impl Iterator<Item = &str> {
+fn rust_paths(code: &str) -> impl Iterator<Item = &str> {
     code.split(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != ':')
-        .filter(|it| !it.is_empty())
+        .filter(|path| !path.is_empty())
 }
 
 /// Writes `a::{b, c}` as `a::b, a::c`. Our imports have no group inside a group.
-fn ungrouped(code: &str) -> String {
+fn expand_import_groups(code: &str) -> String {
     let mut text = String::new();
     let mut rest = code;
     while let Some((before, after)) = rest.split_once("::{") {
         let (group, after) = after.split_once('}').unwrap_or((after, ""));
-        let prefix = paths(before).last().unwrap_or_default();
+        let prefix = rust_paths(before).last().unwrap_or_default();
         text.push_str(before.strip_suffix(prefix).unwrap_or(before));
-        text.extend(paths(group).map(|it| format!("{prefix}::{it}, ")));
+        text.extend(rust_paths(group).map(|member| format!("{prefix}::{member}, ")));
         rest = after;
     }
     text + rest
 }
 
-/// The modules that each module names.
-fn imports(files: &BTreeMap<String, String>) -> BTreeMap<&str, BTreeSet<&str>> {
-    let of_file = |own: &str, code: &str| {
-        let code = ungrouped(code);
-        let targets = paths(&code).filter(|path| path.contains("::")).filter_map(|path| {
-            let mut parts: Vec<&str> = own.split("::").filter(|it| !it.is_empty()).collect();
-            for (at, part) in path.split("::").enumerate() {
+/// Maps each module of a crate to the modules that its paths refer to. `files` maps each module's path to its code.
+fn import_graph(files: &BTreeMap<String, String>) -> BTreeMap<&str, BTreeSet<&str>> {
+    let imports_of = |importer: &str, code: &str| {
+        let code = expand_import_groups(code);
+        let targets = rust_paths(&code).filter(|path| path.contains("::")).filter_map(|path| {
+            let mut parts: Vec<&str> =
+                importer.split("::").filter(|segment| !segment.is_empty()).collect();
+            for (index, part) in path.split("::").enumerate() {
                 match part {
                     "crate" => parts.clear(),
                     "super" => drop(parts.pop()),
                     "self" => {}
                     // A child can be named without `self`.
-                    _ if at == 0 && !files.contains_key(&format!("{own}::{part}")) => {
+                    _ if index == 0 && !files.contains_key(&format!("{importer}::{part}")) => {
                         return None;
                     }
                     _ => parts.push(part),
                 }
             }
 
-            let known = |len| files.get_key_value(&parts[..len].join("::"));
-            (0..=parts.len()).rev().find_map(known).map(|it| it.0.as_str())
+            let module_with_prefix = |len| files.get_key_value(&parts[..len].join("::"));
+            (0..=parts.len()).rev().find_map(module_with_prefix).map(|entry| entry.0.as_str())
         });
 
-        let mut targets: BTreeSet<&str> = targets.filter(|it| *it != own).collect();
-        // The root imports everything, so an import from it closes a circle.
-        targets
-            .extend(files.keys().map(String::as_str).filter(|it| own.is_empty() && !it.is_empty()));
+        let mut targets: BTreeSet<&str> = targets.filter(|target| *target != importer).collect();
+        // The root imports everything, so an import from it closes a cycle.
+        targets.extend(
+            files
+                .keys()
+                .map(String::as_str)
+                .filter(|module| importer.is_empty() && !module.is_empty()),
+        );
         targets
     };
-    files.iter().map(|(own, code)| (own.as_str(), of_file(own, code))).collect()
+    files.iter().map(|(importer, code)| (importer.as_str(), imports_of(importer, code))).collect()
 }
 
-/// The imports between the top modules.
-fn by_folder<'a>(
+/// Merges each module of an import graph into its top-level module, and drops the imports within one.
+fn merge_submodules<'a>(
     imports: BTreeMap<&'a str, BTreeSet<&'a str>>,
 ) -> BTreeMap<&'a str, BTreeSet<&'a str>> {
-    let top = |module: &'a str| module.split("::").next().unwrap_or_default();
-    let mut folded: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-    for (own, targets) in imports {
-        folded
-            .entry(top(own))
-            .or_default()
-            .extend(targets.into_iter().map(top).filter(|it| *it != top(own)));
+    let top_module = |module: &'a str| module.split("::").next().unwrap_or_default();
+    let mut merged: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+    for (importer, targets) in imports {
+        merged.entry(top_module(importer)).or_default().extend(
+            targets.into_iter().map(top_module).filter(|target| *target != top_module(importer)),
+        );
     }
-    folded
+    merged
 }
 
-/// One circle, if there is any.
-fn circle<'a>(imports: &BTreeMap<&'a str, BTreeSet<&'a str>>) -> Option<Vec<&'a str>> {
-    let mut left = imports.clone();
-    while let Some(leaf) =
-        left.iter().find(|(_, to)| to.iter().all(|it| !left.contains_key(it))).map(|it| *it.0)
+/// Finds a cycle in an import graph. Returns its modules, with the first repeated at the end.
+fn find_cycle<'a>(imports: &BTreeMap<&'a str, BTreeSet<&'a str>>) -> Option<Vec<&'a str>> {
+    // After removing all modules that import nothing, each remaining one leads into a cycle.
+    let mut remaining = imports.clone();
+    while let Some(leaf) = remaining
+        .iter()
+        .find(|(_, targets)| targets.iter().all(|target| !remaining.contains_key(target)))
+        .map(|entry| *entry.0)
     {
-        left.remove(leaf);
+        remaining.remove(leaf);
     }
 
-    let mut way = vec![*left.keys().next_back()?];
+    let mut path = vec![*remaining.keys().next_back()?];
     loop {
-        let next = *left.get(way.last()?)?.iter().find(|it| left.contains_key(*it))?;
-        let seen = way.iter().position(|it| *it == next);
-        way.push(next);
-        if let Some(from) = seen {
-            return Some(way.split_off(from));
+        let next =
+            *remaining.get(path.last()?)?.iter().find(|target| remaining.contains_key(*target))?;
+        let earlier_index = path.iter().position(|module| *module == next);
+        path.push(next);
+        if let Some(cycle_start) = earlier_index {
+            return Some(path.split_off(cycle_start));
         }
     }
 }

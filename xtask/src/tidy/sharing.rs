@@ -18,17 +18,18 @@ const BUILDS: [&str; 6] = [
     "--package walser-rocketmq",
 ];
 
+/// Reports each crate that one of the everyday cargo commands would compile again, because it gets other features than in a build of the workspace.
 pub(super) fn check(root: &Path) -> Result<Vec<String>> {
-    let workspace = tree(root, "--workspace")?;
-    let mut complaints = Vec::new();
+    let workspace = cargo_tree(root, "--workspace")?;
+    let mut problems = Vec::new();
     for build in BUILDS {
-        complaints.extend(built_again(build, &tree(root, build)?, &workspace));
+        problems.extend(find_rebuilt_crates(build, &cargo_tree(root, build)?, &workspace));
     }
-    Ok(complaints)
+    Ok(problems)
 }
 
 /// Complains of each crate in `tree` that the workspace has only with other features.
-pub(super) fn built_again(build: &str, tree: &str, workspace: &str) -> Vec<String> {
+pub(super) fn find_rebuilt_crates(build: &str, tree: &str, workspace: &str) -> Vec<String> {
     let advice = "add the features that the workspace has to crates/base/dev-features";
     crates(tree)
         .difference(&crates(workspace))
@@ -40,10 +41,11 @@ fn crates(tree: &str) -> BTreeSet<&str> {
     tree.lines().map(|line| line.trim_end_matches(" (*)")).collect()
 }
 
-fn tree(root: &Path, build: &str) -> Result<String> {
+/// The output of `cargo tree` for these arguments: each crate of the build with its features.
+fn cargo_tree(root: &Path, arguments: &str) -> Result<String> {
     let output = Command::new("cargo")
         .args(["tree", "--color=never", "--prefix=none", "--format={p} [{f}]"])
-        .args(build.split(' '))
+        .args(arguments.split(' '))
         .current_dir(root)
         .output()?;
     ensure!(output.status.success(), "cargo tree: {}", String::from_utf8_lossy(&output.stderr));

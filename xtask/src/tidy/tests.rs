@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{architecture, header, layers, left_behind, links, machine_names, readme, sharing};
+use super::{
+    check_architecture_names, check_header, check_layers, check_links, check_local_paths,
+    check_readme_commands, check_unfinished_code, sharing,
+};
 
 fn uses(pairs: &[(&str, &[&str])]) -> BTreeMap<String, BTreeSet<String>> {
     pairs
@@ -15,51 +18,52 @@ fn uses(pairs: &[(&str, &[&str])]) -> BTreeMap<String, BTreeSet<String>> {
 
 #[test]
 fn an_arrow_that_points_up_is_found() {
-    assert_eq!(layers(&uses(&[("log", &["env", "records"])])), Vec::<String>::new());
-    assert_eq!(layers(&uses(&[("log", &["broker"])])).len(), 1);
-    assert_eq!(layers(&uses(&[("kafka", &["log"])])).len(), 1);
-    assert_eq!(layers(&uses(&[("common", &[])])).len(), 1, "a crate without a row");
+    assert_eq!(check_layers(&uses(&[("log", &["env", "records"])])), Vec::<String>::new());
+    assert_eq!(check_layers(&uses(&[("log", &["broker"])])).len(), 1);
+    assert_eq!(check_layers(&uses(&[("kafka", &["log"])])).len(), 1);
+    assert_eq!(check_layers(&uses(&[("common", &[])])).len(), 1, "a crate without a row");
 }
 
 #[test]
 fn a_file_without_a_header_is_found() {
-    assert!(header("a.rs", "//! Owns a.\n").is_none());
-    assert!(header("a.rs", "use b;\n").is_some());
-    assert!(header("a.rs", "").is_some());
+    assert!(check_header("a.rs", "//! Owns a.\n").is_none());
+    assert!(check_header("a.rs", "use b;\n").is_some());
+    assert!(check_header("a.rs", "").is_some());
 }
 
 #[test]
 fn what_was_left_behind_is_found() {
     let planted = "fn a() { to".to_owned() + "do!() }";
-    assert_eq!(left_behind("a.rs", &planted).len(), 1);
-    assert!(left_behind("a.rs", "fn a() {}").is_empty());
+    assert_eq!(check_unfinished_code("a.rs", &planted).len(), 1);
+    assert!(check_unfinished_code("a.rs", "fn a() {}").is_empty());
 }
 
 #[test]
 fn a_path_of_a_machine_is_found() {
     let planted = "see /wo".to_owned() + "rk/x";
-    assert_eq!(machine_names("a.md", &planted).len(), 1);
-    assert!(machine_names("a.md", "see docs/guide").is_empty());
+    assert_eq!(check_local_paths("a.md", &planted).len(), 1);
+    assert!(check_local_paths("a.md", "see docs/guide").is_empty());
 }
 
 #[test]
 fn a_library_with_other_features_is_found() {
     let workspace = "bytes v1 [std]\ntokio v1 [rt,test-util]\n";
-    assert!(sharing::built_again("", "bytes v1 [std] (*)\n", workspace).is_empty());
-    assert_eq!(sharing::built_again("", "tokio v1 [rt]\n", workspace).len(), 1);
+    assert!(sharing::find_rebuilt_crates("", "bytes v1 [std] (*)\n", workspace).is_empty());
+    assert_eq!(sharing::find_rebuilt_crates("", "tokio v1 [rt]\n", workspace).len(), 1);
 }
 
 #[test]
 fn a_test_that_is_not_built_is_found() {
-    for (switch, source, complaints) in [
+    for (switch, source, problems) in [
         ("test = false", "#[test]", 1),
         ("doctest = false", "#[test]", 0),
         ("doctest = false", "/// ```\n/// ```", 1),
         ("doctest = false", "/// ```text\n/// ```", 0),
     ] {
         let sources = [("a/src/lib.rs".to_owned(), source.to_owned())];
-        let found = super::unbuilt_tests("a/Cargo.toml", &format!("\n[lib]\n{switch}\n"), &sources);
-        assert_eq!(found.len(), complaints, "{switch}: {source}");
+        let found =
+            super::check_disabled_tests("a/Cargo.toml", &format!("\n[lib]\n{switch}\n"), &sources);
+        assert_eq!(found.len(), problems, "{switch}: {source}");
     }
 }
 
@@ -67,9 +71,9 @@ fn a_test_that_is_not_built_is_found() {
 fn a_missing_command_is_found() {
     let both = "cargo run --features dev -- quickstart\ncargo test --workspace\n";
     let ci = "cargo test --workspace\ncargo run --features dev -- quickstart --exit\n";
-    assert!(readme(both, ci).is_empty());
-    assert_eq!(readme("", ci).len(), 2);
-    assert_eq!(readme(both, "cargo test --workspace").len(), 1);
+    assert!(check_readme_commands(both, ci).is_empty());
+    assert_eq!(check_readme_commands("", ci).len(), 2);
+    assert_eq!(check_readme_commands(both, "cargo test --workspace").len(), 1);
 }
 
 #[test]
@@ -78,7 +82,7 @@ fn names_that_do_not_exist_are_found() {
     let text =
         "pub struct Log {}\nimpl Log { fn read() {} }\nenum Kind { Small }\nstruct Partitions;";
     let sources = [("crates/log/src/log.rs".to_owned(), text.to_owned())];
-    let check = |text: &str| architecture(text, &files, &sources);
+    let check = |text: &str| check_architecture_names(text, &files, &sources);
 
     for right in [
         "`crates/log/src/log.rs` `crates/log` `crates/log/` `log/src/log.rs` `log.rs`",
@@ -109,7 +113,7 @@ fn names_that_do_not_exist_are_found() {
 #[test]
 fn links_that_lead_nowhere_are_found() {
     let files = ["README.md".to_owned(), "docs/guide/README.md".to_owned()];
-    let check = |file: &str, text: &str| links(file, text, &files);
+    let check = |file: &str, text: &str| check_links(file, text, &files);
     let right =
         "[a](../../README.md) [b](README.md#part) [c](#part) [d](https://example.org/x) [e](..)";
     assert_eq!(check("docs/guide/README.md", right), Vec::<String>::new());
@@ -118,7 +122,7 @@ fn links_that_lead_nowhere_are_found() {
 
 #[test]
 fn a_protocol_or_an_internal_topic_without_a_way_is_found() {
-    let complaints = |protocol: &str, topic: &str| {
+    let problems = |protocol: &str, topic: &str| {
         let table = "A = \"__a\"\nUNUSED = \"__b\"\nclass Way\nWay(\"x\", \"mqtt\", (A,))";
         let sources = [
             ("config/src/protocols.rs", format!("Protocol {{ name: \"{protocol}\" }}")),
@@ -128,9 +132,9 @@ fn a_protocol_or_an_internal_topic_without_a_way_is_found() {
         super::ways::check(table, &sources).len()
     };
 
-    assert_eq!(complaints("mqtt", "\"__a\""), 0);
-    assert_eq!(complaints("coap", "\"__a\""), 1);
-    assert_eq!(complaints("mqtt", "\"__b\""), 1, "no way uses it");
-    assert_eq!(complaints("mqtt", "\"__c\""), 1);
-    assert_eq!(complaints("mqtt", "NAME"), 1, "a table in which the check finds nothing");
+    assert_eq!(problems("mqtt", "\"__a\""), 0);
+    assert_eq!(problems("coap", "\"__a\""), 1);
+    assert_eq!(problems("mqtt", "\"__b\""), 1, "no way uses it");
+    assert_eq!(problems("mqtt", "\"__c\""), 1);
+    assert_eq!(problems("mqtt", "NAME"), 1, "a table in which the check finds nothing");
 }

@@ -5,39 +5,41 @@ pub(super) const TABLE: &str = "compat/faults/contract/ways/table.py";
 const PROTOCOLS: &str = "crates/cluster/config/src/protocols.rs";
 const INTERNAL_TOPICS: &str = "crates/cluster/metadata/src/internal.rs";
 
-/// Takes the text of [`TABLE`], and the path and the text of every source file.
+/// Reports each protocol and each internal topic that the delivery contract's tests do not cover. Those tests call a path of a message through the broker a "way".
+/// Takes the text of their Python [`TABLE`], and the path and the text of every Rust source file.
 pub(super) fn check(table: &str, sources: &[(String, String)]) -> Vec<String> {
     let (constants, ways) = table.split_once("\nclass Way").unwrap_or((table, ""));
-    let mut complaints = Vec::new();
-    let mut declared = |file: &str, before: &str| {
-        let text = sources.iter().find(|it| it.0 == file).map_or("", |it| &it.1);
+    let mut problems = Vec::new();
+    let mut declared_names = |file: &str, prefix: &str| {
+        let text = sources.iter().find(|source| source.0 == file).map_or("", |source| &source.1);
         // Tests make up protocols of their own.
-        let names = literals_after(text.split("#[cfg(test)]").next().unwrap_or(text), before);
+        let names = literals_after(text.split("#[cfg(test)]").next().unwrap_or(text), prefix);
         if names.is_empty() {
-            complaints.push(format!("{file} has no `{before}`; correct xtask/src/tidy/ways.rs"));
+            problems.push(format!("{file} has no `{prefix}`; correct xtask/src/tidy/ways.rs"));
         }
         names
     };
 
-    let protocols = declared(PROTOCOLS, "Protocol { name: ");
-    let topics = declared(INTERNAL_TOPICS, "_TOPIC: &str = ");
+    let protocols = declared_names(PROTOCOLS, "Protocol { name: ");
+    let topics = declared_names(INTERNAL_TOPICS, "_TOPIC: &str = ");
     // A name such as `nats.websocket` is a second listener of a protocol.
-    let protocols = protocols.iter().filter(|it| !it.contains('.'));
-    for protocol in protocols.filter(|it| !ways.contains(&format!(", \"{it}\", "))) {
-        complaints.push(format!("the protocol {protocol} has no way in {TABLE}"));
+    let protocols = protocols.iter().filter(|name| !name.contains('.'));
+    for protocol in protocols.filter(|name| !ways.contains(&format!(", \"{name}\", "))) {
+        problems.push(format!("the protocol {protocol} has no way in {TABLE}"));
     }
 
-    for topic in topics.iter().filter(|it| it.starts_with("__")) {
-        let constant = constants.lines().find_map(|it| it.strip_suffix(&format!(" = \"{topic}\"")));
-        if !constant.is_some_and(|it| ways.contains(it)) {
-            complaints.push(format!("the internal topic {topic} has no way in {TABLE}"));
+    for topic in topics.iter().filter(|name| name.starts_with("__")) {
+        let constant =
+            constants.lines().find_map(|line| line.strip_suffix(&format!(" = \"{topic}\"")));
+        if !constant.is_some_and(|constant| ways.contains(constant)) {
+            problems.push(format!("the internal topic {topic} has no way in {TABLE}"));
         }
     }
-    complaints
+    problems
 }
 
-/// The string literal after each `before`.
-fn literals_after(text: &str, before: &str) -> Vec<String> {
+/// The string literal after each occurrence of `prefix`.
+fn literals_after(text: &str, prefix: &str) -> Vec<String> {
     let literal = |rest: &str| Some(rest.strip_prefix('"')?.split_once('"')?.0.to_owned());
-    text.split(before).skip(1).filter_map(literal).collect()
+    text.split(prefix).skip(1).filter_map(literal).collect()
 }

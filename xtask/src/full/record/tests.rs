@@ -3,7 +3,12 @@
 use super::*;
 
 fn run(passed: bool) -> Run {
-    Run { passed, commit: "0123abcd+".to_owned(), ended: "2026-01-31 23:59".to_owned(), seconds: 7 }
+    Run {
+        passed,
+        commit: "0123abcd+".to_owned(),
+        ended_at: "2026-01-31 23:59".to_owned(),
+        seconds: 7,
+    }
 }
 
 #[test]
@@ -35,7 +40,7 @@ fn only_a_clean_pass_has_a_commit() {
 #[test]
 fn a_wrong_row_is_named() {
     for row in ["<<<<<<< HEAD", "| a | fine | 1 | 2 | 3 |", "| a | passed | 1 | 2 | long |"] {
-        let error = parse(&format!("{HEAD}{row}\n")).unwrap_err().to_string();
+        let error = parse(&format!("{PAGE_HEADER}{row}\n")).unwrap_err().to_string();
         assert!(error.contains(row), "{error}");
     }
 }

@@ -12,7 +12,7 @@ fn runs() -> Runs {
         ("old", true, "before", "2025-12-01"),
     ];
     Runs::from(rows.map(|(name, passed, commit, ended)| {
-        (name.into(), Run { passed, commit: commit.into(), ended: ended.into(), seconds: 5 })
+        (name.into(), Run { passed, commit: commit.into(), ended_at: ended.into(), seconds: 5 })
     }))
 }
 
@@ -25,13 +25,14 @@ fn the_longest_wait_comes_first() {
 
 #[test]
 fn only_a_passed_run_shortens_the_guess() {
-    let seconds = ["old", "failed", "never", "chaos"].map(|name| expected(name, &runs()).as_secs());
+    let seconds =
+        ["old", "failed", "never", "chaos"].map(|name| expected_duration(name, &runs()).as_secs());
     assert_eq!(seconds, [5, 600, 600, 3_900]);
 }
 
 #[test]
 fn each_long_check_exists() {
     for (name, _) in LONG_MINUTES {
-        checks::named(name).unwrap();
+        checks::find_by_name(name).unwrap();
     }
 }
