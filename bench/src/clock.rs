@@ -4,12 +4,12 @@
 use rustix::time::{ClockId, Timespec, clock_gettime};
 
 /// Nanoseconds on the monotonic clock.
-pub(crate) fn now() -> u64 {
+pub(crate) fn now_ns() -> u64 {
     nanos(clock_gettime(ClockId::Monotonic))
 }
 
 /// CPU time used by this thread, in nanoseconds.
-pub(crate) fn thread_cpu() -> u64 {
+pub(crate) fn thread_cpu_ns() -> u64 {
     nanos(clock_gettime(ClockId::ThreadCPUTime))
 }
 
@@ -21,7 +21,7 @@ pub(crate) fn wall_ms() -> i64 {
 
 /// Converts a time of the monotonic clock to microseconds since the Unix epoch.
 pub(crate) fn to_wall_us(monotonic: u64) -> i64 {
-    let wall = nanos(clock_gettime(ClockId::Realtime)) - now().saturating_sub(monotonic);
+    let wall = nanos(clock_gettime(ClockId::Realtime)) - now_ns().saturating_sub(monotonic);
     (wall / 1000).cast_signed()
 }
 
@@ -31,13 +31,13 @@ pub(crate) fn to_wall_us(monotonic: u64) -> i64 {
     clippy::cast_sign_loss,
     reason = "`Workload::check` ensures that it is finite and not negative"
 )]
-pub(crate) fn from_seconds(seconds: f64) -> u64 {
+pub(crate) fn seconds_to_ns(seconds: f64) -> u64 {
     (seconds * 1e9) as u64
 }
 
 /// Converts nanoseconds to seconds.
 #[expect(clippy::cast_precision_loss, reason = "figures need no more than 15 digits")]
-pub(crate) fn to_seconds(nanos: u64) -> f64 {
+pub(crate) fn ns_to_seconds(nanos: u64) -> f64 {
     nanos as f64 / 1e9
 }
 

@@ -41,12 +41,12 @@ impl<'a> Cursor<'a> {
     }
 
     /// Reads the length of an array or of bytes. Null counts as empty.
-    pub(crate) fn count(&mut self) -> Option<usize> {
+    pub(crate) fn length(&mut self) -> Option<usize> {
         self.int32().map(|count| usize::try_from(count).unwrap_or(0))
     }
 
     /// Reads a text in the format of non-flexible versions. Null counts as empty.
-    pub(crate) fn text(&mut self) -> Option<&'a [u8]> {
+    pub(crate) fn string(&mut self) -> Option<&'a [u8]> {
         let len = self.int16()?;
         self.take(usize::try_from(len).unwrap_or(0))
     }

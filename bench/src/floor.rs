@@ -6,14 +6,14 @@
 //! overwrites full files from the start, lets clients use unlimited memory, and supports only the
 //! requests that the generator and the runner send.
 //!
-//! With followers, it responds only when they and it have synced the batch (`copies`).
+//! With followers, it responds only when they and it have synced the batch (`replicator`).
 //!
 //! It has one thread and one epoll. A fetch without data is parked until an append or until its
 //! timeout.
 
-mod copies;
 mod output;
 mod partition;
+mod replicator;
 mod serve;
 
 use std::collections::HashMap;
@@ -24,20 +24,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::clock;
-use crate::input::{Filled, Input};
-use crate::poller::{Poller, Ready};
+use crate::input::{ReadOutcome, ReceiveBuffer};
+use crate::poller::{Interest, Poller, Ready};
 
-pub use copies::follow;
+pub use replicator::follow;
 
-use copies::Copies;
-use output::Output;
-use serve::{Answer, Store};
+use output::ResponseBuffer;
+use replicator::Replicator;
+use serve::{Handled, Store};
 
 /// The token of the listener. Connections have lower tokens.
 const LISTENER: usize = usize::MAX >> 1;
 const INPUT_BYTES: usize = 256 << 10;
 /// How often the server checks whether it should stop, in nanoseconds.
-const LOOK_EVERY: u64 = 50_000_000;
+const STOP_CHECK_INTERVAL_NS: u64 = 50_000_000;
 
 /// The address and the files of a floor server.
 #[derive(Clone, Debug)]
@@ -50,12 +50,12 @@ pub struct FloorOptions {
     pub file_bytes_max: u64,
 }
 
-/// A floor server that is listening but not yet running.
+/// A minimal Kafka server that gives a lower bound for a broker's cost. It is listening, but not yet running.
 pub struct Floor {
     listener: TcpListener,
     poller: Poller,
     store: Store,
-    copies: Option<Copies>,
+    replicator: Option<Replicator>,
     connections: HashMap<usize, Connection>,
     next_token: usize,
     /// The connections whose fetch is waiting for an append.
@@ -66,15 +66,15 @@ pub struct Floor {
 #[derive(Debug)]
 struct Connection {
     stream: TcpStream,
-    input: Input,
+    input: ReceiveBuffer,
     /// Responses that have not been written yet.
-    output: Output,
-    waits_for_room: bool,
-    parked: Option<serve::Parked>,
+    output: ResponseBuffer,
+    is_write_blocked: bool,
+    parked: Option<serve::WaitingFetch>,
 }
 
 impl Floor {
-    /// Starts listening.
+    /// Binds the listener of this minimal baseline server, and creates its data directory.
     ///
     /// # Errors
     /// If the address is in use or the directory cannot be created.
@@ -89,7 +89,7 @@ impl Floor {
             listener,
             poller,
             store,
-            copies: None,
+            replicator: None,
             connections: HashMap::new(),
             next_token: 0,
             parked: Vec::new(),
@@ -107,6 +107,7 @@ impl Floor {
 
     /// A flag that makes [`Floor::run`] return when set to true.
     #[must_use]
+    #[deprecated = "RN:pub:1810081:stop:stop_flag"]
     pub fn stop(&self) -> Arc<AtomicBool> {
         self.stop.clone()
     }
@@ -115,8 +116,9 @@ impl Floor {
     ///
     /// # Errors
     /// If a follower cannot be reached, or the file cannot be written.
+    #[deprecated = "RN:pub:2469296:copying_to:with_followers"]
     pub fn copying_to(mut self, followers: &[SocketAddr], dir: &Path) -> io::Result<Self> {
-        self.copies = Some(Copies::connect(dir, followers)?);
+        self.replicator = Some(Replicator::connect(dir, followers)?);
         Ok(self)
     }
 
@@ -128,48 +130,52 @@ impl Floor {
         self
     }
 
-    /// Serves until it is told to stop.
+    /// Runs the event loop until the stop flag is set: accepts connections, handles requests, replicates their batches, and completes waiting fetches.
     ///
     /// # Errors
     /// If the epoll or the listener fails. A client's mistake only closes its connection.
     pub fn run(mut self) -> io::Result<()> {
         let mut ready: Vec<Ready> = Vec::new();
         while !self.stop.load(Ordering::Relaxed) {
-            let now = clock::now();
-            let until = self.parked_until().unwrap_or(u64::MAX).min(now + LOOK_EVERY);
+            let now = clock::now_ns();
+            let wake_at = self
+                .earliest_fetch_deadline()
+                .unwrap_or(u64::MAX)
+                .min(now + STOP_CHECK_INTERVAL_NS);
             // Round the time up, so that the timer is not reset at every wake-up.
-            let until = until.next_multiple_of(1_000_000);
-            self.poller.wait(Some(until), now, &mut ready)?;
+            let wake_at = wake_at.next_multiple_of(1_000_000);
+            self.poller.wait(Some(wake_at), now, &mut ready)?;
 
             for event in &ready {
                 if event.token == LISTENER {
                     self.accept()?;
                     continue;
                 }
-                if !self.serve(event.token, event.readable) {
+                if !self.handle_event(*event) {
                     self.close(event.token);
                 }
             }
 
-            self.commit(&ready)?;
-            self.wake()?;
+            self.replicate_and_respond(&ready)?;
+            self.complete_waiting_fetches()?;
         }
         Ok(())
     }
 
-    /// Sends the responses that have waited for the copies.
-    fn commit(&mut self, served: &[Ready]) -> io::Result<()> {
-        let Some(copies) = &mut self.copies else { return Ok(()) };
-        copies.commit()?;
+    /// Syncs the requests of this iteration locally and on all followers, and only then sends their responses. Does nothing without followers, where responses are sent at once.
+    fn replicate_and_respond(&mut self, served: &[Ready]) -> io::Result<()> {
+        let Some(replicator) = &mut self.replicator else { return Ok(()) };
+        replicator.commit()?;
         for &Ready { token, .. } in served {
             let connection = self.connections.get_mut(&token);
-            if connection.is_some_and(|it| it.flush(token, &self.poller).is_err()) {
+            if connection.is_some_and(|connection| connection.flush(token, &self.poller).is_err()) {
                 self.close(token);
             }
         }
         Ok(())
     }
 
+    /// Accepts all pending connections, and registers them with the poller.
     fn accept(&mut self) -> io::Result<()> {
         loop {
             let stream = match self.listener.accept() {
@@ -185,9 +191,9 @@ impl Floor {
             self.poller.add(&stream, token)?;
             let connection = Connection {
                 stream,
-                input: Input::new(4 << 10),
-                output: Output::default(),
-                waits_for_room: false,
+                input: ReceiveBuffer::new(4 << 10),
+                output: ResponseBuffer::default(),
+                is_write_blocked: false,
                 parked: None,
             };
             self.connections.insert(token, connection);
@@ -199,27 +205,33 @@ impl Floor {
         self.parked.retain(|parked| *parked != token);
     }
 
-    /// Reads, responds and writes. Returns false if the connection must be closed.
-    fn serve(&mut self, token: usize, readable: bool) -> bool {
+    /// Reads from a ready connection, and handles its complete requests. Returns false if the connection must be closed.
+    fn handle_event(&mut self, Ready { token, readable, .. }: Ready) -> bool {
         let Some(connection) = self.connections.get_mut(&token) else { return true };
         // Read nothing more while a fetch is parked or the socket has no room for responses.
-        if readable && connection.parked.is_none() && !connection.waits_for_room {
+        if readable && connection.parked.is_none() && !connection.is_write_blocked {
             match connection.input.fill(&connection.stream) {
-                Ok(Filled::Some) => connection.input.grow(INPUT_BYTES),
-                Ok(Filled::Nothing) => {}
-                Ok(Filled::Closed) | Err(_) => return false,
+                Ok(ReadOutcome::MaybeMore) => connection.input.grow(INPUT_BYTES),
+                Ok(ReadOutcome::Drained) => {}
+                Ok(ReadOutcome::Closed) | Err(_) => return false,
             }
         }
-        Self::answer(token, connection, &mut self.store, &mut self.copies, &mut self.parked)
-            && (self.copies.is_some() || connection.flush(token, &self.poller).is_ok())
+        // With followers, the responses have to wait until the batches are replicated.
+        Self::handle_requests(
+            token,
+            connection,
+            &mut self.store,
+            &mut self.replicator,
+            &mut self.parked,
+        ) && (self.replicator.is_some() || connection.flush(token, &self.poller).is_ok())
     }
 
-    /// Answers the complete frames received so far, until one has to wait.
-    fn answer(
+    /// Handles the complete requests in a connection's input, until a fetch has to wait for data. Returns false if a request is invalid or unsupported.
+    fn handle_requests(
         token: usize,
         connection: &mut Connection,
         store: &mut Store,
-        copies: &mut Option<Copies>,
+        replicator: &mut Option<Replicator>,
         parked: &mut Vec<usize>,
     ) -> bool {
         while connection.parked.is_none() {
@@ -229,13 +241,13 @@ impl Floor {
                 Err(_) => return false,
             };
             let request = connection.input.bytes_mut(frame);
-            if let Some(copies) = copies {
-                copies.add(request);
+            if let Some(replicator) = replicator {
+                replicator.add(request);
             }
 
-            match store.answer(request, &mut connection.output) {
-                Some(Answer::Done) => {}
-                Some(Answer::Park(fetch)) => {
+            match store.handle_request(request, &mut connection.output) {
+                Some(Handled::Done) => {}
+                Some(Handled::Park(fetch)) => {
                     connection.parked = Some(fetch);
                     parked.push(token);
                 }
@@ -245,40 +257,45 @@ impl Floor {
         true
     }
 
-    fn parked_until(&self) -> Option<u64> {
+    fn earliest_fetch_deadline(&self) -> Option<u64> {
         self.parked
             .iter()
             .filter_map(|token| self.connections.get(token)?.parked.as_ref())
-            .map(|fetch| fetch.until)
+            .map(|fetch| fetch.deadline_ns)
             .min()
     }
 
-    /// Answers the parked fetches that have data now or have timed out.
-    fn wake(&mut self) -> io::Result<()> {
+    /// Responds to the waiting fetches that have data now or have timed out, and handles the requests queued behind them.
+    fn complete_waiting_fetches(&mut self) -> io::Result<()> {
         if self.parked.is_empty() {
             return Ok(());
         }
 
-        let now = clock::now();
-        let mut lost = Vec::new();
+        let now = clock::now_ns();
+        let mut failed_tokens = Vec::new();
         for token in std::mem::take(&mut self.parked) {
             let Some(connection) = self.connections.get_mut(&token) else { continue };
             let Some(fetch) = connection.parked.take() else { continue };
-            if !self.store.is_due(&fetch, now) {
+            if !self.store.can_complete(&fetch, now) {
                 connection.parked = Some(fetch);
                 self.parked.push(token);
                 continue;
             }
 
-            self.store.finish(&fetch, &mut connection.output);
-            if !Self::answer(token, connection, &mut self.store, &mut self.copies, &mut self.parked)
-                || connection.flush(token, &self.poller).is_err()
+            self.store.write_fetch_response(&fetch, &mut connection.output);
+            if !Self::handle_requests(
+                token,
+                connection,
+                &mut self.store,
+                &mut self.replicator,
+                &mut self.parked,
+            ) || connection.flush(token, &self.poller).is_err()
             {
-                lost.push(token);
+                failed_tokens.push(token);
             }
         }
 
-        for token in lost {
+        for token in failed_tokens {
             self.close(token);
         }
         Ok(())
@@ -286,11 +303,13 @@ impl Floor {
 }
 
 impl Connection {
+    /// Writes pending responses. Asks the poller for write readiness only while the socket is full.
     fn flush(&mut self, token: usize, poller: &Poller) -> io::Result<()> {
-        let full = self.output.flush(&self.stream)?;
-        if full != self.waits_for_room {
-            self.waits_for_room = full;
-            poller.want_write(&self.stream, token, full)?;
+        let is_socket_full = self.output.flush(&self.stream)?;
+        if is_socket_full != self.is_write_blocked {
+            self.is_write_blocked = is_socket_full;
+            let interest = if is_socket_full { Interest::ReadWrite } else { Interest::Read };
+            poller.set_interest(&self.stream, token, interest)?;
         }
         Ok(())
     }

@@ -10,16 +10,16 @@ use records::{BatchBuilder, Codec, Timestamp};
 use wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 
-use crate::topics::{FETCH, encode};
+use crate::topics::{FETCH_VERSION, encode};
 use crate::workload::BatchShape;
 use crate::{BenchError, clock};
 
 /// The last version that is not flexible. Kafka 4 supports it.
-const PRODUCE: i16 = 8;
+const PRODUCE_VERSION: i16 = 8;
 /// Position of the correlation id in a frame, after length, API key and version.
-pub(crate) const CORRELATION_AT: usize = 8;
+pub(crate) const CORRELATION_ID_POSITION: usize = 8;
 /// Length of a frame up to and including the correlation id.
-pub(crate) const HEAD_LEN: usize = CORRELATION_AT + 4;
+pub(crate) const HEAD_LEN: usize = CORRELATION_ID_POSITION + 4;
 
 /// A complete frame except for its correlation id.
 ///
@@ -35,27 +35,27 @@ pub(crate) struct Frame {
 
 impl Frame {
     /// Creates a frame with a single part.
-    pub(crate) fn whole(bytes: &[u8]) -> Frame {
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Frame {
         Frame { front: Rc::from(bytes), tail: None }
     }
 
     /// Creates a frame that shares `tail` with other frames if it ends with the same bytes.
-    fn ending_in(bytes: &[u8], tail: &Rc<[u8]>) -> Frame {
+    fn with_shared_tail(bytes: &[u8], tail: &Rc<[u8]>) -> Frame {
         match bytes.strip_suffix(&**tail) {
             Some(front) if front.len() >= HEAD_LEN => {
                 Frame { front: Rc::from(front), tail: Some(Rc::clone(tail)) }
             }
-            Some(_) | None => Frame::whole(bytes),
+            Some(_) | None => Frame::from_bytes(bytes),
         }
     }
 
     /// Both parts. The second may be empty.
-    pub(crate) fn pieces(&self) -> (&[u8], &[u8]) {
+    pub(crate) fn parts(&self) -> (&[u8], &[u8]) {
         (&self.front, self.tail.as_deref().unwrap_or_default())
     }
 
     pub(crate) fn len(&self) -> usize {
-        let (front, tail) = self.pieces();
+        let (front, tail) = self.parts();
         front.len() + tail.len()
     }
 }
@@ -80,7 +80,7 @@ impl Random {
 
 /// Builds the batch of a workload, without producer id and compression. The values are random
 /// hexadecimal digits, which compress to about half their size.
-pub(crate) fn batch(shape: BatchShape, seed: u64) -> Result<Bytes, BenchError> {
+pub(crate) fn build_batch(shape: BatchShape, seed: u64) -> Result<Bytes, BenchError> {
     let mut random = Random::new(seed);
     let now = Timestamp(clock::wall_ms());
     let mut builder = BatchBuilder::new(Codec::None);
@@ -98,14 +98,13 @@ pub(crate) fn batch(shape: BatchShape, seed: u64) -> Result<Bytes, BenchError> {
     builder.build().map_err(|error| BenchError::Workload(format!("the batch: {error}")))
 }
 
-/// Builds a produce request with the same batch for each partition. `shared` is another copy of the
-/// batch, which all frames share.
-pub(crate) fn produce(
+/// Builds a Produce request with the same batch for each partition. `shared_batch` has the bytes of `batch`. The frame refers to it for its last batch, so that many frames need little cache.
+pub(crate) fn build_produce_frame(
     topic: &str,
     acks: i16,
     partitions: &[u32],
     batch: &Bytes,
-    shared: &Rc<[u8]>,
+    shared_batch: &Rc<[u8]>,
 ) -> Result<Frame, BenchError> {
     let request = ProduceRequest {
         transactional_id: None,
@@ -123,7 +122,7 @@ pub(crate) fn produce(
             ..TopicProduceData::default()
         }],
     };
-    Ok(Frame::ending_in(&encode(&request, PRODUCE, 0)?, shared))
+    Ok(Frame::with_shared_tail(&encode(&request, PRODUCE_VERSION, 0)?, shared_batch))
 }
 
 /// A fetch request whose offsets are set before each send.
@@ -131,7 +130,7 @@ pub(crate) fn produce(
 pub(crate) struct FetchFrame {
     bytes: Vec<u8>,
     /// Position of the first partition's offset.
-    first_offset_at: usize,
+    first_offset_position: usize,
 }
 
 /// Length of a partition in a fetch request: index, epoch, offset, log start offset, limit.
@@ -146,6 +145,7 @@ pub(crate) struct FetchLimits {
 }
 
 impl FetchFrame {
+    /// Encodes a Fetch request once, and finds the position of its first fetch offset, so that the offsets can be patched before each send.
     pub(crate) fn new(
         topic: &str,
         partitions: &[u32],
@@ -170,27 +170,30 @@ impl FetchFrame {
             ..FetchRequest::default()
         };
 
-        let bytes = encode(&request, FETCH, 0)?.to_vec();
+        let bytes = encode(&request, FETCH_VERSION, 0)?.to_vec();
         // The partitions are followed by the forgotten topics (none) and the rack (empty).
-        let tail = 4 + 2;
-        let first = bytes.len().checked_sub(tail + partitions.len() * FETCH_PARTITION_LEN);
-        let first_offset_at = first.map(|first| first + 8).ok_or_else(|| {
-            BenchError::Protocol("a fetch request is shorter than its partitions".to_owned())
-        })?;
-        Ok(FetchFrame { bytes, first_offset_at })
+        let trailer_len = 4 + 2;
+        let partitions_start =
+            bytes.len().checked_sub(trailer_len + partitions.len() * FETCH_PARTITION_LEN);
+        // The offset follows the partition's index and leader epoch.
+        let first_offset_position =
+            partitions_start.map(|partitions_start| partitions_start + 8).ok_or_else(|| {
+                BenchError::Protocol("a fetch request is shorter than its partitions".to_owned())
+            })?;
+        Ok(FetchFrame { bytes, first_offset_position })
     }
 
     /// Sets the offset of the partition at `index` in the list.
     pub(crate) fn set_offset(&mut self, index: usize, offset: i64) {
-        let at = self.first_offset_at + index * FETCH_PARTITION_LEN;
-        if let Some(place) = self.bytes.get_mut(at..at + 8) {
-            place.copy_from_slice(&offset.to_be_bytes());
+        let position = self.first_offset_position + index * FETCH_PARTITION_LEN;
+        if let Some(field) = self.bytes.get_mut(position..position + 8) {
+            field.copy_from_slice(&offset.to_be_bytes());
         }
     }
 
     /// The frame with its current offsets.
     pub(crate) fn frame(&self) -> Frame {
-        Frame::whole(&self.bytes)
+        Frame::from_bytes(&self.bytes)
     }
 }
 
@@ -202,7 +205,7 @@ mod tests {
     #[test]
     fn batch_is_valid_and_has_the_requested_size() {
         let shape = BatchShape { records: 16, value_bytes: 1000 };
-        let bytes = batch(shape, 7).unwrap();
+        let bytes = build_batch(shape, 7).unwrap();
         let found = records::Batch::parse(&bytes).unwrap();
         found.check_crc().unwrap();
         assert_eq!(found.header.record_count, 16);
@@ -213,17 +216,17 @@ mod tests {
 
     #[test]
     fn frames_share_the_batch_they_end_in() {
-        let bytes = batch(BatchShape { records: 2, value_bytes: 100 }, 7).unwrap();
+        let bytes = build_batch(BatchShape { records: 2, value_bytes: 100 }, 7).unwrap();
         let shared = Rc::from(&bytes[..]);
-        let one = produce("bench", 1, &[7], &bytes, &shared).unwrap();
-        let other = produce("bench", 1, &[8, 9], &bytes, &shared).unwrap();
+        let one = build_produce_frame("bench", 1, &[7], &bytes, &shared).unwrap();
+        let other = build_produce_frame("bench", 1, &[8, 9], &bytes, &shared).unwrap();
         for (frame, partitions) in [(one, vec![7]), (other, vec![8, 9])] {
-            let (front, tail) = frame.pieces();
+            let (front, tail) = frame.parts();
             assert_eq!(tail.as_ptr(), shared.as_ptr(), "the batch is stored once");
             assert_eq!(frame.len(), front.len() + bytes.len());
             let mut whole = Bytes::from([&front[4..], tail].concat());
             frame::decode_request_header(&mut whole).unwrap();
-            let read = ProduceRequest::decode_exact(whole, PRODUCE).unwrap();
+            let read = ProduceRequest::decode_exact(whole, PRODUCE_VERSION).unwrap();
             let found: Vec<i32> =
                 read.topic_data[0].partition_data.iter().map(|data| data.index).collect();
             assert_eq!(found, partitions);
@@ -238,9 +241,9 @@ mod tests {
         fetch.set_offset(0, 111);
         fetch.set_offset(2, i64::MAX);
 
-        let mut bytes = Bytes::from(fetch.frame().pieces().0[4..].to_vec());
+        let mut bytes = Bytes::from(fetch.frame().parts().0[4..].to_vec());
         frame::decode_request_header(&mut bytes).unwrap();
-        let read = FetchRequest::decode_exact(bytes, FETCH).unwrap();
+        let read = FetchRequest::decode_exact(bytes, FETCH_VERSION).unwrap();
         let found: Vec<(i32, i64)> = read.topics[0]
             .partitions
             .iter()

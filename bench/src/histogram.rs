@@ -10,10 +10,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// The number of bits that select a bucket within a power of two.
 const PRECISION_BITS: u32 = 6;
-const PER_POWER: u64 = 1 << PRECISION_BITS;
+const BUCKETS_PER_POWER: u64 = 1 << PRECISION_BITS;
 /// Covers 0 to 2^40 ns (18 minutes). Longer values count as the maximum.
 const POWERS: u64 = 40;
-const BUCKETS: usize = ((POWERS - PRECISION_BITS as u64 + 1) * PER_POWER) as usize;
+const BUCKETS: usize = ((POWERS - PRECISION_BITS as u64 + 1) * BUCKETS_PER_POWER) as usize;
 const VALUE_MAX: u64 = (1 << POWERS) - 1;
 
 /// A histogram of nanoseconds.
@@ -28,7 +28,7 @@ pub struct Histogram {
 
 /// The serialized form, with only the non-empty buckets.
 #[derive(Serialize, Deserialize)]
-struct Written {
+struct SerializedHistogram {
     sum: u64,
     min: u64,
     max: u64,
@@ -60,8 +60,8 @@ impl Histogram {
 
     /// Adds all values of another histogram.
     pub fn merge(&mut self, other: &Histogram) {
-        for (count, more) in self.counts.iter_mut().zip(&other.counts) {
-            *count += more;
+        for (count, other_count) in self.counts.iter_mut().zip(&other.counts) {
+            *count += other_count;
         }
         self.count += other.count;
         self.sum += other.sum;
@@ -94,7 +94,7 @@ impl Histogram {
         if self.count == 0 { 0.0 } else { self.sum as f64 / self.count as f64 }
     }
 
-    /// The value that a share (0 to 1) of the values does not exceed; 0 if there is none.
+    /// The value that `fraction` (0 to 1) of the recorded values do not exceed, rounded up to the end of its bucket. 0 if there are none.
     #[must_use]
     #[expect(
         clippy::cast_precision_loss,
@@ -102,13 +102,13 @@ impl Histogram {
         clippy::cast_sign_loss,
         reason = "the rank is from 0 to the count"
     )]
-    pub fn quantile(&self, share: f64) -> u64 {
-        let rank = ((self.count as f64 * share).ceil() as u64).max(1);
+    pub fn quantile(&self, fraction: f64) -> u64 {
+        let rank = ((self.count as f64 * fraction).ceil() as u64).max(1);
         let mut seen = 0;
         for (bucket, count) in self.counts.iter().enumerate() {
             seen += count;
             if seen >= rank {
-                return greatest_of(bucket).min(self.max).max(self.min());
+                return bucket_upper_bound(bucket).min(self.max).max(self.min());
             }
         }
         self.max
@@ -120,27 +120,28 @@ impl Histogram {
             .iter()
             .enumerate()
             .filter(|(_, count)| **count > 0)
-            .map(|(bucket, count)| (greatest_of(bucket), *count))
+            .map(|(bucket, count)| (bucket_upper_bound(bucket), *count))
     }
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "below BUCKETS")]
 fn bucket_of(nanos: u64) -> usize {
     let nanos = nanos.min(VALUE_MAX);
-    if nanos < 2 * PER_POWER {
+    if nanos < 2 * BUCKETS_PER_POWER {
         return nanos as usize;
     }
     let shift = nanos.ilog2() - PRECISION_BITS;
-    (u64::from(shift) * PER_POWER + (nanos >> shift)) as usize
+    (u64::from(shift) * BUCKETS_PER_POWER + (nanos >> shift)) as usize
 }
 
-fn greatest_of(bucket: usize) -> u64 {
+/// The largest value that falls into a bucket. Small values have a bucket each, and above them each power of two has `BUCKETS_PER_POWER` buckets.
+fn bucket_upper_bound(bucket: usize) -> u64 {
     let bucket = bucket as u64;
-    if bucket < 2 * PER_POWER {
+    if bucket < 2 * BUCKETS_PER_POWER {
         return bucket;
     }
-    let shift = bucket / PER_POWER - 1;
-    let mantissa = bucket - shift * PER_POWER;
+    let shift = bucket / BUCKETS_PER_POWER - 1;
+    let mantissa = bucket - shift * BUCKETS_PER_POWER;
     ((mantissa + 1) << shift) - 1
 }
 
@@ -157,7 +158,7 @@ impl fmt::Debug for Histogram {
 
 impl Serialize for Histogram {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        Written {
+        SerializedHistogram {
             sum: u64::try_from(self.sum).unwrap_or(u64::MAX),
             min: self.min(),
             max: self.max,
@@ -169,16 +170,17 @@ impl Serialize for Histogram {
 
 impl<'de> Deserialize<'de> for Histogram {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let written = Written::deserialize(deserializer)?;
+        let serialized = SerializedHistogram::deserialize(deserializer)?;
         let mut histogram = Histogram::default();
-        for (greatest, count) in written.buckets {
-            histogram.record_many(greatest, count);
+        for (upper_bound, count) in serialized.buckets {
+            histogram.record_many(upper_bound, count);
         }
 
+        // The buckets give only rounded values, so the exact ones replace them.
         if histogram.count > 0 {
-            histogram.min = written.min;
-            histogram.max = written.max;
-            histogram.sum = u128::from(written.sum);
+            histogram.min = serialized.min;
+            histogram.max = serialized.max;
+            histogram.sum = u128::from(serialized.sum);
         }
         Ok(histogram)
     }
@@ -193,7 +195,7 @@ mod tests {
         let mut value = 1_u64;
         let mut last = 0;
         while value < VALUE_MAX {
-            let greatest = greatest_of(bucket_of(value));
+            let greatest = bucket_upper_bound(bucket_of(value));
             assert!(greatest >= value, "{value} in a bucket up to {greatest}");
             assert!(greatest - value <= value / 64, "{value} in a bucket up to {greatest}");
             assert!(bucket_of(value) >= last, "buckets rise at {value}");
@@ -206,8 +208,8 @@ mod tests {
     #[test]
     fn buckets_are_contiguous() {
         for bucket in 1..BUCKETS {
-            assert_eq!(bucket_of(greatest_of(bucket)), bucket);
-            assert_eq!(bucket_of(greatest_of(bucket - 1) + 1), bucket);
+            assert_eq!(bucket_of(bucket_upper_bound(bucket)), bucket);
+            assert_eq!(bucket_of(bucket_upper_bound(bucket - 1) + 1), bucket);
         }
     }
 

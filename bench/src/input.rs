@@ -10,7 +10,7 @@ const FRAME_LEN_MAX: usize = 256 << 20;
 const LEN_SIZE: usize = 4;
 
 #[derive(Debug)]
-pub(crate) struct Input {
+pub(crate) struct ReceiveBuffer {
     buffer: Vec<u8>,
     start: usize,
     end: usize,
@@ -18,33 +18,37 @@ pub(crate) struct Input {
 
 /// The result of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Filled {
+pub(crate) enum ReadOutcome {
     /// More bytes were read, and the socket may have more.
-    Some,
+    MaybeMore,
     /// The socket has nothing more for now.
-    Nothing,
+    Drained,
     /// The peer has closed the connection.
     Closed,
 }
 
-impl Input {
+impl ReceiveBuffer {
     pub(crate) fn new(capacity: usize) -> Self {
-        Input { buffer: vec![0; capacity], start: 0, end: 0 }
+        ReceiveBuffer { buffer: vec![0; capacity], start: 0, end: 0 }
     }
 
-    /// Reads once, as much as fits into the buffer.
-    pub(crate) fn fill(&mut self, mut from: impl Read) -> io::Result<Filled> {
-        self.make_room()?;
-        let room = self.buffer.get_mut(self.end..).unwrap_or_default();
-        let asked = room.len();
-        match from.read(room) {
-            Ok(0) => Ok(Filled::Closed),
-            Ok(read) => {
-                self.end += read;
-                Ok(if read == asked { Filled::Some } else { Filled::Nothing })
+    /// Reads once from a non-blocking socket, as much as fits into the buffer. A short read means that the socket is drained.
+    pub(crate) fn fill(&mut self, mut source: impl Read) -> io::Result<ReadOutcome> {
+        self.reserve_for_frame()?;
+        let free_space = self.buffer.get_mut(self.end..).unwrap_or_default();
+        let capacity = free_space.len();
+        match source.read(free_space) {
+            Ok(0) => Ok(ReadOutcome::Closed),
+            Ok(bytes_read) => {
+                self.end += bytes_read;
+                Ok(if bytes_read == capacity {
+                    ReadOutcome::MaybeMore
+                } else {
+                    ReadOutcome::Drained
+                })
             }
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(Filled::Nothing),
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(Filled::Some),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(ReadOutcome::Drained),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(ReadOutcome::MaybeMore),
             Err(error) => Err(error),
         }
     }
@@ -52,23 +56,23 @@ impl Input {
     /// Returns the position of the next complete frame, without its length, and removes it from the
     /// pending bytes.
     pub(crate) fn next_frame(&mut self) -> io::Result<Option<Range<usize>>> {
-        let Some(needed) = self.frame_len()? else { return Ok(None) };
-        if self.end - self.start < needed {
+        let Some(frame_len) = self.frame_len()? else { return Ok(None) };
+        if self.end - self.start < frame_len {
             return Ok(None);
         }
-        let frame = self.start + LEN_SIZE..self.start + needed;
-        self.start += needed;
+        let frame = self.start + LEN_SIZE..self.start + frame_len;
+        self.start += frame_len;
         Ok(Some(frame))
     }
 
-    /// The bytes at a position returned by [`Input::next_frame`]. Valid until the next `fill`.
-    pub(crate) fn bytes(&self, at: Range<usize>) -> &[u8] {
-        self.buffer.get(at).unwrap_or_default()
+    /// The bytes at a position returned by [`ReceiveBuffer::next_frame`]. Valid until the next `fill`.
+    pub(crate) fn bytes(&self, range: Range<usize>) -> &[u8] {
+        self.buffer.get(range).unwrap_or_default()
     }
 
-    /// Like [`Input::bytes`], but mutable.
-    pub(crate) fn bytes_mut(&mut self, at: Range<usize>) -> &mut [u8] {
-        self.buffer.get_mut(at).unwrap_or_default()
+    /// Like [`ReceiveBuffer::bytes`], but mutable.
+    pub(crate) fn bytes_mut(&mut self, range: Range<usize>) -> &mut [u8] {
+        self.buffer.get_mut(range).unwrap_or_default()
     }
 
     /// Grows the buffer to at least `capacity` bytes.
@@ -88,20 +92,21 @@ impl Input {
         }
     }
 
-    fn make_room(&mut self) -> io::Result<()> {
+    /// Makes sure that the pending frame fits: moves the unread bytes to the front of the buffer, and grows it if necessary.
+    fn reserve_for_frame(&mut self) -> io::Result<()> {
         if self.start == self.end {
             self.start = 0;
             self.end = 0;
         }
 
-        let needed = self.frame_len()?.unwrap_or(0);
-        let short = needed.saturating_sub(self.buffer.len() - self.start);
-        if short > 0 || self.end == self.buffer.len() {
+        let frame_len = self.frame_len()?.unwrap_or(0);
+        let missing_bytes = frame_len.saturating_sub(self.buffer.len() - self.start);
+        if missing_bytes > 0 || self.end == self.buffer.len() {
             self.buffer.copy_within(self.start..self.end, 0);
             self.end -= self.start;
             self.start = 0;
-            if needed > self.buffer.len() {
-                self.buffer.resize(needed.next_power_of_two(), 0);
+            if frame_len > self.buffer.len() {
+                self.buffer.resize(frame_len.next_power_of_two(), 0);
             }
         }
         Ok(())
@@ -142,7 +147,7 @@ mod tests {
         }
 
         for step in [1, 2, 3, 7, 64, 1000] {
-            let mut input = Input::new(64);
+            let mut input = ReceiveBuffer::new(64);
             let mut drip = Drip { bytes: &bytes, step };
             let mut found = Vec::new();
             while !drip.bytes.is_empty() {
@@ -158,7 +163,7 @@ mod tests {
     #[test]
     fn invalid_length_is_refused_without_allocating() {
         for len in [-1_i32, i32::MAX] {
-            let mut input = Input::new(64);
+            let mut input = ReceiveBuffer::new(64);
             input.fill(&len.to_be_bytes()[..]).unwrap();
             assert!(input.next_frame().is_err(), "{len}");
             assert_eq!(input.buffer.len(), 64);

@@ -9,10 +9,10 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 
 use crate::BenchError;
-use crate::topics::{Control, EARLIEST, LATEST, check_code};
+use crate::topics::{Control, EARLIEST, LATEST, check_error_code};
 
 /// A version that is not flexible and that Kafka 4 supports.
-const METADATA: i16 = 7;
+const METADATA_VERSION: i16 = 7;
 
 /// Where a partition is, according to one node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -24,7 +24,7 @@ pub struct Placement {
 }
 
 impl Control {
-    /// Where the partitions `0..partitions` are.
+    /// Requests the leader's address and the number of in-sync replicas of each of the partitions `0..partitions`.
     ///
     /// # Errors
     /// If the topic does not exist, or one of the partitions has no leader.
@@ -33,14 +33,14 @@ impl Control {
         topic: &str,
         partitions: u32,
     ) -> Result<Vec<Placement>, BenchError> {
-        let asked =
+        let requested_topic =
             MetadataRequestTopic { name: Some(topic.into()), ..MetadataRequestTopic::default() };
         let request = MetadataRequest {
-            topics: Some(vec![asked]),
+            topics: Some(vec![requested_topic]),
             allow_auto_topic_creation: false,
             ..MetadataRequest::default()
         };
-        let response = self.exchange(&request, METADATA)?;
+        let response = self.call(&request, METADATA_VERSION)?;
 
         let mut addresses = BTreeMap::new();
         for node in &response.brokers {
@@ -50,21 +50,21 @@ impl Control {
             addresses.extend(address.map(|address| (node.node_id, address)));
         }
 
-        let mut found = BTreeMap::new();
-        for described in &response.topics {
-            check_code(described.error_code, || format!("metadata of {topic}"))?;
-            for partition in &described.partitions {
+        let mut placements = BTreeMap::new();
+        for topic_metadata in &response.topics {
+            check_error_code(topic_metadata.error_code, || format!("metadata of {topic}"))?;
+            for partition in &topic_metadata.partitions {
                 if let Some(leader) = addresses.get(&partition.leader_id) {
                     let in_sync = partition.isr_nodes.len();
                     let placement = Placement { leader: *leader, in_sync };
-                    found.insert(partition.partition_index, placement);
+                    placements.insert(partition.partition_index, placement);
                 }
             }
         }
 
         (0..partitions.cast_signed())
             .map(|index| {
-                found.get(&index).copied().ok_or_else(|| {
+                placements.get(&index).copied().ok_or_else(|| {
                     BenchError::Protocol(format!("partition {topic}-{index} has no leader"))
                 })
             })
@@ -89,13 +89,13 @@ struct Node {
 
 /// The part of a topic that belongs to one connection.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Share<'a> {
+pub(crate) struct ConnectionAssignment<'a> {
     /// The partitions that the connection's node leads.
     pub(crate) partitions: &'a [u32],
     /// The number of this connection among those to the same node, from 0.
-    pub(crate) rank: usize,
+    pub(crate) connection_index: usize,
     /// The number of connections to that node.
-    pub(crate) ranks: usize,
+    pub(crate) connection_count: usize,
 }
 
 impl Leaders {
@@ -107,14 +107,15 @@ impl Leaders {
         partitions: u32,
     ) -> Result<Self, BenchError> {
         let placements = Control::connect(address)?.placements(topic, partitions)?;
-        let mut led: BTreeMap<SocketAddr, Vec<u32>> = BTreeMap::new();
+        let mut partitions_by_leader: BTreeMap<SocketAddr, Vec<u32>> = BTreeMap::new();
         for (partition, placement) in (0..partitions).zip(placements) {
-            led.entry(placement.leader).or_default().push(partition);
+            partitions_by_leader.entry(placement.leader).or_default().push(partition);
         }
         let node = |(address, partitions)| {
             Ok(Node { address, control: Control::connect(address)?, partitions })
         };
-        let nodes = led.into_iter().map(node).collect::<Result<_, BenchError>>()?;
+        let nodes =
+            partitions_by_leader.into_iter().map(node).collect::<Result<_, BenchError>>()?;
         Ok(Leaders { topic: topic.to_owned(), nodes })
     }
 
@@ -123,19 +124,26 @@ impl Leaders {
         self.nodes.len()
     }
 
-    /// The node for each of `connections`, which take turns.
+    /// The leader's address for each of `connections`, assigned round-robin.
     pub(crate) fn addresses(&self, connections: usize) -> Vec<SocketAddr> {
         self.nodes.iter().map(|node| node.address).cycle().take(connections).collect()
     }
 
-    /// What belongs to a connection, if [`Leaders::addresses`] has chosen its node.
-    pub(crate) fn share(&self, connection: usize, connections: usize) -> Share<'_> {
-        let count = self.count().max(1);
-        let node = connection % count;
-        Share {
-            partitions: self.nodes.get(node).map_or(&[], |node| &node.partitions),
-            rank: connection / count,
-            ranks: (connections - node).div_ceil(count),
+    /// The partitions of the leader that [`Leaders::addresses`] gives to connection number `connection` of `connections`, and its index among that leader's connections.
+    pub(crate) fn assignment_of(
+        &self,
+        connection: usize,
+        connections: usize,
+    ) -> ConnectionAssignment<'_> {
+        let leader_count = self.count().max(1);
+        let leader_index = connection % leader_count;
+        ConnectionAssignment {
+            partitions: self
+                .nodes
+                .get(leader_index)
+                .map_or(&[], |leader_index| &leader_index.partitions),
+            connection_index: connection / leader_count,
+            connection_count: (connections - leader_index).div_ceil(leader_count),
         }
     }
 
@@ -149,13 +157,14 @@ impl Leaders {
         self.offsets(EARLIEST)
     }
 
+    /// Sends ListOffsets for `timestamp` to each leader. Returns the offsets in the order of the partitions.
     fn offsets(&mut self, timestamp: i64) -> Result<Vec<i64>, BenchError> {
-        let mut found = BTreeMap::new();
+        let mut offset_by_partition = BTreeMap::new();
         for node in &mut self.nodes {
-            let offsets = node.control.offsets(&self.topic, &node.partitions, timestamp)?;
-            found.extend(node.partitions.iter().copied().zip(offsets));
+            let offsets = node.control.list_offsets(&self.topic, &node.partitions, timestamp)?;
+            offset_by_partition.extend(node.partitions.iter().copied().zip(offsets));
         }
-        Ok(found.into_values().collect())
+        Ok(offset_by_partition.into_values().collect())
     }
 
     /// Reads batches of a partition; see [`Control::read_back`].

@@ -68,15 +68,15 @@ pub fn run(workload: &Workload, address: SocketAddr) -> Result<Outcome, BenchErr
     run_marked(workload, address, &mut |_| {})
 }
 
-/// Like [`run`], and calls `mark` on the generator's thread at the start and the end of the
-/// measured time. `mark` must be quick, because nothing is sent in the meantime.
+/// Like [`run`], and calls `on_boundary` on the generator's thread at the start and the end of the measured time. It must be quick, because nothing is sent in the meantime.
 ///
 /// # Errors
 /// Like [`run`].
+#[deprecated = "RN:pub:6249561:run_marked:run_with_callback"]
 pub fn run_marked(
     workload: &Workload,
     address: SocketAddr,
-    mark: &mut dyn FnMut(Mark),
+    on_boundary: &mut dyn FnMut(Mark),
 ) -> Result<Outcome, BenchError> {
-    replay::run(workload, address, mark)
+    replay::run(workload, address, on_boundary)
 }

@@ -10,7 +10,7 @@ use walser_bench::floor::{Floor, FloorOptions, follow};
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
 #[derive(Parser)]
-enum Verb {
+enum Command {
     /// Apply a workload, and print its outcome as JSON.
     Load {
         /// A node of the cluster.
@@ -43,12 +43,12 @@ enum Verb {
 
 fn main() -> anyhow::Result<()> {
     let address = |port| SocketAddr::from(([127, 0, 0, 1], port));
-    match Verb::parse() {
-        Verb::Load { address, workload } => {
+    match Command::parse() {
+        Command::Load { address, workload } => {
             let outcome = walser_bench::run(&serde_json::from_str(&workload)?, address)?;
             serde_json::to_writer(std::io::stdout(), &outcome)?;
         }
-        Verb::Floor { port, dir, follower } => {
+        Command::Floor { port, dir, follower } => {
             let options =
                 FloorOptions { address: address(port), dir, file_bytes_max: FILE_BYTES_MAX };
             let floor = Floor::bind(&options)?;
@@ -57,7 +57,7 @@ fn main() -> anyhow::Result<()> {
                 false => floor.copying_to(&follower, &options.dir)?.run()?,
             }
         }
-        Verb::Follower { port, dir } => follow(&TcpListener::bind(address(port))?, &dir)?,
+        Command::Follower { port, dir } => follow(&TcpListener::bind(address(port))?, &dir)?,
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The results of a run: [`Outcome`], with everything counted between the two marks.
+//! The results of a run: [`Outcome`], with everything counted in the measured time.
 //!
 //! It contains what the generator observed and what the generator itself used. The program that started
 //! the broker measures the broker's usage, between [`Mark::Start`] and [`Mark::End`].
@@ -22,6 +22,7 @@ pub const ACHIEVED_SHARE_MIN: f64 = 0.99;
 
 /// The start and end of the measured time, at which the caller reads its own clocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[deprecated = "RN:pub:3848535:Mark:Boundary"]
 pub enum Mark {
     /// The warm-up is over.
     Start,
@@ -34,9 +35,9 @@ pub enum Mark {
 pub struct Outcome {
     /// The workload.
     pub workload: Workload,
-    /// The time between the marks in seconds.
+    /// The measured time in seconds.
     pub seconds: f64,
-    /// Requests answered between the marks: produce requests, fetches, commits or rounds.
+    /// Requests answered in the measured time: produce requests, fetches or commits.
     pub requests: u64,
     /// Other requests: heartbeats, or fetches of the consumers in an end-to-end run.
     pub other_requests: u64,
@@ -72,6 +73,7 @@ pub struct Outcome {
 
 /// A batch that was acknowledged. Times are microseconds since the Unix epoch, as in a broker's log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[deprecated = "RN:pub:6952171:Answered:AckedBatch"]
 pub struct Answered {
     /// The partition.
     pub partition: u32,
@@ -85,8 +87,9 @@ pub struct Answered {
 
 /// The generator's own usage.
 #[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[deprecated = "RN:pub:9014020:Generator:GeneratorUsage"]
 pub struct Generator {
-    /// CPU seconds of its thread between the marks.
+    /// CPU seconds of its thread in the measured time.
     pub cpu_seconds: f64,
     /// The CPU time as a share of one core.
     pub busy_share: f64,
@@ -138,9 +141,9 @@ impl From<&[Histogram]> for Latency {
     fn from(seconds: &[Histogram]) -> Self {
         let mut histogram = Histogram::default();
         seconds.iter().for_each(|second| histogram.merge(second));
-        let of_second = |second: &Histogram| micros(second.quantile(0.99));
+        let p99_us = |second: &Histogram| micros(second.quantile(0.99));
         Latency {
-            p99_us_by_second: seconds.iter().map(of_second).collect(),
+            p99_us_by_second: seconds.iter().map(p99_us).collect(),
             count: histogram.count(),
             min_us: micros(histogram.min()),
             mean_us: histogram.mean() / 1000.0,

@@ -14,7 +14,7 @@ use rustix::time::{
 
 /// The token of the timer. Sockets have lower tokens.
 const TIMER: u64 = u64::MAX;
-const EVENTS_AT_ONCE: usize = 512;
+const EVENTS_PER_WAIT: usize = 512;
 
 /// A socket that is ready.
 #[derive(Clone, Copy, Debug)]
@@ -24,11 +24,18 @@ pub(crate) struct Ready {
     pub(crate) writable: bool,
 }
 
+/// What a socket is polled for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Interest {
+    Read,
+    ReadWrite,
+}
+
 pub(crate) struct Poller {
     epoll: OwnedFd,
     timer: OwnedFd,
     /// When the timer fires, in nanoseconds on the monotonic clock.
-    armed: Option<u64>,
+    timer_deadline: Option<u64>,
     events: Vec<Event>,
 }
 
@@ -40,7 +47,12 @@ impl Poller {
             TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC,
         )?;
         epoll::add(&epoll, &timer, EventData::new_u64(TIMER), EventFlags::IN)?;
-        Ok(Poller { epoll, timer, armed: None, events: Vec::with_capacity(EVENTS_AT_ONCE) })
+        Ok(Poller {
+            epoll,
+            timer,
+            timer_deadline: None,
+            events: Vec::with_capacity(EVENTS_PER_WAIT),
+        })
     }
 
     /// Reports when `socket` becomes readable.
@@ -50,28 +62,32 @@ impl Poller {
     }
 
     /// Starts or stops reporting when the socket becomes writable.
-    pub(crate) fn want_write(&self, socket: impl AsFd, token: usize, on: bool) -> io::Result<()> {
+    pub(crate) fn set_interest(
+        &self,
+        socket: impl AsFd,
+        token: usize,
+        interest: Interest,
+    ) -> io::Result<()> {
         let mut flags = EventFlags::IN | EventFlags::RDHUP;
-        if on {
+        if interest == Interest::ReadWrite {
             flags |= EventFlags::OUT;
         }
         Ok(epoll::modify(&self.epoll, socket, EventData::new_u64(token as u64), flags)?)
     }
 
-    /// Waits for a socket or until the monotonic clock reaches `until`, and puts the ready sockets
-    /// into `ready`.
+    /// Waits until a socket is ready or the monotonic clock reaches `deadline`, in nanoseconds. Puts the ready sockets into `ready`.
     pub(crate) fn wait(
         &mut self,
-        until: Option<u64>,
+        deadline: Option<u64>,
         now: u64,
         ready: &mut Vec<Ready>,
     ) -> io::Result<()> {
         ready.clear();
         let zero = Timespec { tv_sec: 0, tv_nsec: 0 };
-        let timeout = match until {
-            Some(until) if until <= now => Some(&zero),
+        let timeout = match deadline {
+            Some(deadline) if deadline <= now => Some(&zero),
             _ => {
-                self.arm(until)?;
+                self.set_timer(deadline)?;
                 None
             }
         };
@@ -82,12 +98,12 @@ impl Poller {
             Err(error) => return Err(error.into()),
         }
 
-        let mut rang = false;
+        let mut timer_fired = false;
         for event in &self.events {
             let flags = event.flags;
             let data = event.data;
             match usize::try_from(data.u64()) {
-                _ if data.u64() == TIMER => rang = true,
+                _ if data.u64() == TIMER => timer_fired = true,
                 Ok(token) => ready.push(Ready {
                     token,
                     readable: flags.intersects(
@@ -99,29 +115,31 @@ impl Poller {
             }
         }
 
-        if rang {
+        if timer_fired {
             // Reading the timer silences it until it is armed again.
             let mut expirations = [0_u8; 8];
             let _ = rustix::io::read(&self.timer, &mut expirations);
-            self.armed = None;
+            self.timer_deadline = None;
         }
         Ok(())
     }
 
-    fn arm(&mut self, until: Option<u64>) -> io::Result<()> {
-        if self.armed == until {
+    /// Sets the timer to an absolute `deadline` in nanoseconds, or disarms it. Skips the system call if nothing changes.
+    fn set_timer(&mut self, deadline: Option<u64>) -> io::Result<()> {
+        if self.timer_deadline == deadline {
             return Ok(());
         }
 
         let zero = Timespec { tv_sec: 0, tv_nsec: 0 };
-        let at = until.unwrap_or(0);
+        // Zero disarms a timerfd.
+        let deadline_ns = deadline.unwrap_or(0);
         let it_value = Timespec {
-            tv_sec: i64::try_from(at / 1_000_000_000).unwrap_or(i64::MAX),
-            tv_nsec: i64::try_from(at % 1_000_000_000).unwrap_or(0),
+            tv_sec: i64::try_from(deadline_ns / 1_000_000_000).unwrap_or(i64::MAX),
+            tv_nsec: i64::try_from(deadline_ns % 1_000_000_000).unwrap_or(0),
         };
-        let when = Itimerspec { it_interval: zero, it_value };
-        timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &when)?;
-        self.armed = until;
+        let timer_spec = Itimerspec { it_interval: zero, it_value };
+        timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &timer_spec)?;
+        self.timer_deadline = deadline;
         Ok(())
     }
 }

@@ -13,15 +13,15 @@
 //! - Latency is counted for every request whose intended start is within the measured time, even if
 //!   its response arrives later.
 
+mod connection;
 mod end_to_end;
 mod fetch;
 mod fetched;
 mod groups;
-mod link;
+mod idle;
 mod produce;
-mod rounds;
 mod schedule;
-mod tally;
+mod stats;
 
 use std::net::SocketAddr;
 
@@ -33,28 +33,28 @@ use crate::topics::{Control, error_name};
 use crate::workload::{Mode, Workload};
 use crate::{BenchError, Generator, Latency, Mark, Outcome, Verified, clock};
 
-use link::{Link, Sent};
-use tally::Tally;
+use connection::{Connection, InFlight};
+use stats::RunStats;
 
 /// How long the outstanding requests may take after the last send, in nanoseconds.
-const DRAIN_WITHIN: u64 = 30_000_000_000;
+const DRAIN_TIMEOUT_NS: u64 = 30_000_000_000;
 /// The number of bytes that a load with low priority reads at a time.
-const GIVE_WAY_BYTES: u64 = 256 << 10;
+const BACKGROUND_READ_BYTES: u64 = 256 << 10;
 /// The maximum number of partitions to read back from.
-const SAMPLES: usize = 8;
+const SAMPLED_PARTITIONS_MAX: usize = 8;
 
 /// Decides what is sent and handles the responses.
 trait Load {
     /// When [`Load::tick`] must be called next; `None` if only responses drive the load.
-    fn due(&self) -> Option<u64>;
+    fn next_send_time(&self) -> Option<u64>;
 
     /// Sends what is due.
     fn tick(&mut self, now: u64, context: &mut Context) -> Result<(), BenchError>;
 
-    /// Handles the response to the request in `sent`. `body` starts after the correlation id.
-    fn reply(
+    /// Handles the response to the request in `request`. `body` starts after the correlation id.
+    fn on_response(
         &mut self,
-        sent: Sent,
+        request: InFlight,
         body: &[u8],
         now: u64,
         context: &mut Context,
@@ -73,34 +73,35 @@ trait Load {
 
 /// The connections and counters that a load uses.
 struct Context {
-    links: Vec<Link>,
-    tally: Tally,
+    connections: Vec<Connection>,
+    stats: RunStats,
     /// Requests without a response, on all connections.
     in_flight: u64,
     /// Whether new work must no longer be started. Only work that others wait for continues.
     stopping: bool,
     /// Connections with unsent frames.
-    unsent: Vec<usize>,
+    to_flush: Vec<usize>,
 }
 
 impl Context {
-    /// Queues a frame. It is sent when the load returns.
-    fn send(&mut self, sent: Sent, frame: frames::Frame) {
-        if let Some(link) = self.links.get_mut(sent.link) {
-            if !link.has_unsent() {
-                self.unsent.push(sent.link);
+    /// Queues a request's frame on its connection. It is written when the engine next flushes.
+    fn send(&mut self, request: InFlight, frame: frames::Frame) {
+        if let Some(connection) = self.connections.get_mut(request.connection) {
+            if !connection.has_unsent() {
+                self.to_flush.push(request.connection);
             }
-            link.send(sent, frame);
+            connection.send(request, frame);
             self.in_flight += 1;
         }
     }
 }
 
-/// Runs a workload; see [`crate::run_marked`].
+/// Runs a workload against a cluster: builds the load for its mode, opens the connections, measures, and verifies the result.
+/// Calls `on_boundary` at the start and the end of the measured time.
 pub(crate) fn run(
     workload: &Workload,
     address: SocketAddr,
-    mark: &mut dyn FnMut(Mark),
+    on_boundary: &mut dyn FnMut(Mark),
 ) -> Result<Outcome, BenchError> {
     workload.check()?;
     let connections = workload.connections as usize;
@@ -108,70 +109,78 @@ pub(crate) fn run(
     match workload.mode {
         Mode::Produce { .. } => {
             let mut leaders = find_leaders()?;
-            let before = leaders.high_watermarks()?;
+            let initial_watermarks = leaders.high_watermarks()?;
             let load = produce::Produce::new(workload, &leaders)?;
             let engine = Engine::new(workload, &leaders.addresses(connections))?;
-            let (outcome, tally) = engine.run(load, mark)?;
-            finish(workload, outcome, &tally, Some((&mut leaders, &before)))
+            let (outcome, stats) = engine.run(load, on_boundary)?;
+            validate_outcome(workload, outcome, &stats, Some((&mut leaders, &initial_watermarks)))
         }
         Mode::EndToEnd { consumers, .. } => {
             let mut leaders = find_leaders()?;
-            let before = leaders.high_watermarks()?;
-            let load = end_to_end::EndToEnd::new(workload, consumers, &before, &leaders)?;
+            let initial_watermarks = leaders.high_watermarks()?;
+            let load =
+                end_to_end::EndToEnd::new(workload, consumers, &initial_watermarks, &leaders)?;
             let mut addresses = leaders.addresses(connections);
             addresses.extend(leaders.addresses(leaders.count() * consumers as usize));
             let engine = Engine::new(workload, &addresses)?;
-            let (outcome, tally) = engine.run(load, mark)?;
-            finish(workload, outcome, &tally, Some((&mut leaders, &before)))
+            let (outcome, stats) = engine.run(load, on_boundary)?;
+            validate_outcome(workload, outcome, &stats, Some((&mut leaders, &initial_watermarks)))
         }
         Mode::Fetch { window, response_bytes, rate_max } => {
             let mut leaders = find_leaders()?;
-            let starts = leaders.log_starts()?;
-            let load =
-                fetch::Fetch::new(workload, window, response_bytes, rate_max, &starts, &leaders)?;
+            let log_starts = leaders.log_starts()?;
+            let load = fetch::Fetch::new(
+                workload,
+                window,
+                response_bytes,
+                rate_max,
+                &log_starts,
+                &leaders,
+            )?;
             let engine = Engine::new(workload, &leaders.addresses(connections))?;
-            let (outcome, tally) = engine.run(load, mark)?;
-            let mut outcome = finish(workload, outcome, &tally, None)?;
+            let (outcome, stats) = engine.run(load, on_boundary)?;
+            let mut outcome = validate_outcome(workload, outcome, &stats, None)?;
             if workload.verify {
-                outcome.verified = Some(sample(workload, &mut leaders)?);
+                outcome.verified = Some(verify_sample(workload, &mut leaders)?);
             }
             Ok(outcome)
         }
         Mode::Idle => {
             let engine = Engine::new(workload, &vec![address; connections])?;
-            let (outcome, tally) = engine.run(rounds::Idle, mark)?;
-            finish(workload, outcome, &tally, None)
+            let (outcome, stats) = engine.run(idle::Idle, on_boundary)?;
+            validate_outcome(workload, outcome, &stats, None)
         }
         Mode::Groups { groups, members, .. } => {
-            groups::find_coordinator(&mut Control::connect(address)?)?;
+            groups::wait_for_coordinator(&mut Control::connect(address)?)?;
             let load = groups::Groups::new(workload, groups, members)?;
             let engine = Engine::new(workload, &vec![address; (groups * members) as usize])?;
-            let (outcome, tally) = engine.run(load, mark)?;
-            finish(workload, outcome, &tally, None)
+            let (outcome, stats) = engine.run(load, on_boundary)?;
+            validate_outcome(workload, outcome, &stats, None)
         }
     }
 }
 
-/// Reads back the first batches of some partitions.
-fn sample(workload: &Workload, leaders: &mut Leaders) -> Result<Verified, BenchError> {
-    let starts = leaders.log_starts()?;
+/// Reads back the first batches of some partitions, and checks their CRCs.
+fn verify_sample(workload: &Workload, leaders: &mut Leaders) -> Result<Verified, BenchError> {
+    let log_starts = leaders.log_starts()?;
     let mut verified = Verified::default();
-    let step = starts.len().div_ceil(SAMPLES).max(1);
-    for (partition, start) in (0..workload.partitions).zip(starts).step_by(step) {
+    let step = log_starts.len().div_ceil(SAMPLED_PARTITIONS_MAX).max(1);
+    for (partition, start) in (0..workload.partitions).zip(log_starts).step_by(step) {
         verified.batches_read_back += leaders.read_back(partition, start)?;
     }
     Ok(verified)
 }
 
-/// Verifies the outcome and refuses the run if its figures must not be used.
-fn finish(
+/// Rejects a benchmark run that has had error responses, or no responses, or whose records cannot be verified.
+/// For a run that has produced, `produced` has the leaders and the high watermarks before it.
+fn validate_outcome(
     workload: &Workload,
     mut outcome: Outcome,
-    tally: &Tally,
+    stats: &RunStats,
     produced: Option<(&mut Leaders, &[i64])>,
 ) -> Result<Outcome, BenchError> {
     let mut reasons = Vec::new();
-    for (code, count) in &tally.errors {
+    for (code, count) in &stats.errors {
         let name = error_name(*code);
         reasons.push(format!("{count} responses with {name}"));
         outcome.errors.insert(name, *count);
@@ -181,8 +190,10 @@ fn finish(
         reasons.push("no requests were answered in the measured time".to_owned());
     }
 
-    if let Some((leaders, before)) = produced.filter(|_| workload.verify && reasons.is_empty()) {
-        match verify(workload, tally, leaders, before) {
+    if let Some((leaders, initial_watermarks)) =
+        produced.filter(|_| workload.verify && reasons.is_empty())
+    {
+        match verify_produced(workload, stats, leaders, initial_watermarks) {
             Ok(verified) => outcome.verified = Some(verified),
             Err(error) => reasons.push(error.to_string()),
         }
@@ -195,41 +206,41 @@ fn finish(
     }
 }
 
-/// Compares the high watermarks with the acknowledged records, and reads a sample back.
-fn verify(
+/// Checks that each partition's high watermark has risen by exactly the acknowledged records, and reads a sample of batches back.
+fn verify_produced(
     workload: &Workload,
-    tally: &Tally,
+    stats: &RunStats,
     leaders: &mut Leaders,
     before: &[i64],
 ) -> Result<Verified, BenchError> {
     let after = leaders.high_watermarks()?;
     let mut verified = Verified::default();
     for (partition, (after, before)) in after.iter().zip(before).enumerate() {
-        let rose = u64::try_from(after - before).unwrap_or(0);
-        let acked = tally.acked_records.get(partition).copied().unwrap_or(0);
-        if rose != acked {
+        let increase = u64::try_from(after - before).unwrap_or(0);
+        let acked = stats.acked_records.get(partition).copied().unwrap_or(0);
+        if increase != acked {
             return Err(BenchError::Protocol(format!(
-                "partition {partition}: {acked} records were acknowledged, but the high watermark rose by {rose}"
+                "partition {partition}: {acked} records were acknowledged, but the high watermark rose by {increase}"
             )));
         }
-        verified.records += rose;
+        verified.records += increase;
     }
 
-    let starts = leaders.log_starts()?;
+    let log_starts = leaders.log_starts()?;
     let batch_records = i64::from(workload.batch.records);
-    let step = after.len().div_ceil(SAMPLES).max(1);
+    let step = after.len().div_ceil(SAMPLED_PARTITIONS_MAX).max(1);
     for partition in (0..workload.partitions).step_by(step) {
-        let at = partition as usize;
+        let index = partition as usize;
         let (Some(end), Some(before), Some(start)) =
-            (after.get(at), before.get(at), starts.get(at))
+            (after.get(index), before.get(index), log_starts.get(index))
         else {
             continue;
         };
         if end > before {
-            // Read the last batches. The floor server keeps no others, and a broker with retention
+            // Read the last batches. The baseline server keeps no others, and a broker with retention
             // limits may not either.
-            let from = (end - 20 * batch_records).max(*before).max(*start);
-            verified.batches_read_back += leaders.read_back(partition, from)?;
+            let read_offset = (end - 20 * batch_records).max(*before).max(*start);
+            verified.batches_read_back += leaders.read_back(partition, read_offset)?;
         }
     }
     Ok(verified)
@@ -245,56 +256,60 @@ struct Engine<'a> {
 impl<'a> Engine<'a> {
     /// Opens a connection to each of `addresses`.
     fn new(workload: &'a Workload, addresses: &[SocketAddr]) -> Result<Self, BenchError> {
-        let poller = Poller::new().map_err(io("epoll"))?;
-        let input_bytes = workload.input_bytes();
-        let mut links = Vec::new();
+        let poller = Poller::new().map_err(io_error("epoll"))?;
+        let input_bytes = workload.receive_buffer_bytes();
+        let mut connections = Vec::new();
         for (token, address) in addresses.iter().enumerate() {
             // Connect one at a time and wait for a response, so that the accept backlog does not
             // overflow.
-            let stream = Control::connect(*address)?.greet()?;
-            let link = Link::new(stream, input_bytes).map_err(io("connecting"))?;
-            poller.add(link.stream(), token).map_err(io("epoll"))?;
-            links.push(link);
+            let stream = Control::connect(*address)?.handshake()?;
+            let connection =
+                Connection::new(stream, input_bytes).map_err(io_error("connecting"))?;
+            poller.add(connection.stream(), token).map_err(io_error("epoll"))?;
+            connections.push(connection);
         }
 
         let context = Context {
-            links,
-            tally: Tally::new(workload.partitions),
+            connections,
+            stats: RunStats::new(workload.partitions),
             in_flight: 0,
             stopping: false,
-            unsent: Vec::new(),
+            to_flush: Vec::new(),
         };
         Ok(Engine { workload, poller, context })
     }
 
+    /// Runs the event loop through the warm-up, the measured time and the drain: lets the load send what is due, and passes it the responses.
     fn run(
         mut self,
         mut load: impl Load,
-        mark: &mut dyn FnMut(Mark),
-    ) -> Result<(Outcome, Tally), BenchError> {
+        on_boundary: &mut dyn FnMut(Mark),
+    ) -> Result<(Outcome, RunStats), BenchError> {
         let mut ready: Vec<Ready> = Vec::new();
         let mut phases = Phases::new(self.workload);
         loop {
-            let mut now = clock::now();
-            if phases.step(now, &load, &mut self.context, mark)? {
+            let mut now = clock::now_ns();
+            if phases.advance(now, &load, &mut self.context, on_boundary)? {
                 break;
             }
 
             load.tick(now, &mut self.context)?;
             self.flush()?;
-            now = clock::now();
-            let until = [load.due().filter(|_| !self.context.stopping), phases.due()]
-                .into_iter()
-                .flatten()
-                .min();
-            self.poller.wait(until, now, &mut ready).map_err(io("epoll"))?;
+            now = clock::now_ns();
+            let wake_at =
+                [load.next_send_time().filter(|_| !self.context.stopping), phases.next_deadline()]
+                    .into_iter()
+                    .flatten()
+                    .min();
+            self.poller.wait(wake_at, now, &mut ready).map_err(io_error("epoll"))?;
 
             for event in &ready {
                 if event.writable {
-                    self.context.unsent.push(event.token);
+                    self.context.to_flush.push(event.token);
                 }
                 if event.readable {
                     self.read(event.token, &mut load)?;
+                    // A background load must not take the core from the load that is measured.
                     if self.workload.gives_way {
                         std::thread::yield_now();
                     }
@@ -302,44 +317,47 @@ impl<'a> Engine<'a> {
             }
         }
 
-        let outcome = phases.outcome(self.workload, &self.context.tally);
-        Ok((outcome, self.context.tally))
+        let outcome = phases.outcome(self.workload, &self.context.stats);
+        Ok((outcome, self.context.stats))
     }
 
-    /// Reads once from a connection and passes its complete responses to the load.
+    /// Reads once from a connection, and passes each complete response to the load.
     fn read(&mut self, token: usize, load: &mut impl Load) -> Result<(), BenchError> {
-        let Some(link) = self.context.links.get_mut(token) else { return Ok(()) };
-        let bytes_max = if self.workload.gives_way { GIVE_WAY_BYTES } else { u64::MAX };
-        let mut input = link.fill(bytes_max).map_err(io("reading a reply"))?;
-        let now = clock::now();
+        let Some(connection) = self.context.connections.get_mut(token) else { return Ok(()) };
+        let bytes_max = if self.workload.gives_way { BACKGROUND_READ_BYTES } else { u64::MAX };
+        let mut input = connection.fill(bytes_max).map_err(io_error("reading a reply"))?;
+        let now = clock::now_ns();
         let result = loop {
-            let Some(link) = self.context.links.get_mut(token) else { break Ok(()) };
+            let Some(connection) = self.context.connections.get_mut(token) else { break Ok(()) };
             let frame = match input.next_frame() {
                 Ok(Some(frame)) => frame,
                 Ok(None) => break Ok(()),
-                Err(source) => break Err(io("reading a reply")(source)),
+                Err(source) => break Err(io_error("reading a reply")(source)),
             };
-            let (sent, body) = match link.answered(input.bytes(frame)) {
-                Ok(answered) => answered,
+            let (request, body) = match connection.match_response(input.bytes(frame)) {
+                Ok(matched) => matched,
                 Err(error) => break Err(error),
             };
             self.context.in_flight -= 1;
-            if let Err(error) = load.reply(sent, body, now, &mut self.context) {
+            if let Err(error) = load.on_response(request, body, now, &mut self.context) {
                 break Err(error);
             }
         };
-        if let Some(link) = self.context.links.get_mut(token) {
-            link.put_back(input);
+        if let Some(connection) = self.context.connections.get_mut(token) {
+            connection.return_buffer(input);
         }
         result
     }
 
+    /// Writes the queued frames of all connections. Polls for write readiness only on those whose socket is full.
     fn flush(&mut self) -> Result<(), BenchError> {
-        while let Some(token) = self.context.unsent.pop() {
-            let Some(link) = self.context.links.get_mut(token) else { continue };
-            let change = link.flush().map_err(io("sending a request"))?;
-            if let Some(on) = change {
-                self.poller.want_write(link.stream(), token, on).map_err(io("epoll"))?;
+        while let Some(token) = self.context.to_flush.pop() {
+            let Some(connection) = self.context.connections.get_mut(token) else { continue };
+            let interest_change = connection.flush().map_err(io_error("sending a request"))?;
+            if let Some(interest) = interest_change {
+                self.poller
+                    .set_interest(connection.stream(), token, interest)
+                    .map_err(io_error("epoll"))?;
             }
         }
         Ok(())
@@ -348,57 +366,58 @@ impl<'a> Engine<'a> {
 
 /// The phases of a run: warm-up, measured time, drain.
 struct Phases {
-    warm_up: u64,
-    counted: u64,
+    warm_up_ns: u64,
+    measurement_ns: u64,
     /// Set once the load is ready.
     start: Option<u64>,
     state: Phase,
-    counted_from: u64,
-    counted_for: u64,
-    cpu_from: u64,
-    cpu: u64,
+    measured_from: u64,
+    measured_ns: u64,
+    cpu_at_start: u64,
+    cpu_ns: u64,
     target_rate: Option<f64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
     WarmUp,
-    Counted,
+    Measuring,
     Drain,
 }
 
 impl Phases {
     fn new(workload: &Workload) -> Self {
         Phases {
-            warm_up: clock::from_seconds(workload.warm_up_seconds),
-            counted: clock::from_seconds(workload.seconds),
+            warm_up_ns: clock::seconds_to_ns(workload.warm_up_seconds),
+            measurement_ns: clock::seconds_to_ns(workload.seconds),
             start: None,
             state: Phase::WarmUp,
-            counted_from: 0,
-            counted_for: 0,
-            cpu_from: 0,
-            cpu: 0,
+            measured_from: 0,
+            measured_ns: 0,
+            cpu_at_start: 0,
+            cpu_ns: 0,
             target_rate: workload.target_rate(),
         }
     }
 
-    fn due(&self) -> Option<u64> {
+    /// When the current phase of the run has to be checked next. `None` until the load is ready.
+    fn next_deadline(&self) -> Option<u64> {
         let start = self.start?;
         Some(match self.state {
-            Phase::WarmUp => start + self.warm_up,
-            Phase::Counted => self.counted_from + self.counted,
+            Phase::WarmUp => start + self.warm_up_ns,
+            Phase::Measuring => self.measured_from + self.measurement_ns,
             // Check regularly, so that a lost response does not hang the run.
-            Phase::Drain => clock::now() + 100_000_000,
+            Phase::Drain => clock::now_ns() + 100_000_000,
         })
     }
 
-    /// Enters the next phase if it is time. Returns true when the run is over.
-    fn step(
+    /// Moves from the warm-up to the measurement and on to the drain, each when its time has come. Returns true once all responses have arrived, and fails if they take too long.
+    fn advance(
         &mut self,
         now: u64,
         load: &impl Load,
         context: &mut Context,
-        mark: &mut dyn FnMut(Mark),
+        on_boundary: &mut dyn FnMut(Mark),
     ) -> Result<bool, BenchError> {
         let start = match self.start {
             Some(start) => start,
@@ -406,44 +425,47 @@ impl Phases {
             None => return Ok(false),
         };
         match self.state {
-            Phase::WarmUp if now >= start + self.warm_up => {
-                mark(Mark::Start);
-                self.state = Phase::Counted;
-                self.counted_from = clock::now();
-                self.cpu_from = clock::thread_cpu();
-                context.tally.open(self.counted_from, self.counted_from + self.counted);
+            Phase::WarmUp if now >= start + self.warm_up_ns => {
+                on_boundary(Mark::Start);
+                self.state = Phase::Measuring;
+                self.measured_from = clock::now_ns();
+                self.cpu_at_start = clock::thread_cpu_ns();
+                context
+                    .stats
+                    .start_measuring(self.measured_from, self.measured_from + self.measurement_ns);
             }
-            Phase::Counted if now >= self.counted_from + self.counted => {
-                self.counted_for = clock::now() - self.counted_from;
-                self.cpu = clock::thread_cpu() - self.cpu_from;
-                mark(Mark::End);
+            Phase::Measuring if now >= self.measured_from + self.measurement_ns => {
+                self.measured_ns = clock::now_ns() - self.measured_from;
+                self.cpu_ns = clock::thread_cpu_ns() - self.cpu_at_start;
+                on_boundary(Mark::End);
                 self.state = Phase::Drain;
-                context.tally.close();
+                context.stats.stop_measuring();
                 context.stopping = true;
             }
             Phase::Drain if load.is_done(context) => return Ok(true),
-            Phase::Drain if now > self.counted_from + self.counted_for + DRAIN_WITHIN => {
+            Phase::Drain if now > self.measured_from + self.measured_ns + DRAIN_TIMEOUT_NS => {
                 return Err(BenchError::Protocol(format!(
                     "{} requests were not answered within {} s after the last send",
                     context.in_flight,
-                    DRAIN_WITHIN / 1_000_000_000
+                    DRAIN_TIMEOUT_NS / 1_000_000_000
                 )));
             }
-            Phase::WarmUp | Phase::Counted | Phase::Drain => {}
+            Phase::WarmUp | Phase::Measuring | Phase::Drain => {}
         }
         Ok(false)
     }
 
+    /// Computes the rates and latencies of the measured time. Adds a remark if the load generator or the broker was saturated.
     #[expect(clippy::cast_precision_loss, reason = "15 digits are enough for rates")]
-    fn outcome(&self, workload: &Workload, tally: &Tally) -> Outcome {
-        let seconds = clock::to_seconds(self.counted_for);
-        let cpu_seconds = clock::to_seconds(self.cpu);
-        let achieved_rate = tally.requests as f64 / seconds;
+    fn outcome(&self, workload: &Workload, stats: &RunStats) -> Outcome {
+        let seconds = clock::ns_to_seconds(self.measured_ns);
+        let cpu_seconds = clock::ns_to_seconds(self.cpu_ns);
+        let achieved_rate = stats.requests as f64 / seconds;
         let busy_share = cpu_seconds / seconds;
         let generator = Generator {
             cpu_seconds,
             busy_share,
-            lag_us_max: clock::to_seconds(tally.lag_max) * 1e6,
+            lag_us_max: clock::ns_to_seconds(stats.lag_max) * 1e6,
             was_limit: busy_share >= BUSY_SHARE_MAX,
             saturated: self
                 .target_rate
@@ -468,25 +490,25 @@ impl Phases {
         Outcome {
             workload: workload.clone(),
             seconds,
-            requests: tally.requests,
-            other_requests: tally.other_requests,
-            batches: tally.batches,
-            records: tally.records,
-            bytes: tally.bytes,
-            fetched_bytes: tally.fetched_bytes,
-            latency: Latency::from(&*tally.latency),
-            end_to_end: (!tally.end_to_end.is_empty()).then(|| Latency::from(&*tally.end_to_end)),
+            requests: stats.requests,
+            other_requests: stats.other_requests,
+            batches: stats.batches,
+            records: stats.records,
+            bytes: stats.bytes,
+            fetched_bytes: stats.fetched_bytes,
+            latency: Latency::from(&*stats.latency),
+            end_to_end: (!stats.end_to_end.is_empty()).then(|| Latency::from(&*stats.end_to_end)),
             target_rate: self.target_rate,
             achieved_rate,
             generator,
             errors: std::collections::BTreeMap::new(),
             verified: None,
             remarks,
-            answers: tally.answers.clone(),
+            answers: stats.acked_batches.clone(),
         }
     }
 }
 
-fn io(doing: &str) -> impl Fn(std::io::Error) -> BenchError {
+fn io_error(doing: &str) -> impl Fn(std::io::Error) -> BenchError {
     move |source| BenchError::Io { doing: doing.to_owned(), source }
 }

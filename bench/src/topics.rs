@@ -19,21 +19,22 @@ use wire::{ErrorCode, Request, frame};
 use crate::{BenchError, clock};
 
 /// How long a response may take. Creating thousands of partitions is slow.
-const ANSWER_WITHIN: Duration = Duration::from_secs(120);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the partitions of a new topic may have no leader.
-const LEADERS_WITHIN_SECONDS: f64 = 120.0;
-const CLIENT: &str = "walser-bench";
+const LEADER_TIMEOUT_SECONDS: f64 = 120.0;
+const CLIENT_ID: &str = "walser-bench";
 const REPLY_LEN_MAX: usize = 256 << 20;
-const CREATE_TOPICS: i16 = 4;
-const DELETE_TOPICS: i16 = 3;
-const LIST_OFFSETS: i16 = 3;
-pub(crate) const FETCH: i16 = 11;
-pub(crate) const API_VERSIONS: i16 = 0;
+const CREATE_TOPICS_VERSION: i16 = 4;
+const DELETE_TOPICS_VERSION: i16 = 3;
+const LIST_OFFSETS_VERSION: i16 = 3;
+pub(crate) const FETCH_VERSION: i16 = 11;
+pub(crate) const API_VERSIONS_VERSION: i16 = 0;
 pub(crate) const LATEST: i64 = -1;
 pub(crate) const EARLIEST: i64 = -2;
 
 /// A connection with one request at a time.
 #[derive(Debug)]
+#[deprecated = "RN:pub:247248:Control:BlockingClient"]
 pub struct Control {
     stream: TcpStream,
     correlation_id: i32,
@@ -46,10 +47,10 @@ impl Control {
     /// If nothing is listening at the address.
     pub fn connect(address: SocketAddr) -> Result<Self, BenchError> {
         let doing = || format!("connecting to {address}");
-        let stream = TcpStream::connect_timeout(&address, ANSWER_WITHIN)
+        let stream = TcpStream::connect_timeout(&address, REQUEST_TIMEOUT)
             .and_then(|stream| {
                 stream.set_nodelay(true)?;
-                stream.set_read_timeout(Some(ANSWER_WITHIN))?;
+                stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
                 Ok(stream)
             })
             .map_err(|source| BenchError::Io { doing: doing(), source })?;
@@ -57,9 +58,9 @@ impl Control {
     }
 
     /// Sends an ApiVersions request, as every client does first, and returns the socket.
-    pub(crate) fn greet(mut self) -> Result<TcpStream, BenchError> {
-        let response = self.exchange(&ApiVersionsRequest::default(), API_VERSIONS)?;
-        check_code(response.error_code, || "ApiVersions".to_owned())?;
+    pub(crate) fn handshake(mut self) -> Result<TcpStream, BenchError> {
+        let response = self.call(&ApiVersionsRequest::default(), API_VERSIONS_VERSION)?;
+        check_error_code(response.error_code, || "ApiVersions".to_owned())?;
         Ok(self.stream)
     }
 
@@ -94,10 +95,10 @@ impl Control {
             ..CreateTopicsRequest::default()
         };
 
-        let response = self.exchange(&request, CREATE_TOPICS)?;
+        let response = self.call(&request, CREATE_TOPICS_VERSION)?;
         for topic in &response.topics {
-            let why = topic.error_message.as_deref().unwrap_or_default();
-            check_code(topic.error_code, || format!("creating topic {name} {why}"))?;
+            let message = topic.error_message.as_deref().unwrap_or_default();
+            check_error_code(topic.error_code, || format!("creating topic {name} {message}"))?;
         }
         self.await_leaders(name, partitions)
     }
@@ -105,10 +106,10 @@ impl Control {
     /// Waits until every partition of a new topic responds. Kafka creates a topic before its
     /// partitions have leaders.
     fn await_leaders(&mut self, name: &str, partitions: u32) -> Result<(), BenchError> {
-        let given_up = clock::now() + clock::from_seconds(LEADERS_WITHIN_SECONDS);
+        let deadline = clock::now_ns() + clock::seconds_to_ns(LEADER_TIMEOUT_SECONDS);
         loop {
             match self.high_watermarks(name, partitions) {
-                Err(BenchError::Protocol(_)) if clock::now() < given_up => {
+                Err(BenchError::Protocol(_)) if clock::now_ns() < deadline => {
                     std::thread::sleep(Duration::from_millis(20));
                 }
                 Err(error) => return Err(error),
@@ -127,9 +128,9 @@ impl Control {
             timeout_ms: 60_000,
             ..DeleteTopicsRequest::default()
         };
-        let response = self.exchange(&request, DELETE_TOPICS)?;
+        let response = self.call(&request, DELETE_TOPICS_VERSION)?;
         for topic in &response.responses {
-            check_code(topic.error_code, || format!("deleting topic {name}"))?;
+            check_error_code(topic.error_code, || format!("deleting topic {name}"))?;
         }
         Ok(())
     }
@@ -143,7 +144,7 @@ impl Control {
         topic: &str,
         partitions: u32,
     ) -> Result<Vec<i64>, BenchError> {
-        self.offsets(topic, &Vec::from_iter(0..partitions), LATEST)
+        self.list_offsets(topic, &Vec::from_iter(0..partitions), LATEST)
     }
 
     /// The log start offsets of the partitions `0..partitions`.
@@ -151,11 +152,11 @@ impl Control {
     /// # Errors
     /// If the topic or one of the partitions does not exist.
     pub fn log_starts(&mut self, topic: &str, partitions: u32) -> Result<Vec<i64>, BenchError> {
-        self.offsets(topic, &Vec::from_iter(0..partitions), EARLIEST)
+        self.list_offsets(topic, &Vec::from_iter(0..partitions), EARLIEST)
     }
 
-    /// The offsets for a timestamp, in the order of `partitions`.
-    pub(crate) fn offsets(
+    /// Sends ListOffsets for a timestamp. Returns the offsets in the order of `partitions`.
+    pub(crate) fn list_offsets(
         &mut self,
         topic: &str,
         partitions: &[u32],
@@ -177,17 +178,17 @@ impl Control {
             ..ListOffsetsRequest::default()
         };
 
-        let response = self.exchange(&request, LIST_OFFSETS)?;
-        let mut found = HashMap::new();
+        let response = self.call(&request, LIST_OFFSETS_VERSION)?;
+        let mut offset_by_partition = HashMap::new();
         for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
             let index = partition.partition_index;
-            check_code(partition.error_code, || format!("offsets of {topic}-{index}"))?;
-            found.insert(index, partition.offset);
+            check_error_code(partition.error_code, || format!("offsets of {topic}-{index}"))?;
+            offset_by_partition.insert(index, partition.offset);
         }
 
         partitions
             .iter()
-            .map(|partition| found.get(&partition.cast_signed()).copied())
+            .map(|partition| offset_by_partition.get(&partition.cast_signed()).copied())
             .collect::<Option<Vec<i64>>>()
             .ok_or_else(|| BenchError::Protocol(format!("offsets of {topic}: one is missing")))
     }
@@ -220,30 +221,30 @@ impl Control {
             ..FetchRequest::default()
         };
 
-        let place = || format!("reading back {topic}-{partition} from {offset}");
-        let response = self.exchange(&request, FETCH)?;
-        check_code(response.error_code, place)?;
-        let mut count = 0;
-        for answer in response.responses.iter().flat_map(|topic| &topic.partitions) {
-            check_code(answer.error_code, place)?;
+        let context = || format!("reading back {topic}-{partition} from {offset}");
+        let response = self.call(&request, FETCH_VERSION)?;
+        check_error_code(response.error_code, context)?;
+        let mut batch_count = 0;
+        for fetched in response.responses.iter().flat_map(|topic| &topic.partitions) {
+            check_error_code(fetched.error_code, context)?;
             let bytes =
-                answer.records.as_ref().and_then(wire::Records::to_bytes).unwrap_or_default();
+                fetched.records.as_ref().and_then(wire::Records::to_bytes).unwrap_or_default();
             for batch in records::batches(&bytes).tolerating_partial_tail() {
                 batch
                     .and_then(|batch| batch.check_crc().map(|()| batch))
-                    .map_err(|error| BenchError::Protocol(format!("{}: {error}", place())))?;
-                count += 1;
+                    .map_err(|error| BenchError::Protocol(format!("{}: {error}", context())))?;
+                batch_count += 1;
             }
         }
 
-        if count == 0 {
-            return Err(BenchError::Protocol(format!("{}: no batches were returned", place())));
+        if batch_count == 0 {
+            return Err(BenchError::Protocol(format!("{}: no batches were returned", context())));
         }
-        Ok(count)
+        Ok(batch_count)
     }
 
     /// Sends a request and waits for its response.
-    pub(crate) fn exchange<R: Request>(
+    pub(crate) fn call<R: Request>(
         &mut self,
         request: &R,
         version: i16,
@@ -251,16 +252,16 @@ impl Control {
         let api = R::KEY.name();
         self.correlation_id = self.correlation_id.wrapping_add(1);
         let bytes = encode(request, version, self.correlation_id)?;
-        let doing = |source| BenchError::Io { doing: format!("{api} request"), source };
-        self.stream.write_all(&bytes).map_err(doing)?;
+        let io_error = |source| BenchError::Io { doing: format!("{api} request"), source };
+        self.stream.write_all(&bytes).map_err(io_error)?;
 
         let mut len = [0; 4];
-        self.stream.read_exact(&mut len).map_err(doing)?;
+        self.stream.read_exact(&mut len).map_err(io_error)?;
         let len = frame::peek_frame_len(&len, REPLY_LEN_MAX)
             .map_err(|error| BenchError::Protocol(format!("{api} response: {error}")))?
             .unwrap_or(0);
         let mut reply = vec![0; len];
-        self.stream.read_exact(&mut reply).map_err(doing)?;
+        self.stream.read_exact(&mut reply).map_err(io_error)?;
 
         let (correlation_id, response) =
             frame::decode_response::<R::Response>(Bytes::from(reply), version)
@@ -280,7 +281,7 @@ pub(crate) fn encode<R: Request>(
     version: i16,
     correlation_id: i32,
 ) -> Result<Bytes, BenchError> {
-    frame::encode_request(version, correlation_id, Some(CLIENT), request)
+    frame::encode_request(version, correlation_id, Some(CLIENT_ID), request)
         .ok()
         .and_then(|encoded| encoded.to_bytes())
         .ok_or_else(|| {
@@ -294,9 +295,12 @@ pub(crate) fn error_name(code: i16) -> String {
         .map_or_else(|| format!("code {code}"), |code| code.name().to_owned())
 }
 
-pub(crate) fn check_code(code: i16, doing: impl FnOnce() -> String) -> Result<(), BenchError> {
+pub(crate) fn check_error_code(
+    code: i16,
+    context: impl FnOnce() -> String,
+) -> Result<(), BenchError> {
     if code == 0 {
         return Ok(());
     }
-    Err(BenchError::Protocol(format!("{}: {}", doing(), error_name(code))))
+    Err(BenchError::Protocol(format!("{}: {}", context(), error_name(code))))
 }

@@ -71,7 +71,7 @@ pub enum Mode {
         partitions_per_request: u32,
     },
     /// Produces like [`Mode::Produce`] with one partition per request, while `consumers` follow the
-    /// tail of all partitions, each with a connection to every leader. The outcome's `end_to_end` is the time from
+    /// tail of all partitions, each with a connection to every leader. The outcome's `end_to_end_workload` is the time from
     /// the intended send to the arrival of the batch at each consumer. Every partition has only one
     /// writer, so there must be at least as many partitions as connections. Fan-out is measured
     /// with several `consumers`.
@@ -156,35 +156,35 @@ impl Default for Workload {
 impl Workload {
     /// Checks that the workload is valid, before anything is sent.
     pub fn check(&self) -> Result<(), BenchError> {
-        let wrong = |what: &str| Err(BenchError::Workload(what.to_owned()));
+        let invalid = |reason: &str| Err(BenchError::Workload(reason.to_owned()));
         if self.partitions == 0 {
-            return wrong("it needs at least one partition");
+            return invalid("it needs at least one partition");
         }
         if self.connections == 0 {
-            return wrong("it needs at least one connection");
+            return invalid("it needs at least one connection");
         }
         if self.batch.records == 0 {
-            return wrong("a batch needs at least one record");
+            return invalid("a batch needs at least one record");
         }
 
         let batch_bytes = u64::from(self.batch.records) * (u64::from(self.batch.value_bytes) + 16);
         if batch_bytes > 100 << 20 {
-            return wrong("a batch must not exceed 100 MiB");
+            return invalid("a batch must not exceed 100 MiB");
         }
         if self.acks == 0 {
-            return wrong("with acks=0 there are no responses to count; use 1 or -1");
+            return invalid("with acks=0 there are no responses to count; use 1 or -1");
         }
         if !(self.seconds.is_finite() && self.seconds > 0.0) {
-            return wrong("the measured time must be more than 0 seconds");
+            return invalid("the measured time must be more than 0 seconds");
         }
         if !(self.warm_up_seconds.is_finite() && self.warm_up_seconds >= 0.0) {
-            return wrong("the warm-up cannot be negative");
+            return invalid("the warm-up cannot be negative");
         }
 
         match self.mode {
             Mode::Produce { arrivals, partitions_per_request } => {
                 if partitions_per_request == 0 || partitions_per_request > self.partitions {
-                    return wrong(
+                    return invalid(
                         "partitions per request must be between 1 and the number of partitions",
                     );
                 }
@@ -192,26 +192,26 @@ impl Workload {
             }
             Mode::EndToEnd { arrivals, consumers } => {
                 if consumers == 0 {
-                    return wrong("end-to-end mode needs at least one consumer");
+                    return invalid("end-to-end mode needs at least one consumer");
                 }
                 if self.connections > self.partitions {
-                    return wrong(
+                    return invalid(
                         "end-to-end mode needs at least as many partitions as connections",
                     );
                 }
                 arrivals.check()
             }
-            Mode::Fetch { window: 0, .. } => wrong("the window must be at least 1"),
+            Mode::Fetch { window: 0, .. } => invalid("the window must be at least 1"),
             Mode::Fetch { response_bytes: 0, .. } => {
-                wrong("the response size must be at least 1 byte")
+                invalid("the response size must be at least 1 byte")
             }
             Mode::Fetch { rate_max: Some(rate), .. } if !(rate.is_finite() && rate > 0.0) => {
-                wrong("the rate must be more than 0 requests per second")
+                invalid("the rate must be more than 0 requests per second")
             }
             Mode::Groups { groups, members, interval_ms }
                 if groups == 0 || members == 0 || interval_ms == 0 =>
             {
-                wrong("groups, members and interval must be at least 1")
+                invalid("groups, members and interval must be at least 1")
             }
             Mode::Fetch { .. } | Mode::Groups { .. } | Mode::Idle => Ok(()),
         }
@@ -232,7 +232,7 @@ impl Workload {
     }
 
     /// The initial size of a connection's receive buffer in bytes.
-    pub(crate) fn input_bytes(&self) -> usize {
+    pub(crate) fn receive_buffer_bytes(&self) -> usize {
         match self.mode {
             Mode::Fetch { response_bytes, .. } => {
                 (response_bytes as usize).clamp(64 << 10, 4 << 20) + (64 << 10)

@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::rc::Rc;
 
-use super::output::Output;
+use super::output::ResponseBuffer;
 
 #[derive(Debug)]
 pub(super) struct Partition {
@@ -17,11 +17,11 @@ pub(super) struct Partition {
     file_bytes_max: u64,
     pub(super) next_offset: i64,
     /// The batches that are still in the file, oldest first.
-    batches: VecDeque<Place>,
+    batches: VecDeque<BatchLocation>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct BatchLocation {
     base_offset: i64,
     position: u64,
     len: u64,
@@ -41,11 +41,11 @@ impl Partition {
         })
     }
 
-    /// Appends a batch that already has its base offset.
-    pub(super) fn append(&mut self, batch: &[u8], records: i64) -> io::Result<()> {
+    /// Appends a batch that already has its base offset. The file is a ring buffer, so this may overwrite the oldest batches.
+    pub(super) fn append(&mut self, batch: &[u8], record_count: i64) -> io::Result<()> {
         let len = batch.len() as u64;
         if self.position + len > self.file_bytes_max {
-            // Batches of the previous round after this position would never be overwritten, and
+            // Batches of the previous lap after this position would never be overwritten, and
             // would stay the oldest forever.
             while self.batches.front().is_some_and(|oldest| oldest.position >= self.position) {
                 self.batches.pop_front();
@@ -61,10 +61,11 @@ impl Partition {
         }
 
         self.file.write_all_at(batch, self.position)?;
-        let place = Place { base_offset: self.next_offset, position: self.position, len };
-        self.batches.push_back(place);
+        let location =
+            BatchLocation { base_offset: self.next_offset, position: self.position, len };
+        self.batches.push_back(location);
         self.position += len;
-        self.next_offset += records;
+        self.next_offset += record_count;
         Ok(())
     }
 
@@ -76,23 +77,24 @@ impl Partition {
     /// Appends whole batches to `out`, starting with the one that contains `offset`. Returns their
     /// length in bytes. The batches are contiguous in the file and take at most `bytes_max`, except
     /// that at least one is returned.
-    pub(super) fn read(&self, offset: i64, bytes_max: u64, out: &mut Output) -> usize {
-        let first = self.batches.partition_point(|place| place.base_offset <= offset);
-        let Some(start) = first.checked_sub(1).and_then(|at| self.batches.get(at)) else {
+    pub(super) fn read(&self, offset: i64, bytes_max: u64, out: &mut ResponseBuffer) -> usize {
+        let next_index = self.batches.partition_point(|location| location.base_offset <= offset);
+        let Some(first_batch) = next_index.checked_sub(1).and_then(|index| self.batches.get(index))
+        else {
             return 0;
         };
 
-        let end_max = start.position + bytes_max.max(start.len);
-        let mut end = start.position + start.len;
-        for place in self.batches.range(first..) {
-            if place.position != end || place.position + place.len > end_max {
+        let end_max = first_batch.position + bytes_max.max(first_batch.len);
+        let mut end = first_batch.position + first_batch.len;
+        for location in self.batches.range(next_index..) {
+            if location.position != end || location.position + location.len > end_max {
                 break;
             }
-            end += place.len;
+            end += location.len;
         }
 
-        let len = usize::try_from(end - start.position).unwrap_or(0);
-        out.put_file(&self.file, start.position, len);
+        let len = usize::try_from(end - first_batch.position).unwrap_or(0);
+        out.put_file(&self.file, first_batch.position, len);
         len
     }
 }
@@ -109,7 +111,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let sender = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (mut receiver, _) = listener.accept().unwrap();
-        let mut out = Output::default();
+        let mut out = ResponseBuffer::default();
         let mut read = vec![0; partition.read(offset, 1, &mut out)];
         assert!(!out.flush(&sender).unwrap());
         receiver.read_exact(&mut read).unwrap();

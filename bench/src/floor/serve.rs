@@ -33,13 +33,13 @@ use wire::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use wire::{ApiKey, ErrorCode, Message, Response, Str, frame};
 
 use super::FloorOptions;
-use super::output::Output;
+use super::output::ResponseBuffer;
 use super::partition::Partition;
 use crate::clock;
 use crate::cursor::Cursor;
 
-const PRODUCE: i16 = 8;
-const FETCH: i16 = 11;
+const PRODUCE_VERSION: i16 = 8;
+const FETCH_VERSION: i16 = 11;
 /// Length of the request header before the client id: API key, version, correlation id.
 const HEADER_LEN: usize = 8;
 
@@ -52,27 +52,27 @@ pub(super) struct Store {
     topics: HashMap<Vec<u8>, Vec<Partition>>,
     /// A planted fault for tests: the error code, and the number of successful appends or commits
     /// before it.
-    fault: Option<(i16, u64)>,
+    injected_error: Option<(i16, u64)>,
     /// The number of members that have joined a group.
-    members: u64,
+    joined_members: u64,
 }
 
 /// What happened to a request.
 #[derive(Debug)]
-pub(super) enum Answer {
+pub(super) enum Handled {
     /// The response is in the output.
     Done,
     /// The response follows later.
-    Park(Parked),
+    Park(WaitingFetch),
 }
 
 /// A fetch that is waiting for data.
 #[derive(Debug)]
-pub(super) struct Parked {
+pub(super) struct WaitingFetch {
     correlation_id: i32,
     request: FetchRequest,
     /// The time at which it is answered even without data.
-    pub(super) until: u64,
+    pub(super) deadline_ns: u64,
 }
 
 impl Store {
@@ -84,129 +84,152 @@ impl Store {
             file_bytes_max: options.file_bytes_max,
             address,
             topics: HashMap::new(),
-            fault: None,
-            members: 0,
+            injected_error: None,
+            joined_members: 0,
         })
     }
 
     pub(super) fn fail_with(&mut self, code: i16, after: u64) {
-        self.fault = Some((code, after));
+        self.injected_error = Some((code, after));
     }
 
-    /// Answers a request. Returns `None` if the floor server does not support it.
-    pub(super) fn answer(&mut self, request: &mut [u8], out: &mut Output) -> Option<Answer> {
+    /// Handles one Kafka request of the baseline server, and appends its response to `out`, unless it is a fetch that has to wait for data.
+    /// Returns `None` if the request is malformed or unsupported.
+    pub(super) fn handle_request(
+        &mut self,
+        request: &mut [u8],
+        out: &mut ResponseBuffer,
+    ) -> Option<Handled> {
         let mut head = Cursor::new(request);
         let key = head.int16()?;
         let version = head.int16()?;
         let correlation_id = head.int32()?;
-        if key == ApiKey::Produce.number() && version == PRODUCE {
-            return self.produce(request, correlation_id, out).map(|()| Answer::Done);
+        if key == ApiKey::Produce.number() && version == PRODUCE_VERSION {
+            return self.produce(request, correlation_id, out).map(|()| Handled::Done);
         }
 
         let mut bytes = Bytes::copy_from_slice(request);
         let header = frame::decode_request_header(&mut bytes).ok()?;
-        let at = out.at();
+        let response_start = out.position();
         match header.api_key {
-            ApiKey::Fetch if version == FETCH => {
+            ApiKey::Fetch if version == FETCH_VERSION => {
                 let request = FetchRequest::decode_exact(bytes, version).ok()?;
-                let wait = u64::try_from(request.max_wait_ms).unwrap_or(0) * 1_000_000;
-                let until = clock::now() + wait;
-                let fetch = Parked { correlation_id, request, until };
-                if wait > 0 && !self.is_due(&fetch, 0) {
-                    return Some(Answer::Park(fetch));
+                let max_wait_ns = u64::try_from(request.max_wait_ms).unwrap_or(0) * 1_000_000;
+                let deadline_ns = clock::now_ns() + max_wait_ns;
+                let fetch = WaitingFetch { correlation_id, request, deadline_ns };
+                if max_wait_ns > 0 && !self.can_complete(&fetch, 0) {
+                    return Some(Handled::Park(fetch));
                 }
-                self.finish(&fetch, out);
+                self.write_fetch_response(&fetch, out);
             }
             ApiKey::ApiVersions => {
                 // Like a broker, respond in version 0 if the version is unknown.
-                let known = ApiVersionsRequest::VERSIONS.contains(&version);
-                let response = api_versions(known);
-                put(out, if known { version } else { 0 }, correlation_id, &response)?;
+                let is_supported = ApiVersionsRequest::VERSIONS.contains(&version);
+                let code =
+                    if is_supported { ErrorCode::None } else { ErrorCode::UnsupportedVersion };
+                let response = api_versions(code);
+                put_response(
+                    out,
+                    if is_supported { version } else { 0 },
+                    correlation_id,
+                    &response,
+                )?;
             }
             ApiKey::Metadata => {
                 let request = MetadataRequest::decode_exact(bytes, version).ok()?;
-                put(out, version, correlation_id, &self.metadata(&request))?;
+                put_response(out, version, correlation_id, &self.metadata(&request))?;
             }
             ApiKey::CreateTopics => {
                 let request = CreateTopicsRequest::decode_exact(bytes, version).ok()?;
-                put(out, version, correlation_id, &self.create_topics(&request))?;
+                put_response(out, version, correlation_id, &self.create_topics(&request))?;
             }
             ApiKey::DeleteTopics => {
                 let request = DeleteTopicsRequest::decode_exact(bytes, version).ok()?;
-                put(out, version, correlation_id, &self.delete_topics(&request))?;
+                put_response(out, version, correlation_id, &self.delete_topics(&request))?;
             }
             ApiKey::ListOffsets => {
                 let request = ListOffsetsRequest::decode_exact(bytes, version).ok()?;
-                put(out, version, correlation_id, &self.list_offsets(&request))?;
+                put_response(out, version, correlation_id, &self.list_offsets(&request))?;
             }
             ApiKey::FindCoordinator => {
                 FindCoordinatorRequest::decode_exact(bytes, version).ok()?;
-                put(out, version, correlation_id, &self.find_coordinator())?;
+                put_response(out, version, correlation_id, &self.find_coordinator())?;
             }
             ApiKey::JoinGroup => {
                 let request = JoinGroupRequest::decode_exact(bytes, version).ok()?;
-                put(out, version, correlation_id, &self.join_group(&request))?;
+                put_response(out, version, correlation_id, &self.join_group(&request))?;
             }
             ApiKey::SyncGroup => {
                 SyncGroupRequest::decode_exact(bytes, version).ok()?;
-                put(out, version, correlation_id, &SyncGroupResponse::default())?;
+                put_response(out, version, correlation_id, &SyncGroupResponse::default())?;
             }
             ApiKey::Heartbeat => {
                 HeartbeatRequest::decode_exact(bytes, version).ok()?;
-                put(out, version, correlation_id, &HeartbeatResponse::default())?;
+                put_response(out, version, correlation_id, &HeartbeatResponse::default())?;
             }
             ApiKey::OffsetCommit => {
                 let request = OffsetCommitRequest::decode_exact(bytes, version).ok()?;
-                put(out, version, correlation_id, &offset_commit(&request, &mut self.fault))?;
+                put_response(
+                    out,
+                    version,
+                    correlation_id,
+                    &offset_commit(&request, &mut self.injected_error),
+                )?;
             }
             _ => return None,
         }
-        (out.at() > at).then_some(Answer::Done)
+        (out.position() > response_start).then_some(Handled::Done)
     }
 
-    /// Appends the batches of a produce request directly from the receive buffer.
-    fn produce(&mut self, request: &mut [u8], correlation_id: i32, out: &mut Output) -> Option<()> {
-        let frame_at = out.at();
+    /// Appends the batches of a Produce request directly from the receive buffer, and encodes the response by hand, because this path is measured. `None` if the request is truncated.
+    fn produce(
+        &mut self,
+        request: &mut [u8],
+        correlation_id: i32,
+        out: &mut ResponseBuffer,
+    ) -> Option<()> {
+        let frame_start = out.position();
         out.put(&[0; 4]);
         out.put(&correlation_id.to_be_bytes());
-        let mut at = HEADER_LEN;
+        let mut position = HEADER_LEN;
 
         // Keep positions instead of slices, because batches are patched in place.
         fn read<'a, T>(
             request: &'a [u8],
-            at: &mut usize,
+            position: &mut usize,
             take: impl FnOnce(&mut Cursor<'a>) -> Option<T>,
         ) -> Option<T> {
-            let mut cursor = Cursor::new(request.get(*at..)?);
-            let taken = take(&mut cursor)?;
-            *at += cursor.position();
-            Some(taken)
+            let mut cursor = Cursor::new(request.get(*position..)?);
+            let value = take(&mut cursor)?;
+            *position += cursor.position();
+            Some(value)
         }
-        read(request, &mut at, Cursor::text)?;
-        read(request, &mut at, Cursor::text)?;
+        // The client id and the transactional id.
+        read(request, &mut position, Cursor::string)?;
+        read(request, &mut position, Cursor::string)?;
 
-        let _acks = read(request, &mut at, Cursor::int16)?;
-        let _timeout = read(request, &mut at, Cursor::int32)?;
-        let topics = read(request, &mut at, Cursor::int32)?;
+        let _acks = read(request, &mut position, Cursor::int16)?;
+        let _timeout = read(request, &mut position, Cursor::int32)?;
+        let topics = read(request, &mut position, Cursor::int32)?;
         out.put(&topics.to_be_bytes());
         for _ in 0..topics {
-            let name = read(request, &mut at, Cursor::text)?;
+            let name = read(request, &mut position, Cursor::string)?;
             out.put(&u16::try_from(name.len()).ok()?.to_be_bytes());
             out.put(name);
             let mut topic = self.topics.get_mut(name);
-            let count = read(request, &mut at, Cursor::int32)?;
+            let count = read(request, &mut position, Cursor::int32)?;
             out.put(&count.to_be_bytes());
 
             for _ in 0..count {
-                let index = read(request, &mut at, Cursor::int32)?;
-                let len = read(request, &mut at, Cursor::count)?;
-                let batch = request.get_mut(at..at.checked_add(len)?)?;
-                at += len;
+                let index = read(request, &mut position, Cursor::int32)?;
+                let len = read(request, &mut position, Cursor::length)?;
+                let batch = request.get_mut(position..position.checked_add(len)?)?;
+                position += len;
 
                 let partition = topic
                     .as_mut()
                     .and_then(|partitions| partitions.get_mut(usize::try_from(index).ok()?));
-                let appended = append(partition, batch, &mut self.fault);
+                let appended = append(partition, batch, &mut self.injected_error);
                 let (error, base_offset) = match appended {
                     Ok(base_offset) => (0, base_offset),
                     Err(code) => (code, -1),
@@ -225,35 +248,35 @@ impl Store {
 
         // No throttling.
         out.put(&0_i32.to_be_bytes());
-        put_len(out, frame_at)
+        put_len(out, frame_start)
     }
 
-    /// Whether a fetch has data to return or has timed out.
-    pub(super) fn is_due(&self, fetch: &Parked, now: u64) -> bool {
-        now >= fetch.until
+    /// Whether a waiting fetch has timed out, or has data or an error to return.
+    pub(super) fn can_complete(&self, fetch: &WaitingFetch, now: u64) -> bool {
+        now >= fetch.deadline_ns
             || fetch.request.topics.iter().any(|topic| {
                 let Some(partitions) = self.topics.get(topic.topic.as_str().as_bytes()) else {
                     return true;
                 };
-                topic.partitions.iter().any(|asked| {
-                    usize::try_from(asked.partition)
+                topic.partitions.iter().any(|requested| {
+                    usize::try_from(requested.partition)
                         .ok()
                         .and_then(|index| partitions.get(index))
-                        .is_none_or(|partition| asked.fetch_offset != partition.next_offset)
+                        .is_none_or(|partition| requested.fetch_offset != partition.next_offset)
                 })
             })
     }
 
-    /// Answers a fetch with the available data.
-    pub(super) fn finish(&self, fetch: &Parked, out: &mut Output) {
-        let frame_at = out.at();
+    /// Encodes a Fetch response with the data that is available now. The records stay in their files, and are sent with `sendfile`.
+    pub(super) fn write_fetch_response(&self, fetch: &WaitingFetch, out: &mut ResponseBuffer) {
+        let frame_start = out.position();
         out.put(&[0; 4]);
         out.put(&fetch.correlation_id.to_be_bytes());
 
         // No throttling, no error, no session.
         out.put(&[0; 4 + 2 + 4]);
         put_count(out, fetch.request.topics.len());
-        let mut left = u64::try_from(fetch.request.max_bytes).unwrap_or(0);
+        let mut remaining_bytes = u64::try_from(fetch.request.max_bytes).unwrap_or(0);
         for topic in &fetch.request.topics {
             let name = topic.topic.as_str().as_bytes();
             out.put(&u16::try_from(name.len()).unwrap_or(0).to_be_bytes());
@@ -261,50 +284,54 @@ impl Store {
             put_count(out, topic.partitions.len());
 
             let partitions = self.topics.get(name);
-            for asked in &topic.partitions {
-                let partition = partitions
-                    .and_then(|partitions| partitions.get(usize::try_from(asked.partition).ok()?));
-                let (code, end, start) = match partition {
+            for requested in &topic.partitions {
+                let partition = partitions.and_then(|partitions| {
+                    partitions.get(usize::try_from(requested.partition).ok()?)
+                });
+                let (code, log_end, log_start) = match partition {
                     None => (ErrorCode::UnknownTopicOrPartition, -1, -1),
-                    Some(found) => {
-                        let start = found.log_start();
-                        let end = found.next_offset;
-                        let code = if (start..=end).contains(&asked.fetch_offset) {
+                    Some(log) => {
+                        let log_start = log.log_start();
+                        let log_end = log.next_offset;
+                        let code = if (log_start..=log_end).contains(&requested.fetch_offset) {
                             ErrorCode::None
                         } else {
                             ErrorCode::OffsetOutOfRange
                         };
-                        (code, end, start)
+                        (code, log_end, log_start)
                     }
                 };
 
-                out.put(&asked.partition.to_be_bytes());
+                out.put(&requested.partition.to_be_bytes());
                 out.put(&code.number().to_be_bytes());
-                out.put(&end.to_be_bytes());
-                out.put(&end.to_be_bytes());
-                out.put(&start.to_be_bytes());
+                // The high watermark and the last stable offset.
+                out.put(&log_end.to_be_bytes());
+                out.put(&log_end.to_be_bytes());
+                out.put(&log_start.to_be_bytes());
 
                 // No aborted transactions, no preferred read replica.
                 out.put(&0_i32.to_be_bytes());
                 out.put(&(-1_i32).to_be_bytes());
-                let len_at = out.at();
+                let len_position = out.position();
                 out.put(&[0; 4]);
 
                 let mut len = 0;
-                if let Some(found) = partition
+                if let Some(log) = partition
                     && code.is_ok()
-                    && asked.fetch_offset < end
-                    && left > 0
+                    && requested.fetch_offset < log_end
+                    && remaining_bytes > 0
                 {
-                    let limit = u64::try_from(asked.partition_max_bytes).unwrap_or(0).min(left);
-                    len = found.read(asked.fetch_offset, limit, out);
+                    let limit = u64::try_from(requested.partition_max_bytes)
+                        .unwrap_or(0)
+                        .min(remaining_bytes);
+                    len = log.read(requested.fetch_offset, limit, out);
                 }
 
-                left = left.saturating_sub(len as u64);
-                out.set(len_at, i32::try_from(len).unwrap_or(0));
+                remaining_bytes = remaining_bytes.saturating_sub(len as u64);
+                out.set_i32(len_position, i32::try_from(len).unwrap_or(0));
             }
         }
-        let _ = put_len(out, frame_at);
+        let _ = put_len(out, frame_start);
     }
 
     fn create_topics(&mut self, request: &CreateTopicsRequest) -> CreateTopicsResponse {
@@ -360,26 +387,27 @@ impl Store {
         response
     }
 
+    /// Returns each requested partition's log start offset for the timestamp -2, and its end offset for any other.
     fn list_offsets(&self, request: &ListOffsetsRequest) -> ListOffsetsResponse {
         let topics = request.topics.iter().map(|topic| {
             let partitions = self.topics.get(topic.name.as_str().as_bytes());
-            let answers = topic.partitions.iter().map(|asked| {
+            let responses = topic.partitions.iter().map(|requested| {
                 let partition = partitions.and_then(|partitions| {
-                    partitions.get(usize::try_from(asked.partition_index).ok()?)
+                    partitions.get(usize::try_from(requested.partition_index).ok()?)
                 });
                 let (code, offset) = match partition {
                     None => (ErrorCode::UnknownTopicOrPartition, -1),
-                    Some(found) if asked.timestamp == -2 => (ErrorCode::None, found.log_start()),
-                    Some(found) => (ErrorCode::None, found.next_offset),
+                    Some(log) if requested.timestamp == -2 => (ErrorCode::None, log.log_start()),
+                    Some(log) => (ErrorCode::None, log.next_offset),
                 };
                 ListOffsetsPartitionResponse {
-                    partition_index: asked.partition_index,
+                    partition_index: requested.partition_index,
                     error_code: code.number(),
                     offset,
                     ..ListOffsetsPartitionResponse::default()
                 }
             });
-            ListOffsetsTopicResponse { name: topic.name.clone(), partitions: answers.collect() }
+            ListOffsetsTopicResponse { name: topic.name.clone(), partitions: responses.collect() }
         });
         ListOffsetsResponse { topics: topics.collect(), ..ListOffsetsResponse::default() }
     }
@@ -393,10 +421,10 @@ impl Store {
         }
     }
 
-    /// Every member leads its own group, in generation 1.
+    /// Lets a member join without any rebalance: each member is the leader of generation 1.
     fn join_group(&mut self, request: &JoinGroupRequest) -> JoinGroupResponse {
-        self.members += 1;
-        let member_id = Str::from(format!("member-{}", self.members));
+        self.joined_members += 1;
+        let member_id = Str::from(format!("member-{}", self.joined_members));
         JoinGroupResponse {
             generation_id: 1,
             protocol_name: request.protocols.first().map(|protocol| protocol.name.clone()),
@@ -406,6 +434,7 @@ impl Store {
         }
     }
 
+    /// Describes the requested topics or all, with this server as the only broker and the leader of every partition.
     fn metadata(&self, request: &MetadataRequest) -> MetadataResponse {
         let names: Vec<Vec<u8>> = match &request.topics {
             None => self.topics.keys().cloned().collect(),
@@ -451,39 +480,38 @@ impl Store {
     }
 }
 
-/// Checks a batch, sets its base offset and writes it.
+/// Checks a batch's CRC, sets its base offset and appends it. Returns that offset, or a Kafka error code.
 fn append(
     partition: Option<&mut Partition>,
     batch: &mut [u8],
-    fault: &mut Option<(i16, u64)>,
+    injected_error: &mut Option<(i16, u64)>,
 ) -> Result<i64, i16> {
     let partition = partition.ok_or(ErrorCode::UnknownTopicOrPartition.number())?;
-    planted(fault)?;
-    let records = {
+    check_injected_error(injected_error)?;
+    let record_count = {
         let corrupt = ErrorCode::CorruptMessage.number();
-        let found = records::Batch::parse(batch).map_err(|_| corrupt)?;
-        found.check_crc().map_err(|_| corrupt)?;
-        i64::from(found.header.last_offset_delta) + 1
+        let parsed = records::Batch::parse(batch).map_err(|_| corrupt)?;
+        parsed.check_crc().map_err(|_| corrupt)?;
+        i64::from(parsed.header.last_offset_delta) + 1
     };
 
     let base_offset = partition.next_offset;
-    if let Some(place) = batch.first_chunk_mut() {
-        *place = base_offset.to_be_bytes();
+    if let Some(offset_field) = batch.first_chunk_mut() {
+        *offset_field = base_offset.to_be_bytes();
     }
 
-    match partition.append(batch, records) {
+    match partition.append(batch, record_count) {
         Ok(()) => Ok(base_offset),
         Err(_) => Err(ErrorCode::KafkaStorageError.number()),
     }
 }
 
-/// Stores nothing: a commit is a record like any other, and the cost of a record is measured
-/// elsewhere.
+/// Acknowledges an offset commit without storing it: a commit is a record like any other, and the cost of a record is measured elsewhere. A test may inject an error.
 fn offset_commit(
     request: &OffsetCommitRequest,
-    fault: &mut Option<(i16, u64)>,
+    injected_error: &mut Option<(i16, u64)>,
 ) -> OffsetCommitResponse {
-    let mut code = || planted(fault).err().unwrap_or(0);
+    let mut code = || check_injected_error(injected_error).err().unwrap_or(0);
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|partition| OffsetCommitResponsePartition {
             partition_index: partition.partition_index,
@@ -498,21 +526,21 @@ fn offset_commit(
     OffsetCommitResponse { topics: topics.collect(), ..OffsetCommitResponse::default() }
 }
 
-/// Returns the planted error once it is due.
-fn planted(fault: &mut Option<(i16, u64)>) -> Result<(), i16> {
-    if let Some((code, good)) = fault {
-        match good.checked_sub(1) {
-            Some(left) => *good = left,
+/// Counts down the successes before a test's injected error, and returns its code from then on.
+fn check_injected_error(injected_error: &mut Option<(i16, u64)>) -> Result<(), i16> {
+    if let Some((code, successes_left)) = injected_error {
+        match successes_left.checked_sub(1) {
+            Some(remaining) => *successes_left = remaining,
             None => return Err(*code),
         }
     }
     Ok(())
 }
 
-fn api_versions(known: bool) -> ApiVersionsResponse {
-    let served = [
-        (ApiKey::Produce, PRODUCE, PRODUCE),
-        (ApiKey::Fetch, FETCH, FETCH),
+fn api_versions(code: ErrorCode) -> ApiVersionsResponse {
+    let supported = [
+        (ApiKey::Produce, PRODUCE_VERSION, PRODUCE_VERSION),
+        (ApiKey::Fetch, FETCH_VERSION, FETCH_VERSION),
         (ApiKey::ListOffsets, 1, 6),
         (ApiKey::Metadata, 1, 9),
         (ApiKey::ApiVersions, 0, 4),
@@ -524,10 +552,9 @@ fn api_versions(known: bool) -> ApiVersionsResponse {
         (ApiKey::Heartbeat, 1, 3),
         (ApiKey::OffsetCommit, 2, 7),
     ];
-    let code = if known { ErrorCode::None } else { ErrorCode::UnsupportedVersion };
     ApiVersionsResponse {
         error_code: code.number(),
-        api_keys: served
+        api_keys: supported
             .into_iter()
             .map(|(key, min_version, max_version)| ApiVersion {
                 api_key: key.number(),
@@ -539,8 +566,8 @@ fn api_versions(known: bool) -> ApiVersionsResponse {
     }
 }
 
-fn put<R: Response>(
-    out: &mut Output,
+fn put_response<R: Response>(
+    out: &mut ResponseBuffer,
     version: i16,
     correlation_id: i32,
     response: &R,
@@ -550,13 +577,13 @@ fn put<R: Response>(
     Some(())
 }
 
-fn put_count(out: &mut Output, count: usize) {
+fn put_count(out: &mut ResponseBuffer, count: usize) {
     out.put(&i32::try_from(count).unwrap_or(0).to_be_bytes());
 }
 
-/// Fills in the length of the frame that starts at `at`.
-fn put_len(out: &mut Output, at: usize) -> Option<()> {
-    let len = out.at().checked_sub(at + 4)? + out.file_bytes_since(at);
-    out.set(at, i32::try_from(len).ok()?);
+/// Fills in the length of the frame that starts at `frame_start`.
+fn put_len(out: &mut ResponseBuffer, frame_start: usize) -> Option<()> {
+    let len = out.position().checked_sub(frame_start + 4)? + out.file_bytes_since(frame_start);
+    out.set_i32(frame_start, i32::try_from(len).ok()?);
     Some(())
 }

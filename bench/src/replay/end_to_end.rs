@@ -6,9 +6,9 @@
 //! records`. A list of intended starts per partition is therefore enough. The responses are checked
 //! against it.
 
-use super::fetched::{batches, partitions};
-use super::link::Sent;
-use super::produce::{Acked, Produce};
+use super::connection::InFlight;
+use super::fetched::{batches, for_each_partition};
+use super::produce::{PartitionResult, Produce};
 use super::{Context, Load};
 use crate::BenchError;
 use crate::frames::{FetchFrame, FetchLimits};
@@ -18,13 +18,13 @@ use crate::workload::Workload;
 pub(super) struct EndToEnd {
     producers: Produce,
     producer_count: usize,
-    begun: bool,
-    records: i64,
+    has_started: bool,
+    records_per_batch: i64,
     /// The high watermarks before the first request.
-    firsts: Vec<i64>,
+    first_offsets: Vec<i64>,
     consumers: Vec<Consumer>,
     /// The number of acknowledged batches per partition.
-    acked: Vec<i64>,
+    acked_batches: Vec<i64>,
 }
 
 /// A consumer's connection to one of the leaders.
@@ -38,10 +38,11 @@ struct Consumer {
 }
 
 impl EndToEnd {
+    /// Builds the producers, and `consumers` consumers with a connection to each leader. They start at `first_offsets`, the high watermarks before the run.
     pub(super) fn new(
         workload: &Workload,
         consumers: u32,
-        firsts: &[i64],
+        first_offsets: &[i64],
         leaders: &Leaders,
     ) -> Result<Self, BenchError> {
         // The defaults of a consumer: 1 MiB per partition and 50 MiB in total.
@@ -49,10 +50,11 @@ impl EndToEnd {
             FetchLimits { max_wait_ms: 500, max_bytes: 50 << 20, partition_max_bytes: 1 << 20 };
         let connections = leaders.count() * consumers as usize;
         let consumer = |connection| {
-            let partitions = leaders.share(connection, connections).partitions.to_vec();
+            let partitions = leaders.assignment_of(connection, connections).partitions.to_vec();
             let mut frame = FetchFrame::new(&workload.topic, &partitions, limits)?;
-            let first = |partition: &u32| firsts.get(*partition as usize).copied().unwrap_or(0);
-            let offsets: Vec<i64> = partitions.iter().map(first).collect();
+            let first_offset_of =
+                |partition: &u32| first_offsets.get(*partition as usize).copied().unwrap_or(0);
+            let offsets: Vec<i64> = partitions.iter().map(first_offset_of).collect();
             for (index, offset) in offsets.iter().enumerate() {
                 frame.set_offset(index, *offset);
             }
@@ -60,72 +62,82 @@ impl EndToEnd {
         };
 
         Ok(EndToEnd {
-            producers: Produce::new(workload, leaders)?.noting_starts(workload.partitions),
+            producers: Produce::new(workload, leaders)?.with_send_times(workload.partitions),
             producer_count: workload.connections as usize,
-            begun: false,
-            records: i64::from(workload.batch.records),
-            firsts: firsts.to_vec(),
+            has_started: false,
+            records_per_batch: i64::from(workload.batch.records),
+            first_offsets: first_offsets.to_vec(),
             consumers: (0..connections).map(consumer).collect::<Result<_, BenchError>>()?,
-            acked: vec![0; workload.partitions as usize],
+            acked_batches: vec![0; workload.partitions as usize],
         })
     }
 
-    fn ask(&self, consumer: usize, now: u64, context: &mut Context) {
-        if let Some(found) = self.consumers.get(consumer) {
-            let sent = Sent { link: self.producer_count + consumer, intended: now, tag: 0 };
-            context.send(sent, found.frame.frame());
+    fn send_fetch(&self, consumer_index: usize, now: u64, context: &mut Context) {
+        if let Some(consumer) = self.consumers.get(consumer_index) {
+            let request = InFlight {
+                connection: self.producer_count + consumer_index,
+                intended_at: now,
+                tag: 0,
+            };
+            context.send(request, consumer.frame.frame());
         }
     }
 
     /// Whether a consumer has received everything that was acknowledged.
-    fn is_there(&self, consumer: &Consumer) -> bool {
+    fn is_caught_up(&self, consumer: &Consumer) -> bool {
         consumer.partitions.iter().zip(&consumer.offsets).all(|(partition, offset)| {
-            let at = *partition as usize;
-            let first = self.firsts.get(at);
-            let acked = self.acked.get(at);
-            offset - first.unwrap_or(&0) >= acked.unwrap_or(&0) * self.records
+            let index = *partition as usize;
+            let first_offset = self.first_offsets.get(index);
+            let acked = self.acked_batches.get(index);
+            offset - first_offset.unwrap_or(&0) >= acked.unwrap_or(&0) * self.records_per_batch
         })
     }
 
-    fn consumed(
+    /// Records the end-to-end latency of each batch in a consumer's Fetch response, and advances its offsets.
+    /// A batch's offset tells which request produced it, and so when that was due. Fails if a batch is not the next one.
+    fn on_fetch_response(
         &mut self,
-        number: usize,
+        consumer_index: usize,
         body: &[u8],
         now: u64,
         context: &mut Context,
     ) -> Result<(), BenchError> {
-        let Some(consumer) = self.consumers.get_mut(number) else { return Ok(()) };
-        let mut unknown = None;
-        partitions(body, |found| {
-            if found.error_code != 0 {
-                context.tally.error(found.error_code);
+        let Some(consumer) = self.consumers.get_mut(consumer_index) else { return Ok(()) };
+        let mut unexpected_batch = None;
+        for_each_partition(body, |fetched| {
+            if fetched.error_code != 0 {
+                context.stats.record_error(fetched.error_code);
                 return;
             }
 
-            let at = found.index as usize;
-            let Ok(place) = consumer.partitions.binary_search(&found.index) else { return };
-            let Some(offset) = consumer.offsets.get_mut(place) else { return };
-            let first = self.firsts.get(at).copied().unwrap_or(0);
-            for batch in batches(found.records) {
+            let partition_index = fetched.index as usize;
+            let Ok(slot) = consumer.partitions.binary_search(&fetched.index) else { return };
+            let Some(offset) = consumer.offsets.get_mut(slot) else { return };
+            let first_offset = self.first_offsets.get(partition_index).copied().unwrap_or(0);
+            for batch in batches(fetched.records) {
                 // A fetch from the middle of a batch returns the whole batch.
                 if batch.base_offset < *offset {
                     continue;
                 }
 
-                let number = usize::try_from((batch.base_offset - first) / self.records).ok();
-                match number.and_then(|number| self.producers.start_of(at, number)) {
-                    Some(start) if batch.base_offset == *offset => {
-                        context.tally.consumed(start, now, batch.bytes);
+                let batch_index =
+                    usize::try_from((batch.base_offset - first_offset) / self.records_per_batch)
+                        .ok();
+                match batch_index.and_then(|batch_index| {
+                    self.producers.intended_time_of(partition_index, batch_index)
+                }) {
+                    Some(intended_at) if batch.base_offset == *offset => {
+                        context.stats.record_delivery(intended_at, now, batch.bytes);
                     }
-                    _ => unknown = Some((at, batch.base_offset)),
+                    _ => unexpected_batch = Some((partition_index, batch.base_offset)),
                 }
                 *offset = batch.next_offset;
             }
-            consumer.frame.set_offset(place, *offset);
+            consumer.frame.set_offset(slot, *offset);
         })
         .ok_or_else(|| BenchError::Protocol("a fetch response was truncated".to_owned()))?;
 
-        match unknown {
+        match unexpected_batch {
             None => Ok(()),
             Some((partition, offset)) => Err(BenchError::Protocol(format!(
                 "partition {partition}: the batch at offset {offset} is not the one expected next"
@@ -135,44 +147,47 @@ impl EndToEnd {
 }
 
 impl Load for EndToEnd {
-    fn due(&self) -> Option<u64> {
-        self.producers.due()
+    fn next_send_time(&self) -> Option<u64> {
+        self.producers.next_send_time()
     }
 
     fn tick(&mut self, now: u64, context: &mut Context) -> Result<(), BenchError> {
-        if !self.begun {
-            self.begun = true;
+        if !self.has_started {
+            self.has_started = true;
             for consumer in 0..self.consumers.len() {
-                self.ask(consumer, now, context);
+                self.send_fetch(consumer, now, context);
             }
         }
         self.producers.tick(now, context)
     }
 
-    fn reply(
+    /// Handles a Produce or a Fetch response. The producers' connections come first, and those of the consumers follow.
+    /// A consumer fetches again, unless the run is stopping and it has everything.
+    fn on_response(
         &mut self,
-        sent: Sent,
+        request: InFlight,
         body: &[u8],
         now: u64,
         context: &mut Context,
     ) -> Result<(), BenchError> {
-        let Some(number) = sent.link.checked_sub(self.producer_count) else {
-            let mut wrong = None;
-            let firsts = &self.firsts;
-            let acked = &mut self.acked;
-            let records = self.records;
-            let each = |batch: &Acked| {
-                let at = batch.partition as usize;
-                if let (Some(first), Some(acked)) = (firsts.get(at), acked.get_mut(at)) {
+        let Some(consumer_index) = request.connection.checked_sub(self.producer_count) else {
+            let mut misplaced_batch = None;
+            let first_offsets = &self.first_offsets;
+            let acked = &mut self.acked_batches;
+            let records = self.records_per_batch;
+            let check_offset = |batch: &PartitionResult| {
+                let index = batch.partition as usize;
+                if let (Some(first), Some(acked)) = (first_offsets.get(index), acked.get_mut(index))
+                {
                     if batch.base_offset != first + *acked * records {
-                        wrong = Some((at, batch.base_offset));
+                        misplaced_batch = Some((index, batch.base_offset));
                     }
                     *acked += 1;
                 }
             };
 
-            self.producers.answered(sent, body, now, context, each)?;
-            return match wrong {
+            self.producers.on_produce_response(request, body, now, context, check_offset)?;
+            return match misplaced_batch {
                 None => Ok(()),
                 Some((partition, offset)) => Err(BenchError::Protocol(format!(
                     "partition {partition}: offset {offset} is out of order; is there another writer?"
@@ -180,16 +195,17 @@ impl Load for EndToEnd {
             };
         };
 
-        context.tally.other_request();
-        self.consumed(number, body, now, context)?;
-        let caught_up = self.consumers.get(number).is_some_and(|consumer| self.is_there(consumer));
+        context.stats.record_other_request();
+        self.on_fetch_response(consumer_index, body, now, context)?;
+        let caught_up =
+            self.consumers.get(consumer_index).is_some_and(|consumer| self.is_caught_up(consumer));
         if !(context.stopping && caught_up && self.producers.outstanding() == 0) {
-            self.ask(number, now, context);
+            self.send_fetch(consumer_index, now, context);
         }
         Ok(())
     }
 
     fn is_done(&self, context: &Context) -> bool {
-        context.in_flight == 0 && self.consumers.iter().all(|consumer| self.is_there(consumer))
+        context.in_flight == 0 && self.consumers.iter().all(|consumer| self.is_caught_up(consumer))
     }
 }

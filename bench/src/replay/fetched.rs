@@ -6,7 +6,7 @@ use records::{HEADER_LEN, LOG_OVERHEAD};
 use crate::cursor::Cursor;
 
 /// Position of the last offset delta in a batch.
-const LAST_OFFSET_DELTA_AT: usize = 23;
+const LAST_OFFSET_DELTA_POSITION: usize = 23;
 
 /// A partition in a fetch response.
 #[derive(Debug)]
@@ -26,18 +26,17 @@ pub(super) struct FetchedBatch {
     pub(super) bytes: u64,
 }
 
-/// Calls `each` for every partition of a version 11 response. Returns `None` if the response is
-/// truncated. An error of the whole response is reported as one of partition 0.
-pub(super) fn partitions<'a>(
+/// Calls `visit` for every partition of a Fetch response of version 11. Returns `None` if the response is truncated. An error of the whole response is reported as one of partition 0.
+pub(super) fn for_each_partition<'a>(
     body: &'a [u8],
-    mut each: impl FnMut(FetchedPartition<'a>),
+    mut visit: impl FnMut(FetchedPartition<'a>),
 ) -> Option<()> {
     let mut body = Cursor::new(body);
     let _throttle = body.int32()?;
     let error_code = body.int16()?;
     let _session = body.int32()?;
     if error_code != 0 {
-        each(FetchedPartition {
+        visit(FetchedPartition {
             error_code,
             index: 0,
             high_watermark: -1,
@@ -46,22 +45,23 @@ pub(super) fn partitions<'a>(
         });
     }
 
-    for _ in 0..body.count()? {
-        body.text()?;
-        for _ in 0..body.count()? {
+    for _ in 0..body.length()? {
+        body.string()?;
+        for _ in 0..body.length()? {
             let index = u32::try_from(body.int32()?).ok()?;
             let error_code = body.int16()?;
             let high_watermark = body.int64()?;
             let _last_stable = body.int64()?;
             let log_start = body.int64()?;
-            for _ in 0..body.count()? {
+            // Skips the aborted transactions.
+            for _ in 0..body.length()? {
                 body.take(16)?;
             }
 
             let _preferred_replica = body.int32()?;
-            let len = body.count()?;
+            let len = body.length()?;
             let records = body.take(len)?;
-            each(FetchedPartition { error_code, index, high_watermark, log_start, records });
+            visit(FetchedPartition { error_code, index, high_watermark, log_start, records });
         }
     }
     Some(())
@@ -74,7 +74,7 @@ pub(super) fn batches(mut records: &[u8]) -> impl Iterator<Item = FetchedBatch> 
         let header: &[u8; HEADER_LEN] = records.first_chunk()?;
         let base_offset = i64::from_be_bytes(*header.first_chunk()?);
         let len = i32::from_be_bytes(*header.get(8..)?.first_chunk()?);
-        let delta = i32::from_be_bytes(*header.get(LAST_OFFSET_DELTA_AT..)?.first_chunk()?);
+        let delta = i32::from_be_bytes(*header.get(LAST_OFFSET_DELTA_POSITION..)?.first_chunk()?);
         let (batch, rest) =
             records.split_at_checked(usize::try_from(len).ok()?.checked_add(LOG_OVERHEAD)?)?;
         records = rest;
@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn truncated_batches_are_skipped() {
         let shape = BatchShape { records: 3, value_bytes: 10 };
-        let batch = frames::batch(shape, 1).unwrap();
+        let batch = frames::build_batch(shape, 1).unwrap();
         let mut records = [&batch[..], &batch[..], &batch[..]].concat();
         records[batch.len() + 7] = 3;
 

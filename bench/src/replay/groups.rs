@@ -15,45 +15,45 @@ use wire::messages::offset_commit::{
 use wire::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
 use wire::{ErrorCode, Message, Request, Str};
 
-use super::link::Sent;
+use super::connection::InFlight;
 use super::schedule::Schedule;
 use super::{Context, Load};
 use crate::cursor::Cursor;
 use crate::frames::Frame;
-use crate::topics::{Control, check_code, encode};
+use crate::topics::{Control, check_error_code, encode};
 use crate::workload::{Arrivals, Workload};
 use crate::{BenchError, clock};
 
-const FIND_COORDINATOR: i16 = 2;
+const FIND_COORDINATOR_VERSION: i16 = 2;
 /// The last version in which a member may join without an id.
-const JOIN_GROUP: i16 = 3;
-const SYNC_GROUP: i16 = 2;
-const HEARTBEAT: i16 = 2;
-const OFFSET_COMMIT: i16 = 6;
+const JOIN_GROUP_VERSION: i16 = 3;
+const SYNC_GROUP_VERSION: i16 = 2;
+const HEARTBEAT_VERSION: i16 = 2;
+const OFFSET_COMMIT_VERSION: i16 = 6;
 const SESSION_TIMEOUT_MS: i32 = 45_000;
 const REBALANCE_TIMEOUT_MS: i32 = 60_000;
 /// How long the groups may take to form, in nanoseconds.
-const FORMED_WITHIN: u64 = 180_000_000_000;
+const FORMATION_TIMEOUT_NS: u64 = 180_000_000_000;
 const ATTEMPTS: u32 = 100;
 
-const JOIN: u32 = 0;
-const SYNC: u32 = 1;
-const BEAT: u32 = 2;
-const COMMIT: u32 = 3;
+const JOIN_TAG: u32 = 0;
+const SYNC_TAG: u32 = 1;
+const HEARTBEAT_TAG: u32 = 2;
+const COMMIT_TAG: u32 = 3;
 
 pub(super) struct Groups {
     topic: Str,
     partitions: u32,
-    groups: usize,
+    group_count: usize,
     /// Member `m` of group `g` has index `m * groups + g`, so that the turns of a group's members
     /// are spread out.
     members: Vec<Member>,
     /// The latest known generation of each group.
     generations: Vec<i32>,
     schedule: Schedule,
-    next: usize,
+    next_member: usize,
     begun_at: Option<u64>,
-    formed: bool,
+    all_stable: bool,
 }
 
 #[derive(Debug, Default)]
@@ -67,17 +67,17 @@ struct Member {
 }
 
 /// Asks for a coordinator until there is one. A broker may first have to create the offsets topic.
-pub(super) fn find_coordinator(control: &mut Control) -> Result<(), BenchError> {
+pub(super) fn wait_for_coordinator(control: &mut Control) -> Result<(), BenchError> {
     let request = FindCoordinatorRequest { key: "bench-0".into(), ..Default::default() };
     let mut code = 0;
     for _ in 0..ATTEMPTS {
-        code = control.exchange(&request, FIND_COORDINATOR)?.error_code;
+        code = control.call(&request, FIND_COORDINATOR_VERSION)?.error_code;
         if code != ErrorCode::CoordinatorNotAvailable.number() {
             break;
         }
         std::thread::sleep(std::time::Duration::from_millis(100));
     }
-    check_code(code, || "finding the coordinator".to_owned())
+    check_error_code(code, || "finding the coordinator".to_owned())
 }
 
 impl Groups {
@@ -88,29 +88,35 @@ impl Groups {
         Ok(Groups {
             topic: Str::from(&workload.topic),
             partitions: workload.partitions,
-            groups: groups as usize,
+            group_count: groups as usize,
             members: (0..groups * members).map(|_| Member::default()).collect(),
             generations: vec![-1; groups as usize],
             schedule,
-            next: 0,
+            next_member: 0,
             begun_at: None,
-            formed: false,
+            all_stable: false,
         })
     }
 
     fn group_id(&self, member: usize) -> Str {
-        Str::from(format!("bench-{}", member % self.groups))
+        Str::from(format!("bench-{}", member % self.group_count))
     }
 
-    fn join(&mut self, member: usize, now: u64, context: &mut Context) -> Result<(), BenchError> {
-        let group_id = self.group_id(member);
-        let Some(found) = self.members.get_mut(member) else { return Ok(()) };
-        found.stable = false;
+    /// Sends a member's JoinGroup request on its own connection. The member counts as unstable until it has synced.
+    fn send_join(
+        &mut self,
+        member_index: usize,
+        now: u64,
+        context: &mut Context,
+    ) -> Result<(), BenchError> {
+        let group_id = self.group_id(member_index);
+        let Some(member) = self.members.get_mut(member_index) else { return Ok(()) };
+        member.stable = false;
         let request = JoinGroupRequest {
             group_id,
             session_timeout_ms: SESSION_TIMEOUT_MS,
             rebalance_timeout_ms: REBALANCE_TIMEOUT_MS,
-            member_id: found.id.clone(),
+            member_id: member.id.clone(),
             protocol_type: "consumer".into(),
             protocols: vec![JoinGroupRequestProtocol {
                 name: "range".into(),
@@ -118,26 +124,30 @@ impl Groups {
             }],
             ..JoinGroupRequest::default()
         };
-        context.send(Sent { link: member, intended: now, tag: JOIN }, frame(&request, JOIN_GROUP)?);
+        context.send(
+            InFlight { connection: member_index, intended_at: now, tag: JOIN_TAG },
+            encode_frame(&request, JOIN_GROUP_VERSION)?,
+        );
         Ok(())
     }
 
-    fn joined(
+    /// Handles a JoinGroup response: sends SyncGroup, and encodes the member's heartbeat and offset commit for this generation in advance. After a transient error, it joins again.
+    fn on_join_response(
         &mut self,
         member: usize,
         mut body: Bytes,
         now: u64,
         context: &mut Context,
     ) -> Result<(), BenchError> {
-        let response = JoinGroupResponse::decode(&mut body, JOIN_GROUP)
+        let response = JoinGroupResponse::decode(&mut body, JOIN_GROUP_VERSION)
             .map_err(|error| BenchError::Protocol(format!("JoinGroup response: {error}")))?;
-        if may_pass(response.error_code) {
-            return self.join(member, now, context);
+        if requires_rejoin(response.error_code) {
+            return self.send_join(member, now, context);
         }
 
-        check_code(response.error_code, || "joining".to_owned())?;
+        check_error_code(response.error_code, || "joining".to_owned())?;
         let group_id = self.group_id(member);
-        if let Some(generation) = self.generations.get_mut(member % self.groups) {
+        if let Some(generation) = self.generations.get_mut(member % self.group_count) {
             *generation = (*generation).max(response.generation_id);
         }
 
@@ -172,7 +182,7 @@ impl Groups {
             topics: vec![OffsetCommitRequestTopic {
                 name: self.topic.clone(),
                 partitions: vec![OffsetCommitRequestPartition {
-                    partition_index: i32::try_from(member / self.groups).unwrap_or(0)
+                    partition_index: i32::try_from(member / self.group_count).unwrap_or(0)
                         % self.partitions.cast_signed(),
                     committed_offset: 1_000_000,
                     committed_metadata: Some(Str::EMPTY),
@@ -183,50 +193,55 @@ impl Groups {
             ..OffsetCommitRequest::default()
         };
 
-        if let Some(found) = self.members.get_mut(member) {
-            found.id = response.member_id.detach();
-            found.generation = response.generation_id;
-            found.heartbeat = Some(frame(&heartbeat, HEARTBEAT)?);
-            found.commit = Some(frame(&commit, OFFSET_COMMIT)?);
+        if let Some(state) = self.members.get_mut(member) {
+            state.id = response.member_id.detach();
+            state.generation = response.generation_id;
+            state.heartbeat = Some(encode_frame(&heartbeat, HEARTBEAT_VERSION)?);
+            state.commit = Some(encode_frame(&commit, OFFSET_COMMIT_VERSION)?);
         }
 
-        context.send(Sent { link: member, intended: now, tag: SYNC }, frame(&sync, SYNC_GROUP)?);
+        context.send(
+            InFlight { connection: member, intended_at: now, tag: SYNC_TAG },
+            encode_frame(&sync, SYNC_GROUP_VERSION)?,
+        );
         Ok(())
     }
 
-    /// Handles the response to a sync or a heartbeat while the groups form.
-    fn forming(
+    /// Handles the response to a SyncGroup or Heartbeat while the consumer groups are still forming. After a transient error, the member joins again.
+    /// The load starts when all members are stable in their group's latest generation.
+    fn on_formation_response(
         &mut self,
         member: usize,
         code: i16,
         now: u64,
         context: &mut Context,
     ) -> Result<(), BenchError> {
-        let is_stable = self.members.get(member).is_some_and(|found| found.stable);
-        if may_pass(code) {
+        let is_stable = self.members.get(member).is_some_and(|state| state.stable);
+        if requires_rejoin(code) {
             // This may also be a heartbeat sent before the member began to join, which means the
             // same.
-            return self.join(member, now, context);
+            return self.send_join(member, now, context);
         }
 
-        check_code(code, || "forming a group".to_owned())?;
-        if let Some(found) = self.members.get_mut(member).filter(|_| !is_stable) {
-            found.stable = true;
+        check_error_code(code, || "forming a group".to_owned())?;
+        if let Some(state) = self.members.get_mut(member).filter(|_| !is_stable) {
+            state.stable = true;
         }
 
-        self.formed = self.members.iter().enumerate().all(|(member, found)| {
-            found.stable && self.generations.get(member % self.groups) == Some(&found.generation)
+        self.all_stable = self.members.iter().enumerate().all(|(member, state)| {
+            state.stable
+                && self.generations.get(member % self.group_count) == Some(&state.generation)
         });
-        if self.formed {
+        if self.all_stable {
             // Restart the schedule. Nothing should have been sent while the groups formed.
-            self.schedule.restart(clock::now());
+            self.schedule.restart(clock::now_ns());
         }
         Ok(())
     }
 }
 
 /// Whether an error while the groups form only means that the member must join again.
-fn may_pass(code: i16) -> bool {
+fn requires_rejoin(code: i16) -> bool {
     [
         ErrorCode::RebalanceInProgress,
         ErrorCode::IllegalGeneration,
@@ -235,18 +250,20 @@ fn may_pass(code: i16) -> bool {
         ErrorCode::NotCoordinator,
     ]
     .into_iter()
-    .any(|passing| passing.number() == code)
+    .any(|transient| transient.number() == code)
 }
 
-fn frame<R: Request>(request: &R, version: i16) -> Result<Frame, BenchError> {
-    Ok(Frame::whole(&encode(request, version, 0)?))
+fn encode_frame<R: Request>(request: &R, version: i16) -> Result<Frame, BenchError> {
+    Ok(Frame::from_bytes(&encode(request, version, 0)?))
 }
 
 impl Load for Groups {
-    fn due(&self) -> Option<u64> {
+    fn next_send_time(&self) -> Option<u64> {
         Some(self.schedule.next())
     }
 
+    /// Lets all members join on the first call. Then, at each scheduled time, one member commits an offset and another sends a heartbeat.
+    /// Commits begin only when all groups are stable.
     fn tick(&mut self, now: u64, context: &mut Context) -> Result<(), BenchError> {
         if context.stopping {
             return Ok(());
@@ -256,13 +273,13 @@ impl Load for Groups {
             Some(begun_at) => begun_at,
             None => {
                 for member in 0..self.members.len() {
-                    self.join(member, now, context)?;
+                    self.send_join(member, now, context)?;
                 }
                 *self.begun_at.insert(now)
             }
         };
 
-        if !self.formed && now > begun_at + FORMED_WITHIN {
+        if !self.all_stable && now > begun_at + FORMATION_TIMEOUT_NS {
             let stable = self.members.iter().filter(|member| member.stable).count();
             return Err(BenchError::Protocol(format!(
                 "groups did not form: {stable} of {} members are stable",
@@ -270,65 +287,84 @@ impl Load for Groups {
             )));
         }
 
-        while let Some(due) = self.schedule.take(now) {
-            context.tally.lag(now - due);
-            let link = self.next;
-            let opposite = (link + self.members.len() / 2) % self.members.len();
-            self.next = (link + 1) % self.members.len();
-            if let Some(member) = self.members.get(link)
-                && let Some(commit) = member.commit.as_ref().filter(|_| self.formed)
+        while let Some(due) = self.schedule.pop_due(now) {
+            context.stats.record_send_lag(now - due);
+            let committer = self.next_member;
+            let heartbeater = (committer + self.members.len() / 2) % self.members.len();
+            self.next_member = (committer + 1) % self.members.len();
+            if let Some(member) = self.members.get(committer)
+                && let Some(commit) = member.commit.as_ref().filter(|_| self.all_stable)
             {
-                context.send(Sent { link, intended: due, tag: COMMIT }, commit.clone());
+                context.send(
+                    InFlight { connection: committer, intended_at: due, tag: COMMIT_TAG },
+                    commit.clone(),
+                );
             }
 
-            if let Some(member) = self.members.get(opposite)
+            if let Some(member) = self.members.get(heartbeater)
                 && let Some(heartbeat) = member.heartbeat.as_ref().filter(|_| member.stable)
             {
-                context.send(Sent { link: opposite, intended: due, tag: BEAT }, heartbeat.clone());
+                context.send(
+                    InFlight { connection: heartbeater, intended_at: due, tag: HEARTBEAT_TAG },
+                    heartbeat.clone(),
+                );
             }
         }
         Ok(())
     }
 
-    fn reply(
+    /// Handles the response to a JoinGroup, SyncGroup, Heartbeat or OffsetCommit. Only commits count as measured requests.
+    fn on_response(
         &mut self,
-        sent: Sent,
+        request: InFlight,
         body: &[u8],
         now: u64,
         context: &mut Context,
     ) -> Result<(), BenchError> {
         let mut fields = Cursor::new(body);
-        let cut = || BenchError::Protocol("a response to a group request was truncated".to_owned());
-        let _throttle = fields.int32().ok_or_else(cut)?;
-        match sent.tag {
-            JOIN => self.joined(sent.link, Bytes::copy_from_slice(body), now, context),
-            SYNC => self.forming(sent.link, fields.int16().ok_or_else(cut)?, now, context),
-            BEAT => {
-                let code = fields.int16().ok_or_else(cut)?;
-                if !self.formed {
-                    return match self.members.get(sent.link) {
+        let truncated =
+            || BenchError::Protocol("a response to a group request was truncated".to_owned());
+        let _throttle = fields.int32().ok_or_else(truncated)?;
+        match request.tag {
+            JOIN_TAG => self.on_join_response(
+                request.connection,
+                Bytes::copy_from_slice(body),
+                now,
+                context,
+            ),
+            SYNC_TAG => self.on_formation_response(
+                request.connection,
+                fields.int16().ok_or_else(truncated)?,
+                now,
+                context,
+            ),
+            HEARTBEAT_TAG => {
+                let code = fields.int16().ok_or_else(truncated)?;
+                if !self.all_stable {
+                    return match self.members.get(request.connection) {
                         Some(member) if member.stable => {
-                            self.forming(sent.link, code, now, context)
+                            self.on_formation_response(request.connection, code, now, context)
                         }
+                        // The member is already joining again, so this response is outdated.
                         _ => Ok(()),
                     };
                 }
 
-                context.tally.other_request();
+                context.stats.record_other_request();
                 if code != 0 {
-                    context.tally.error(code);
+                    context.stats.record_error(code);
                 }
                 Ok(())
             }
-            COMMIT => {
-                context.tally.request(sent.intended, now);
-                for _ in 0..fields.count().ok_or_else(cut)? {
-                    fields.text().ok_or_else(cut)?;
-                    for _ in 0..fields.count().ok_or_else(cut)? {
-                        let _partition = fields.int32().ok_or_else(cut)?;
-                        let code = fields.int16().ok_or_else(cut)?;
+            COMMIT_TAG => {
+                context.stats.record_request(request.intended_at, now);
+                for _ in 0..fields.length().ok_or_else(truncated)? {
+                    fields.string().ok_or_else(truncated)?;
+                    for _ in 0..fields.length().ok_or_else(truncated)? {
+                        let _partition = fields.int32().ok_or_else(truncated)?;
+                        let code = fields.int16().ok_or_else(truncated)?;
                         if code != 0 {
-                            context.tally.error(code);
+                            context.stats.record_error(code);
                         }
                     }
                 }
@@ -339,6 +375,6 @@ impl Load for Groups {
     }
 
     fn is_ready(&self) -> bool {
-        self.formed
+        self.all_stable
     }
 }

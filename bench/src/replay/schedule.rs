@@ -7,18 +7,18 @@ use crate::workload::Arrivals;
 #[derive(Debug)]
 pub(super) struct Schedule {
     /// The mean time between two requests, in nanoseconds.
-    gap: f64,
+    interval_ns: f64,
     /// When the next request is due.
     next: u64,
     /// The rounding remainder of the last gap.
-    rest: f64,
+    remainder_ns: f64,
 }
 
 impl Schedule {
     /// Returns `None` for a closed window, where responses determine the times.
     pub(super) fn new(arrivals: Arrivals) -> Option<Self> {
         let Arrivals::Constant { rate } = arrivals else { return None };
-        Some(Schedule { gap: 1e9 / rate, next: clock::now(), rest: 0.0 })
+        Some(Schedule { interval_ns: 1e9 / rate, next: clock::now_ns(), remainder_ns: 0.0 })
     }
 
     pub(super) fn next(&self) -> u64 {
@@ -26,24 +26,24 @@ impl Schedule {
     }
 
     /// Restarts the schedule at this time and drops anything that was due before.
-    pub(super) fn restart(&mut self, at: u64) {
-        self.next = at;
+    pub(super) fn restart(&mut self, time: u64) {
+        self.next = time;
     }
 
-    /// Returns the time of the next request if it is due.
+    /// If the next request is due, returns its scheduled time and advances the schedule. Fractions of a nanosecond carry over, so the rate stays exact.
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
         reason = "a gap is not negative and not longer than a run"
     )]
-    pub(super) fn take(&mut self, now: u64) -> Option<u64> {
+    pub(super) fn pop_due(&mut self, now: u64) -> Option<u64> {
         if self.next > now {
             return None;
         }
         let due = self.next;
-        let gap = self.rest + self.gap;
-        self.next += gap as u64;
-        self.rest = gap.fract();
+        let interval = self.remainder_ns + self.interval_ns;
+        self.next += interval as u64;
+        self.remainder_ns = interval.fract();
         Some(due)
     }
 }
@@ -57,7 +57,7 @@ mod tests {
         let end = schedule.next() + 10_000_000_000;
         let mut count = 0;
         let mut last = 0;
-        while let Some(due) = schedule.take(end) {
+        while let Some(due) = schedule.pop_due(end) {
             assert!(due >= last, "times rise");
             count += 1;
             last = due;

@@ -22,10 +22,10 @@ use crate::machine;
 const AHEAD_BYTES: u64 = 16 << 20;
 
 /// The interval at which the growth of the logs is checked.
-const LOOK: Duration = Duration::from_millis(1);
+const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The number of bytes written at a time to fill the file.
-const PIECE: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// The ballast file in the tmpfs of a run.
 #[derive(Debug)]
@@ -46,48 +46,49 @@ impl Ballast {
         Ok(self.file.metadata()?.len())
     }
 
-    /// Grows the file to `bytes`, but leaves half of the free memory.
+    /// Grows the file that reserves memory in the tmpfs to `bytes`, but leaves half of the free space.
     pub(crate) fn fill(&self, bytes: u64) -> Result<()> {
-        let mut held = self.bytes()?;
-        let bytes = bytes.min((held + self.free_bytes()?) / 2);
-        let piece = vec![0; PIECE];
-        while held < bytes {
-            (&self.file).write_all(&piece)?;
-            held += piece.len() as u64;
+        let mut size = self.bytes()?;
+        let bytes = bytes.min((size + self.free_bytes()?) / 2);
+        let chunk = vec![0; CHUNK_BYTES];
+        while size < bytes {
+            (&self.file).write_all(&chunk)?;
+            size += chunk.len() as u64;
         }
         Ok(())
     }
 
-    /// Runs `work` while keeping the used space of the file system constant: whatever others write
-    /// is cut from this file, slightly in advance.
-    pub(crate) fn while_giving_way<T>(&self, work: impl FnOnce() -> T) -> Result<T> {
-        let free = self.free_bytes()? + AHEAD_BYTES;
-        let over = AtomicBool::new(false);
+    /// Runs `work`, while a thread truncates this memory-reserving file as fast as the broker's logs grow in the same tmpfs.
+    /// The logs then get freshly freed pages. In a virtual machine, pages that were long unused are much slower to touch.
+    pub(crate) fn shrink_during<T>(&self, work: impl FnOnce() -> T) -> Result<T> {
+        let target_free_bytes = self.free_bytes()? + AHEAD_BYTES;
+        let is_done = AtomicBool::new(false);
         std::thread::scope(|scope| {
-            let cutting = scope.spawn(|| -> Result<()> {
+            let truncator = scope.spawn(|| -> Result<()> {
+                // A core reuses the pages that were last freed on it.
                 machine::pin_this_thread(machine::BROKER_CORE)?;
-                while !over.load(Ordering::Relaxed) {
-                    let missing = free.saturating_sub(self.free_bytes()?);
+                while !is_done.load(Ordering::Relaxed) {
+                    let missing = target_free_bytes.saturating_sub(self.free_bytes()?);
                     if missing > 0 {
                         self.file.set_len(self.bytes()?.saturating_sub(missing))?;
                     }
-                    machine::pause(LOOK);
+                    machine::sleep(CHECK_INTERVAL);
                 }
                 Ok(())
             });
 
-            let done = work();
-            over.store(true, Ordering::Relaxed);
-            cutting
+            let result = work();
+            is_done.store(true, Ordering::Relaxed);
+            truncator
                 .join()
                 .map_err(|_| anyhow!("the thread that truncates the ballast panicked"))??;
-            Ok(done)
+            Ok(result)
         })
     }
 
     /// The free bytes in this file system.
     pub(crate) fn free_bytes(&self) -> Result<u64> {
-        let about = rustix::fs::fstatvfs(&self.file)?;
-        Ok(about.f_bavail.saturating_mul(about.f_frsize))
+        let stats = rustix::fs::fstatvfs(&self.file)?;
+        Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
     }
 }

@@ -19,18 +19,18 @@ use wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduce
 use wire::{Request, Str, frame};
 
 /// The last versions that are not flexible and use topic names, as in the load generator.
-const PRODUCE: i16 = 8;
-const FETCH: i16 = 11;
-const CREATE_TOPICS: i16 = 4;
-const DELETE_TOPICS: i16 = 3;
+const PRODUCE_VERSION: i16 = 8;
+const FETCH_VERSION: i16 = 11;
+const CREATE_TOPICS_VERSION: i16 = 4;
+const DELETE_TOPICS_VERSION: i16 = 3;
 
 /// Longer than any response should take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timestamp of records whose age does not matter. A current record after them starts a new
 /// segment, because they are older than `segment.ms` allows.
-pub(crate) const LONG_AGO: Timestamp = Timestamp(1_700_000_000_000);
+pub(crate) const OLD_TIMESTAMP: Timestamp = Timestamp(1_700_000_000_000);
 /// The maximum size of a response.
-const ANSWER_MAX: usize = 64 << 20;
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 /// A connection.
 #[derive(Debug)]
@@ -42,12 +42,12 @@ pub(crate) struct Client {
 #[derive(Clone, Debug)]
 pub(crate) struct Frame {
     bytes: Bytes,
-    check: Check,
+    api: Api,
 }
 
 /// How to check the response.
 #[derive(Clone, Copy, Debug)]
-enum Check {
+enum Api {
     Produce,
     Fetch,
 }
@@ -55,41 +55,44 @@ enum Check {
 impl Client {
     /// Connects to a broker.
     pub(crate) fn connect(address: SocketAddr) -> Result<Client> {
-        let stream = TcpStream::connect_timeout(&address, PATIENCE)
+        let stream = TcpStream::connect_timeout(&address, REQUEST_TIMEOUT)
             .with_context(|| format!("cannot connect to {address}"))?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
         Ok(Client { stream })
     }
 
     /// Sends a request and waits for the response.
-    pub(crate) fn ask<R: Request>(&mut self, version: i16, request: &R) -> Result<R::Response> {
+    pub(crate) fn call<R: Request>(&mut self, version: i16, request: &R) -> Result<R::Response> {
         let frame = encode(version, request)?;
-        let answer = self.exchange(&frame)?;
-        Ok(frame::decode_response::<R::Response>(answer, version)?.1)
+        let response = self.exchange(&frame)?;
+        Ok(frame::decode_response::<R::Response>(response, version)?.1)
     }
 
     /// Sends a prepared request and waits for the response. Returns the number of record bytes
     /// read. Error codes become errors.
     pub(crate) fn send(&mut self, frame: &Frame) -> Result<u64> {
-        let answer = self.exchange(&frame.bytes)?;
-        match frame.check {
-            Check::Produce => {
-                let (_, answer) = frame::decode_response::<<ProduceRequest as Request>::Response>(
-                    answer, PRODUCE,
+        let response = self.exchange(&frame.bytes)?;
+        match frame.api {
+            Api::Produce => {
+                let (_, response) = frame::decode_response::<<ProduceRequest as Request>::Response>(
+                    response,
+                    PRODUCE_VERSION,
                 )?;
-                for part in answer.responses.iter().flat_map(|topic| &topic.partition_responses) {
-                    refuse(part.error_code, "produce")?;
+                for part in response.responses.iter().flat_map(|topic| &topic.partition_responses) {
+                    check_error_code(part.error_code, "produce")?;
                 }
                 Ok(0)
             }
-            Check::Fetch => {
-                let (_, answer) =
-                    frame::decode_response::<<FetchRequest as Request>::Response>(answer, FETCH)?;
-                refuse(answer.error_code, "fetch")?;
+            Api::Fetch => {
+                let (_, response) = frame::decode_response::<<FetchRequest as Request>::Response>(
+                    response,
+                    FETCH_VERSION,
+                )?;
+                check_error_code(response.error_code, "fetch")?;
                 let mut bytes = 0;
-                for part in answer.responses.iter().flat_map(|topic| &topic.partitions) {
-                    refuse(part.error_code, "fetch")?;
+                for part in response.responses.iter().flat_map(|topic| &topic.partitions) {
+                    check_error_code(part.error_code, "fetch")?;
                     bytes += part.records.as_ref().map_or(0, wire::Records::len);
                 }
                 Ok(u64::try_from(bytes)?)
@@ -132,17 +135,17 @@ impl Client {
         };
 
         let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
-        for answer in self.ask(CREATE_TOPICS, &request)?.topics {
-            let why = answer.error_message.as_ref().map_or("", |text| text.as_str());
-            refuse(answer.error_code, "create topic").context(why.to_owned())?;
+        for response in self.call(CREATE_TOPICS_VERSION, &request)?.topics {
+            let message = response.error_message.as_ref().map_or("", |text| text.as_str());
+            check_error_code(response.error_code, "create topic").context(message.to_owned())?;
         }
         Ok(())
     }
 
     /// Sends a produce request.
     pub(crate) fn produce(&mut self, request: &ProduceRequest) -> Result<()> {
-        let bytes = encode(PRODUCE, request)?;
-        self.send(&Frame { bytes, check: Check::Produce }).map(drop)
+        let bytes = encode(PRODUCE_VERSION, request)?;
+        self.send(&Frame { bytes, api: Api::Produce }).map(drop)
     }
 
     /// Deletes a topic.
@@ -152,23 +155,24 @@ impl Client {
             timeout_ms: 30_000,
             ..DeleteTopicsRequest::default()
         };
-        for answer in self.ask(DELETE_TOPICS, &request)?.responses {
-            refuse(answer.error_code, "delete topic")?;
+        for response in self.call(DELETE_TOPICS_VERSION, &request)?.responses {
+            check_error_code(response.error_code, "delete topic")?;
         }
         Ok(())
     }
 
+    /// Writes an encoded request, and reads the response frame without its length.
     fn exchange(&mut self, frame: &[u8]) -> Result<Bytes> {
         self.stream.write_all(frame).context("the broker closed the connection")?;
         let mut length = [0; frame::LEN_SIZE];
         self.stream.read_exact(&mut length).context("the broker closed the connection")?;
         let length = usize::try_from(i32::from_be_bytes(length))?;
-        if length > ANSWER_MAX {
+        if length > RESPONSE_BYTES_MAX {
             bail!("the response is too large: {length} bytes");
         }
-        let mut answer = vec![0; length];
-        self.stream.read_exact(&mut answer).context("the broker closed the connection")?;
-        Ok(Bytes::from(answer))
+        let mut response = vec![0; length];
+        self.stream.read_exact(&mut response).context("the broker closed the connection")?;
+        Ok(Bytes::from(response))
     }
 }
 
@@ -181,7 +185,7 @@ impl Frame {
         record_size: usize,
     ) -> Result<Frame> {
         // The fixed timestamp makes the bytes, and therefore the work, identical in every run.
-        Frame::produce_to(topic, 0..partitions, records, record_size, LONG_AGO)
+        Frame::produce_to(topic, 0..partitions, records, record_size, OLD_TIMESTAMP)
     }
 
     /// Like [`Frame::produce`], for a range of partitions and with a given timestamp.
@@ -196,11 +200,12 @@ impl Frame {
     }
 
     /// A produce request with acks=all, for a current record of 1 KB in one partition.
-    pub(crate) fn replicated(topic: &str, partition: i32) -> Result<Frame> {
+    pub(crate) fn produce_acks_all(topic: &str, partition: i32) -> Result<Frame> {
         let time = Timestamp(jiff::Timestamp::now().as_millisecond());
         Frame::produce_with(-1, topic, partition..partition + 1, 1, 1000, time)
     }
 
+    /// Encodes a Produce request that has the same batch of `records` generated records for each of `partitions`.
     fn produce_with(
         acks: i16,
         topic: &str,
@@ -211,17 +216,17 @@ impl Frame {
     ) -> Result<Frame> {
         let mut batch = BatchBuilder::new(Codec::None);
         let value: Vec<u8> =
-            (0..record_size).map(|at| b'a' + u8::try_from(at % 26).unwrap_or(0)).collect();
+            (0..record_size).map(|index| b'a' + u8::try_from(index % 26).unwrap_or(0)).collect();
         for _ in 0..records {
             batch.push(time, None, Some(&value), &[]);
         }
 
         let batch = batch.build()?;
-        let parts =
+        let partition_data =
             partitions.map(|index| PartitionProduceData { index, records: Some(batch.clone()) });
         let topic = TopicProduceData {
             name: Str::from(topic),
-            partition_data: parts.collect(),
+            partition_data: partition_data.collect(),
             ..TopicProduceData::default()
         };
         let request = ProduceRequest {
@@ -230,15 +235,15 @@ impl Frame {
             topic_data: vec![topic],
             ..ProduceRequest::default()
         };
-        Ok(Frame { bytes: encode(PRODUCE, &request)?, check: Check::Produce })
+        Ok(Frame { bytes: encode(PRODUCE_VERSION, &request)?, api: Api::Produce })
     }
 
     /// A fetch of up to `bytes` bytes from the start of a topic's first partition.
     pub(crate) fn fetch(topic: &str, bytes: i32) -> Result<Frame> {
-        let wanted = FetchPartition { partition_max_bytes: bytes, ..FetchPartition::default() };
+        let partition = FetchPartition { partition_max_bytes: bytes, ..FetchPartition::default() };
         let topic = FetchTopic {
             topic: Str::from(topic),
-            partitions: vec![wanted],
+            partitions: vec![partition],
             ..FetchTopic::default()
         };
         let request = FetchRequest {
@@ -248,7 +253,7 @@ impl Frame {
             topics: vec![topic],
             ..FetchRequest::default()
         };
-        Ok(Frame { bytes: encode(FETCH, &request)?, check: Check::Fetch })
+        Ok(Frame { bytes: encode(FETCH_VERSION, &request)?, api: Api::Fetch })
     }
 }
 
@@ -258,9 +263,9 @@ fn encode<R: Request>(version: i16, request: &R) -> Result<Bytes> {
 }
 
 /// Turns an error code into an error.
-pub(crate) fn refuse(code: i16, what: &str) -> Result<()> {
+pub(crate) fn check_error_code(code: i16, operation: &str) -> Result<()> {
     if code != 0 {
-        bail!("{what} failed with {:?}", wire::ErrorCode::from_wire(code));
+        bail!("{operation} failed with {:?}", wire::ErrorCode::from_wire(code));
     }
     Ok(())
 }

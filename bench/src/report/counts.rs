@@ -20,13 +20,13 @@ use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 
 use crate::client::{Client, Frame};
-use crate::machine::{now, pause};
+use crate::machine::{now, sleep};
 use crate::storage::Storage;
 
 /// How far a count may exceed the recorded one.
 const TOLERANCE: f64 = 0.03;
 /// If a count is lower than the recorded one by this much, the record should be updated.
-const BETTER: f64 = 0.05;
+const NOTABLE_GAIN: f64 = 0.05;
 
 /// How many more system calls 100 requests may make. Their number depends a little on timing.
 const CALLS_TOLERANCE: u64 = 50;
@@ -35,22 +35,22 @@ const CALLS_TOLERANCE: u64 = 50;
 #[derive(Clone, Copy, Debug)]
 struct Cost {
     instructions: u64,
-    calls: u64,
+    syscalls: u64,
 }
 
 impl Cost {
-    const MAX: Cost = Cost { instructions: u64::MAX, calls: u64::MAX };
+    const MAX: Cost = Cost { instructions: u64::MAX, syscalls: u64::MAX };
 
     fn min(self, other: Cost) -> Cost {
         Cost {
             instructions: self.instructions.min(other.instructions),
-            calls: self.calls.min(other.calls),
+            syscalls: self.syscalls.min(other.syscalls),
         }
     }
 }
 
 /// A kind of request to count.
-struct Subject {
+struct RequestCase {
     name: &'static str,
     about: &'static str,
     requests: u32,
@@ -60,32 +60,32 @@ struct Subject {
 const TOPIC: &str = "counts";
 const PARTITIONS: i32 = 16;
 
-const SUBJECTS: &[Subject] = &[
-    Subject {
+const REQUEST_CASES: &[RequestCase] = &[
+    RequestCase {
         name: "produce-1k",
         about: "produce request, one record of 1 KB",
         requests: 1000,
         frame: || Frame::produce(TOPIC, 1, 1, 1000),
     },
-    Subject {
+    RequestCase {
         name: "produce-16k",
         about: "produce request, one batch of 16 records of 1 KB",
         requests: 1000,
         frame: || Frame::produce(TOPIC, 1, 16, 1000),
     },
-    Subject {
+    RequestCase {
         name: "produce-16-partitions",
         about: "produce request, 16 partitions with one record of 1 KB each",
         requests: 1000,
         frame: || Frame::produce(TOPIC, PARTITIONS, 1, 1000),
     },
-    Subject {
+    RequestCase {
         name: "fetch-16k",
         about: "fetch answer of 16 KB, one batch",
         requests: 1000,
         frame: || Frame::fetch(TOPIC, 16_400),
     },
-    Subject {
+    RequestCase {
         name: "fetch-64k",
         about: "fetch answer of 64 KB, four batches",
         requests: 1000,
@@ -95,7 +95,7 @@ const SUBJECTS: &[Subject] = &[
 
 /// The recorded counts.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Record {
+struct InstructionCounts {
     about: String,
     rustc: String,
     processor: String,
@@ -107,96 +107,116 @@ struct Record {
 /// The number of attempts. All are used before recording; otherwise the first good one is enough.
 const TRIES_MAX: u32 = 3;
 
-/// Counts the instructions, and compares them with the recorded counts or records them.
-pub(crate) fn run(walser: &Path, file: &Path, scratch: &Path, write: bool) -> Result<ExitCode> {
-    valgrind()?;
+/// What happens with the counts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Baseline {
+    Compare,
+    Update,
+}
+
+/// Counts the broker's instructions and system calls per request under callgrind. Compares them with the baseline in `file`, or updates that.
+/// Each case runs with N and with 2 N requests, so that the difference leaves out start and stop. Noise only adds, so the lowest attempt counts.
+pub(crate) fn run(
+    walser: &Path,
+    file: &Path,
+    scratch: &Path,
+    baseline: Baseline,
+) -> Result<ExitCode> {
+    ensure_valgrind()?;
     let recorded = match std::fs::read_to_string(file) {
-        Ok(text) => serde_json::from_str::<Record>(&text).context("the recorded counts")?,
-        Err(_) if write => Record::default(),
+        Ok(text) => {
+            serde_json::from_str::<InstructionCounts>(&text).context("the recorded counts")?
+        }
+        Err(_) if baseline == Baseline::Update => InstructionCounts::default(),
         Err(error) => return Err(error).context(file.display().to_string()),
     };
 
-    let mut counted = Record::default();
-    for subject in SUBJECTS {
-        let name = subject.name.to_owned();
-        let requests = u64::from(subject.requests);
-        let mut once = Cost::MAX;
-        let mut twice = Cost::MAX;
-        let mut each = Cost::MAX;
+    let mut counted = InstructionCounts::default();
+    for case in REQUEST_CASES {
+        let name = case.name.to_owned();
+        let requests = u64::from(case.requests);
+        let mut single_run = Cost::MAX;
+        let mut double_run = Cost::MAX;
+        let mut per_request = Cost::MAX;
         for _ in 0..TRIES_MAX {
-            once = once.min(total(walser, scratch, subject, subject.requests)?);
-            twice = twice.min(total(walser, scratch, subject, subject.requests * 2)?);
-            each.instructions = twice.instructions.saturating_sub(once.instructions) / requests;
-            each.calls = twice.calls.saturating_sub(once.calls) * 100 / requests;
+            single_run = single_run.min(measure_run(walser, scratch, case, case.requests)?);
+            double_run = double_run.min(measure_run(walser, scratch, case, case.requests * 2)?);
+            per_request.instructions =
+                double_run.instructions.saturating_sub(single_run.instructions) / requests;
+            per_request.syscalls =
+                double_run.syscalls.saturating_sub(single_run.syscalls) * 100 / requests;
 
             let instructions = recorded.instructions_per_request.get(&name);
             let calls = recorded.system_calls_per_100_requests.get(&name);
-            let good = instructions
-                .is_some_and(|it| change(*it, each.instructions).abs() <= TOLERANCE)
-                && calls.is_some_and(|it| each.calls <= it + CALLS_TOLERANCE);
-            if good && !write {
+            let is_within_tolerance = instructions.is_some_and(|recorded_count| {
+                relative_change(*recorded_count, per_request.instructions).abs() <= TOLERANCE
+            }) && calls.is_some_and(|recorded_count| {
+                per_request.syscalls <= recorded_count + CALLS_TOLERANCE
+            });
+            if is_within_tolerance && baseline == Baseline::Compare {
                 break;
             }
         }
 
-        let Cost { instructions, calls } = each;
+        let Cost { instructions, syscalls: calls } = per_request;
         println!(
             "{instructions:>9} instructions, {:.2} system calls  {name} ({})",
-            float(calls) / 100.0,
-            subject.about
+            to_f64(calls) / 100.0,
+            case.about
         );
         counted.instructions_per_request.insert(name.clone(), instructions);
         counted.system_calls_per_100_requests.insert(name, calls);
     }
 
-    if write {
-        return record(file, counted);
+    if baseline == Baseline::Update {
+        return write_baseline(file, counted);
     }
     compare(&recorded, &counted)
 }
 
 /// The relative increase from `before` to `now`.
-fn change(before: u64, now: u64) -> f64 {
-    float(now) / float(before.max(1)) - 1.0
+fn relative_change(before: u64, now: u64) -> f64 {
+    to_f64(now) / to_f64(before.max(1)) - 1.0
 }
 
-fn compare(recorded: &Record, counted: &Record) -> Result<ExitCode> {
-    let again = "cargo xtask bench --counts --write";
-    let mut worse = 0;
+/// Compares new counts of instructions and system calls with the recorded baseline. Fails if any has risen beyond its tolerance, and then says whether the compiler or processor differs.
+fn compare(recorded: &InstructionCounts, counted: &InstructionCounts) -> Result<ExitCode> {
+    let update_command = "cargo xtask bench --counts --write";
+    let mut regressions = 0;
     for (name, calls) in &counted.system_calls_per_100_requests {
         let before = recorded.system_calls_per_100_requests.get(name).copied().unwrap_or(0);
         if *calls > before + CALLS_TOLERANCE {
-            worse += 1;
+            regressions += 1;
             eprintln!("{name}: 100 requests make {calls} system calls, and the record is {before}");
         }
     }
 
     for (name, count) in &counted.instructions_per_request {
         let Some(before) = recorded.instructions_per_request.get(name) else {
-            bail!("{name} has no recorded count; run `{again}`");
+            bail!("{name} has no recorded count; run `{update_command}`");
         };
-        let change = change(*before, *count);
+        let change = relative_change(*before, *count);
         if change > TOLERANCE {
-            worse += 1;
+            regressions += 1;
             eprintln!(
                 "{name}: {count} instructions per request, {:.1} % above the recorded {before}",
                 change * 100.0
             );
-        } else if change < -BETTER {
+        } else if change < -NOTABLE_GAIN {
             println!(
                 "{name}: {count} instructions per request, {:.1} % below the recorded {before}; \
-                 keep the gain with `{again}`",
+                 keep the gain with `{update_command}`",
                 -change * 100.0
             );
         }
     }
 
-    if worse == 0 {
+    if regressions == 0 {
         return Ok(ExitCode::SUCCESS);
     }
 
-    let rustc = rustc()?;
-    let processor = crate::machine::processor()?;
+    let rustc = rustc_version()?;
+    let processor = crate::machine::cpu_model()?;
     if rustc != recorded.rustc {
         eprintln!("recorded with {}, counted with {rustc}", recorded.rustc);
     }
@@ -206,21 +226,21 @@ fn compare(recorded: &Record, counted: &Record) -> Result<ExitCode> {
 
     eprintln!(
         "find out what a request does in addition (callgrind_annotate); if that is intended or caused \
-         by another compiler or processor, record the new counts with `{again}`"
+         by another compiler or processor, record the new counts with `{update_command}`"
     );
     Ok(ExitCode::FAILURE)
 }
 
 #[expect(clippy::disallowed_methods, reason = "a file of the repository")]
-fn record(file: &Path, counted: Record) -> Result<ExitCode> {
-    let record = Record {
+fn write_baseline(file: &Path, counted: InstructionCounts) -> Result<ExitCode> {
+    let record = InstructionCounts {
         about:
             "User-space instructions and system calls of the release binary, counted by callgrind. \
                 Valid for one compiler and one processor generation. Written by `cargo xtask bench \
                 --counts --write`."
                 .to_owned(),
-        rustc: rustc()?,
-        processor: crate::machine::processor()?,
+        rustc: rustc_version()?,
+        processor: crate::machine::cpu_model()?,
         ..counted
     };
 
@@ -230,17 +250,17 @@ fn record(file: &Path, counted: Record) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The cost of a whole run of the broker, from start to stop, with this many requests.
-fn total(walser: &Path, scratch: &Path, subject: &Subject, requests: u32) -> Result<Cost> {
+/// Runs the broker under callgrind, and sends it `requests` requests. Returns the instructions and system calls from its start to its stop.
+fn measure_run(walser: &Path, scratch: &Path, case: &RequestCase, requests: u32) -> Result<Cost> {
     let storage = Storage::on_disk(&scratch.join("counts"))?;
     let output: PathBuf = storage.path().join("callgrind.out");
-    let port = crate::peers::free_port()?;
-    let mut out = std::ffi::OsString::from("--callgrind-out-file=");
-    out.push(&output);
+    let port = crate::brokers::free_port()?;
+    let mut output_flag = std::ffi::OsString::from("--callgrind-out-file=");
+    output_flag.push(&output);
 
     let mut child = Command::new("valgrind")
         .args(["--tool=callgrind", "--quiet", "--collect-systime=yes"])
-        .arg(out)
+        .arg(output_flag)
         .arg(walser)
         .args(["--log-level", "warn", "start", "--data-dir"])
         .arg(storage.path().join("data"))
@@ -252,35 +272,37 @@ fn total(walser: &Path, scratch: &Path, subject: &Subject, requests: u32) -> Res
         .context("cannot start valgrind")?;
 
     let address = std::net::SocketAddr::from(([127, 0, 0, 1], port));
-    let done = drive(&mut child, address, subject, requests);
-    if done.is_err() {
+    let sent = send_requests(&mut child, address, case, requests);
+    if sent.is_err() {
         // The error is returned below. The child must not outlive it.
         let _ = child.kill();
     }
 
-    let ended = child.wait()?;
-    done?;
-    if !ended.success() {
-        bail!("the broker under callgrind ended with {ended}");
+    let status = child.wait()?;
+    sent?;
+    if !status.success() {
+        bail!("the broker under callgrind ended with {status}");
     }
 
     let text = std::fs::read_to_string(&output).context("callgrind wrote no output file")?;
     let totals = text
         .lines()
         .find_map(|line| line.strip_prefix("totals:").or_else(|| line.strip_prefix("summary:")));
-    let mut numbers = totals.unwrap_or_default().split_whitespace().map_while(|it| it.parse().ok());
+    let mut numbers =
+        totals.unwrap_or_default().split_whitespace().map_while(|word| word.parse().ok());
     let (instructions, calls) =
         numbers.next().zip(numbers.next()).context("callgrind's output file has no totals")?;
-    Ok(Cost { instructions, calls })
+    Ok(Cost { instructions, syscalls: calls })
 }
 
-fn drive(
+/// Waits until the broker listens, fills a topic, sends the case's request `requests` times, and stops the broker with SIGTERM.
+fn send_requests(
     child: &mut std::process::Child,
     address: std::net::SocketAddr,
-    subject: &Subject,
+    case: &RequestCase,
     requests: u32,
 ) -> Result<()> {
-    let began = now();
+    let started_at = now();
     let mut client = loop {
         if let Ok(client) = Client::connect(address) {
             break client;
@@ -288,10 +310,10 @@ fn drive(
         if let Some(status) = child.try_wait()? {
             bail!("the broker under callgrind ended at start ({status})");
         }
-        if began.elapsed() > Duration::from_secs(60) {
+        if started_at.elapsed() > Duration::from_secs(60) {
             bail!("the broker under callgrind was not listening after a minute");
         }
-        pause(Duration::from_millis(20));
+        sleep(Duration::from_millis(20));
     };
 
     client.create_topic(TOPIC, PARTITIONS, &[("durability", "relaxed")])?;
@@ -302,33 +324,33 @@ fn drive(
         client.send(&filling)?;
     }
 
-    let frame = (subject.frame)()?;
+    let frame = (case.frame)()?;
     for _ in 0..requests {
         client.send(&frame)?;
     }
 
     drop(client);
-    crate::peers::terminate(child.id())
+    crate::brokers::terminate(child.id())
 }
 
 /// Checks that valgrind is installed.
-fn valgrind() -> Result<()> {
-    let there = Command::new("valgrind").arg("--version").output();
-    if there.is_ok_and(|done| done.status.success()) {
+fn ensure_valgrind() -> Result<()> {
+    let version = Command::new("valgrind").arg("--version").output();
+    if version.is_ok_and(|output| output.status.success()) {
         return Ok(());
     }
     bail!("valgrind is not installed; run `apt-get install valgrind` or your system's equivalent")
 }
 
-fn rustc() -> Result<String> {
-    let done = Command::new("rustc").arg("--version").output().context("cannot start rustc")?;
-    let text = String::from_utf8(done.stdout)?;
+fn rustc_version() -> Result<String> {
+    let output = Command::new("rustc").arg("--version").output().context("cannot start rustc")?;
+    let text = String::from_utf8(output.stdout)?;
     // The version without the commit hash, which adds nothing.
     Ok(text.split_whitespace().take(2).collect::<Vec<_>>().join(" "))
 }
 
 #[expect(clippy::cast_precision_loss, reason = "counts of instructions are far below 2^53")]
-fn float(count: u64) -> f64 {
+fn to_f64(count: u64) -> f64 {
     count as f64
 }
 
@@ -336,11 +358,11 @@ fn float(count: u64) -> f64 {
 mod tests {
     use super::*;
 
-    fn record((instructions, calls): (u64, u64)) -> Record {
-        Record {
+    fn record((instructions, calls): (u64, u64)) -> InstructionCounts {
+        InstructionCounts {
             instructions_per_request: BTreeMap::from([("produce-1k".to_owned(), instructions)]),
             system_calls_per_100_requests: BTreeMap::from([("produce-1k".to_owned(), calls)]),
-            ..Record::default()
+            ..InstructionCounts::default()
         }
     }
 
@@ -352,6 +374,6 @@ mod tests {
         assert!(fails((10_000, 500)), "one more call for each request");
         assert!(!fails((10_200, 420)));
         assert!(!fails((5_000, 300)));
-        assert!(compare(&Record::default(), &record((1, 1))).is_err());
+        assert!(compare(&InstructionCounts::default(), &record((1, 1))).is_err());
     }
 }

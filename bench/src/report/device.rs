@@ -15,11 +15,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-pub(crate) use self::limit::{Limits, limits};
+pub(crate) use self::limit::{DeviceLimits, measure_device_limits};
 use crate::machine::now;
 
 /// How long each figure is measured.
-const MEASURED: Duration = Duration::from_millis(1500);
+const MEASUREMENT_TIME: Duration = Duration::from_millis(1500);
 
 /// The largest single write. The device reaches its full speed long before.
 const GROUP_BYTES_MAX: usize = 16 << 20;
@@ -35,23 +35,38 @@ const JOURNAL_BYTES: u64 = 64 << 20;
 
 const KIB: usize = 1 << 10;
 
-/// Runs the measurements in a directory on the disk and prints the results.
+/// Whether writes go to blocks that the file has already.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum FileMode {
+    Overwritten,
+    Growing,
+}
+
+/// Which file is synced to make an append durable.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SyncTarget {
+    Segment,
+    Journal,
+}
+
+/// Measures how fast the disk under `scratch` makes writes durable, without a broker, and prints Markdown tables.
+/// They compare syncing log segments directly with syncing one preallocated write-ahead journal.
 pub(crate) fn run(scratch: &Path) -> Result<()> {
     let dir = scratch.join("device");
     let _ = std::fs::remove_dir_all(&dir);
     std::fs::create_dir_all(&dir)?;
-    let kind = crate::machine::filesystem(&dir)?;
-    println!("write and fdatasync, one at a time, on {kind}\n");
+    let filesystem = crate::machine::filesystem(&dir)?;
+    println!("write and fdatasync, one at a time, on {filesystem}\n");
     println!("| bytes | overwriting a file | appending to a growing file |");
     println!("|---|---|---|");
     for bytes in [4, 16, 64, 100, 256, 1024].map(|kib| kib * KIB) {
-        let recycled = syncs(&dir, bytes, true)?;
-        let growing = syncs(&dir, bytes, false)?;
+        let recycled = measure_sync_rate(&dir, bytes, FileMode::Overwritten)?;
+        let growing = measure_sync_rate(&dir, bytes, FileMode::Growing)?;
         println!(
             "| {} KiB | {} | {} |",
             bytes / KIB,
-            speed(recycled, bytes),
-            speed(growing, bytes)
+            format_speed(recycled, bytes),
+            format_speed(growing, bytes)
         );
     }
 
@@ -59,25 +74,25 @@ pub(crate) fn run(scratch: &Path) -> Result<()> {
     println!("| partitions | a sync of each segment | one syncfs | one journal |");
     println!("|---|---|---|---|");
     for partitions in [1, 100, 1_000, 10_000] {
-        let each = groups(&dir, partitions, Way::Each)?;
-        let all = groups(&dir, partitions, Way::All)?;
-        let journal = groups(&dir, partitions, Way::Journal)?;
-        println!("| {partitions} | {each:.1} | {all:.1} | {journal:.1} |");
+        let per_segment = measure_group_commits(&dir, partitions, SyncStrategy::EachSegment)?;
+        let syncfs = measure_group_commits(&dir, partitions, SyncStrategy::FileSystem)?;
+        let journal = measure_group_commits(&dir, partitions, SyncStrategy::Journal)?;
+        println!("| {partitions} | {per_segment:.1} | {syncfs:.1} | {journal:.1} |");
     }
 
     println!("\nbatches of 16 KB written to the page cache, appended to N files in turn\n");
     println!("| files | writes per second |");
     println!("|---|---|");
     for files in [1, 1_000, 10_000] {
-        println!("| {files} | {:.0} |", writes(&dir, files)?);
+        println!("| {files} | {:.0} |", measure_buffered_writes(&dir, files)?);
     }
 
     println!("\nappends per second of one partition, one at a time, by size\n");
     println!("| bytes | sync of the segment | journal, segment later |");
     println!("|---|---|---|");
     for bytes in [1, 4, 16, 32, 64, 128, 256, 1024].map(|kib| kib * KIB) {
-        let segment = appends(&dir, bytes, false)?;
-        let journal = appends(&dir, bytes, true)?;
+        let segment = measure_durable_appends(&dir, bytes, SyncTarget::Segment)?;
+        let journal = measure_durable_appends(&dir, bytes, SyncTarget::Journal)?;
         println!("| {} KiB | {segment:.0} | {journal:.0} |", bytes / KIB);
     }
     std::fs::remove_dir_all(&dir)?;
@@ -85,19 +100,19 @@ pub(crate) fn run(scratch: &Path) -> Result<()> {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "sizes of writes are small")]
-fn speed(per_second: f64, bytes: usize) -> String {
+fn format_speed(per_second: f64, bytes: usize) -> String {
     format!("{per_second:.0}/s, {:.0} MB/s", per_second * bytes as f64 / 1e6)
 }
 
-/// Repeats the work for some time. Returns how many times per second it was done.
-fn per_second(time: Duration, mut work: impl FnMut(u64) -> Result<()>) -> Result<f64> {
-    let began = now();
-    let mut done = 0_u32;
-    while began.elapsed() < time {
-        work(u64::from(done))?;
-        done += 1;
+/// Repeats `work` for `duration`, and passes it the number of the iteration. Returns the iterations per second.
+fn measure_rate(duration: Duration, mut work: impl FnMut(u64) -> Result<()>) -> Result<f64> {
+    let started_at = now();
+    let mut iterations = 0_u32;
+    while started_at.elapsed() < duration {
+        work(u64::from(iterations))?;
+        iterations += 1;
     }
-    Ok(f64::from(done) / began.elapsed().as_secs_f64())
+    Ok(f64::from(iterations) / started_at.elapsed().as_secs_f64())
 }
 
 fn create(path: &Path) -> Result<File> {
@@ -107,54 +122,58 @@ fn create(path: &Path) -> Result<File> {
 }
 
 /// Creates a file whose blocks have all been written.
-fn recycled(path: &Path) -> Result<File> {
+fn create_preallocated(path: &Path) -> Result<File> {
     let file = create(path)?;
-    let piece = vec![1; 1 << 20];
-    for at in (0..JOURNAL_BYTES).step_by(piece.len()) {
-        file.write_all_at(&piece, at)?;
+    let chunk = vec![1; 1 << 20];
+    for position in (0..JOURNAL_BYTES).step_by(chunk.len()) {
+        file.write_all_at(&chunk, position)?;
     }
     file.sync_all()?;
     Ok(file)
 }
 
-fn syncs(dir: &Path, bytes: usize, over: bool) -> Result<f64> {
+/// Measures how many writes of `bytes` per second one file takes, each followed by `fdatasync`.
+fn measure_sync_rate(dir: &Path, bytes: usize, mode: FileMode) -> Result<f64> {
     let path = dir.join("file");
-    let file = if over { recycled(&path)? } else { create(&path)? };
-    let piece = vec![2; bytes];
-    let room = if over { JOURNAL_BYTES / bytes as u64 } else { u64::MAX };
-    per_second(MEASURED, |n| {
-        file.write_all_at(&piece, n % room * bytes as u64)?;
+    let (file, slots) = match mode {
+        FileMode::Overwritten => (create_preallocated(&path)?, JOURNAL_BYTES / bytes as u64),
+        FileMode::Growing => (create(&path)?, u64::MAX),
+    };
+    let chunk = vec![2; bytes];
+    measure_rate(MEASUREMENT_TIME, |iteration| {
+        file.write_all_at(&chunk, iteration % slots * bytes as u64)?;
         Ok(file.sync_data()?)
     })
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Way {
-    Each,
-    All,
+enum SyncStrategy {
+    EachSegment,
+    FileSystem,
     Journal,
 }
 
-fn groups(dir: &Path, partitions: usize, way: Way) -> Result<f64> {
+/// Measures how often per second a small append to each of `partitions` files can be made durable: by a sync of each file, of the file system, or of one preallocated journal with a copy of the appends.
+fn measure_group_commits(dir: &Path, partitions: usize, strategy: SyncStrategy) -> Result<f64> {
     let segments = dir.join("segments");
     std::fs::create_dir_all(&segments)?;
-    let open = |n: usize| create(&segments.join(n.to_string()));
+    let open = |iteration: usize| create(&segments.join(iteration.to_string()));
     let files = (0..partitions).map(open).collect::<Result<Vec<_>>>()?;
-    let journal = recycled(&dir.join("journal"))?;
-    let piece = vec![3; APPEND_BYTES];
+    let journal = create_preallocated(&dir.join("journal"))?;
+    let chunk = vec![3; APPEND_BYTES];
     let entry = vec![4; (partitions * APPEND_BYTES).next_multiple_of(4096)];
-    let room = JOURNAL_BYTES / entry.len() as u64;
+    let slots = JOURNAL_BYTES / entry.len() as u64;
     rustix::fs::syncfs(&journal)?;
 
-    let speed = per_second(MEASURED, |n| {
+    let rate = measure_rate(MEASUREMENT_TIME, |iteration| {
         for file in &files {
-            file.write_all_at(&piece, n * APPEND_BYTES as u64)?;
+            file.write_all_at(&chunk, iteration * APPEND_BYTES as u64)?;
         }
-        match way {
-            Way::Each => files.iter().try_for_each(File::sync_data)?,
-            Way::All => rustix::fs::syncfs(&journal)?,
-            Way::Journal => {
-                journal.write_all_at(&entry, n % room * entry.len() as u64)?;
+        match strategy {
+            SyncStrategy::EachSegment => files.iter().try_for_each(File::sync_data)?,
+            SyncStrategy::FileSystem => rustix::fs::syncfs(&journal)?,
+            SyncStrategy::Journal => {
+                journal.write_all_at(&entry, iteration % slots * entry.len() as u64)?;
                 journal.sync_data()?;
             }
         }
@@ -162,41 +181,42 @@ fn groups(dir: &Path, partitions: usize, way: Way) -> Result<f64> {
     })?;
     drop(files);
     std::fs::remove_dir_all(&segments)?;
-    Ok(speed)
+    Ok(rate)
 }
 
 /// Writes to the ends of this many files in turn, without syncing. Returns the writes per second.
-fn writes(dir: &Path, files: u64) -> Result<f64> {
+fn measure_buffered_writes(dir: &Path, files: u64) -> Result<f64> {
     let segments = dir.join("segments");
     std::fs::create_dir_all(&segments)?;
-    let open = |n: u64| create(&segments.join(n.to_string()));
+    let open = |iteration: u64| create(&segments.join(iteration.to_string()));
     let opened = (0..files).map(open).collect::<Result<Vec<_>>>()?;
-    let piece = vec![7; BATCH_BYTES];
+    let chunk = vec![7; BATCH_BYTES];
     for file in &opened {
-        file.write_all_at(&piece, 0)?;
+        file.write_all_at(&chunk, 0)?;
     }
 
     opened.iter().take(1).try_for_each(rustix::fs::syncfs)?;
-    let mut next = opened.iter().cycle();
-    let speed = per_second(MEASURED, |n| {
-        let file = next.next().context("no files")?;
-        Ok(file.write_all_at(&piece, (1 + n / files) * piece.len() as u64)?)
+    let mut rotation = opened.iter().cycle();
+    let rate = measure_rate(MEASUREMENT_TIME, |iteration| {
+        let file = rotation.next().context("no files")?;
+        Ok(file.write_all_at(&chunk, (1 + iteration / files) * chunk.len() as u64)?)
     })?;
     drop(opened);
     std::fs::remove_dir_all(&segments)?;
-    Ok(speed)
+    Ok(rate)
 }
 
-fn appends(dir: &Path, bytes: usize, by_journal: bool) -> Result<f64> {
+/// Measures the durable appends of `bytes` per second to one log segment. Either the segment is synced, or a copy in a preallocated journal.
+fn measure_durable_appends(dir: &Path, bytes: usize, target: SyncTarget) -> Result<f64> {
     let segment = create(&dir.join("segment"))?;
-    let journal = recycled(&dir.join("journal"))?;
-    let piece = vec![5; bytes];
+    let journal = create_preallocated(&dir.join("journal"))?;
+    let chunk = vec![5; bytes];
     let entry = vec![6; (bytes + 100).next_multiple_of(4096)];
-    let room = JOURNAL_BYTES / entry.len() as u64;
-    per_second(MEASURED, |n| {
-        segment.write_all_at(&piece, n * bytes as u64)?;
-        if by_journal {
-            journal.write_all_at(&entry, n % room * entry.len() as u64)?;
+    let slots = JOURNAL_BYTES / entry.len() as u64;
+    measure_rate(MEASUREMENT_TIME, |iteration| {
+        segment.write_all_at(&chunk, iteration * bytes as u64)?;
+        if target == SyncTarget::Journal {
+            journal.write_all_at(&entry, iteration % slots * entry.len() as u64)?;
             Ok(journal.sync_data()?)
         } else {
             Ok(segment.sync_data()?)

@@ -35,9 +35,9 @@ pub(crate) fn now() -> Instant {
 
 /// Describes this machine from /proc. `dir` is on the disk used for synced logs.
 pub(crate) fn describe(dir: &std::path::Path) -> Result<Machine> {
-    let cpuinfo = read("/proc/cpuinfo")?;
+    let cpuinfo = read_proc_file("/proc/cpuinfo")?;
     let cores = cpuinfo.lines().filter(|line| line.starts_with("processor")).count();
-    let memory_kib: f64 = read("/proc/meminfo")?
+    let memory_kib: f64 = read_proc_file("/proc/meminfo")?
         .lines()
         .find_map(|line| line.strip_prefix("MemTotal:"))
         .and_then(|rest| rest.split_whitespace().next())
@@ -45,10 +45,10 @@ pub(crate) fn describe(dir: &std::path::Path) -> Result<Machine> {
         .context("/proc/meminfo has no MemTotal")?;
 
     // Keep only the release number, without the suffix of the kernel's builder.
-    let release = read("/proc/sys/kernel/osrelease")?;
+    let release = read_proc_file("/proc/sys/kernel/osrelease")?;
     let kernel = release.trim().split('-').next().unwrap_or_default().to_owned();
     Ok(Machine {
-        cpu: processor()?,
+        cpu: cpu_model()?,
         cores,
         memory_gib: (memory_kib / 1024.0 / 1024.0 * 10.0).round() / 10.0,
         kernel,
@@ -58,8 +58,8 @@ pub(crate) fn describe(dir: &std::path::Path) -> Result<Machine> {
 }
 
 /// The processor model.
-pub(crate) fn processor() -> Result<String> {
-    let cpuinfo = read("/proc/cpuinfo")?;
+pub(crate) fn cpu_model() -> Result<String> {
+    let cpuinfo = read_proc_file("/proc/cpuinfo")?;
     let field = |name: &str| {
         cpuinfo
             .lines()
@@ -75,17 +75,17 @@ pub(crate) fn processor() -> Result<String> {
     Ok(format!("{name} (family {family}, model {model})"))
 }
 
-/// The type of the file system that contains `dir`.
+/// The type of the file system that contains `dir`: that of the longest mount point above it.
 pub(crate) fn filesystem(dir: &std::path::Path) -> Result<String> {
     let dir = dir.canonicalize().with_context(|| format!("cannot find {}", dir.display()))?;
-    let mounts = read("/proc/self/mounts")?;
+    let mounts = read_proc_file("/proc/self/mounts")?;
     let mut best = (0, String::from("unknown"));
     for line in mounts.lines() {
         let mut words = line.split_whitespace().skip(1);
-        let (Some(point), Some(kind)) = (words.next(), words.next()) else { continue };
+        let (Some(mount_point), Some(fs_type)) = (words.next(), words.next()) else { continue };
         // If two mounts share a mount point, the later one is in use.
-        if dir.starts_with(point) && point.len() >= best.0 {
-            best = (point.len(), kind.to_owned());
+        if dir.starts_with(mount_point) && mount_point.len() >= best.0 {
+            best = (mount_point.len(), fs_type.to_owned());
         }
     }
     Ok(best.1)
@@ -93,7 +93,7 @@ pub(crate) fn filesystem(dir: &std::path::Path) -> Result<String> {
 
 /// Load averages over 1, 5 and 15 minutes.
 pub(crate) fn load_average() -> Result<[f64; 3]> {
-    let text = read("/proc/loadavg")?;
+    let text = read_proc_file("/proc/loadavg")?;
     let mut numbers = text.split_whitespace().map(str::parse::<f64>);
     let mut next = || numbers.next()?.ok();
     Ok([
@@ -106,35 +106,34 @@ pub(crate) fn load_average() -> Result<[f64; 3]> {
 /// The share of the machine that was idle during `window`, from 0 to 1. Time taken by the host
 /// (steal) does not count as idle, because it disturbs a measurement just as much.
 pub(crate) fn idle_share(window: Duration) -> Result<f64> {
-    let before = cpu_ticks()?;
-    pause(window);
-    let after = cpu_ticks()?;
+    let before = idle_and_total_ticks()?;
+    sleep(window);
+    let after = idle_and_total_ticks()?;
     let total = (after.1 - before.1).max(1.0);
     Ok((after.0 - before.0) / total)
 }
 
-/// Waits until the machine is idle, but not longer than `longest`. Returns the idle share at the
-/// end.
-pub(crate) fn wait_until_idle(least: f64, longest: Duration) -> Result<f64> {
-    let began = now();
-    let mut told = false;
+/// Waits until the CPUs are idle for at least the fraction `idle_min` of the time, but not longer than `timeout`. Returns the last idle fraction, which is lower after a timeout.
+pub(crate) fn wait_until_idle(idle_min: f64, timeout: Duration) -> Result<f64> {
+    let started_at = now();
+    let mut has_reported = false;
     loop {
         let idle = idle_share(Duration::from_millis(500))?;
-        if idle >= least || began.elapsed() >= longest {
-            if idle < least {
+        if idle >= idle_min || started_at.elapsed() >= timeout {
+            if idle < idle_min {
                 eprintln!("    the machine is still busy ({:.0} % idle)", idle * 100.0);
             }
             return Ok(idle);
         }
-        if !told {
+        if !has_reported {
             eprintln!("    waiting for the machine to be idle ({:.0} % now)", idle * 100.0);
-            told = true;
+            has_reported = true;
         }
     }
 }
 
 /// Sleeps. The runner has nothing else to do and is not part of the measurement.
-pub(crate) fn pause(time: Duration) {
+pub(crate) fn sleep(time: Duration) {
     std::thread::sleep(time);
 }
 
@@ -142,12 +141,12 @@ pub(crate) fn pause(time: Duration) {
 /// processes that were ready to run.
 pub(crate) fn stolen_seconds() -> Result<f64> {
     const TICKS_PER_SECOND: f64 = 100.0;
-    Ok(ticks()?.get(7).copied().unwrap_or(0.0) / TICKS_PER_SECOND)
+    Ok(read_cpu_ticks()?.get(7).copied().unwrap_or(0.0) / TICKS_PER_SECOND)
 }
 
 /// The idle ticks and the total ticks since boot.
-fn cpu_ticks() -> Result<(f64, f64)> {
-    let ticks = ticks()?;
+fn idle_and_total_ticks() -> Result<(f64, f64)> {
+    let ticks = read_cpu_ticks()?;
     // User time already includes guest time.
     let all = ticks.iter().take(8).sum();
     let idle = ticks.get(3).copied().unwrap_or(0.0) + ticks.get(4).copied().unwrap_or(0.0);
@@ -155,23 +154,31 @@ fn cpu_ticks() -> Result<(f64, f64)> {
 }
 
 /// Ticks of all cores since boot: user nice system idle iowait irq softirq steal guest guest-nice.
-fn ticks() -> Result<Vec<f64>> {
-    let text = read("/proc/stat")?;
+fn read_cpu_ticks() -> Result<Vec<f64>> {
+    let text = read_proc_file("/proc/stat")?;
     let line = text.lines().next().context("/proc/stat is empty")?;
     Ok(line.split_whitespace().skip(1).filter_map(|word| word.parse().ok()).collect())
+}
+
+/// The thread ids of a process.
+pub(crate) fn thread_ids(pid: u32) -> Result<Vec<u32>> {
+    let dir = format!("/proc/{pid}/task");
+    let entries =
+        std::fs::read_dir(&dir).with_context(|| format!("process {pid} is not running"))?;
+    Ok(entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).collect())
 }
 
 /// Pins all threads of a process to one core. Threads it creates later inherit the core.
 ///
 /// Call this after the start. Both brokers choose their number of threads (and the JVM its garbage
 /// collector) by the cores they see, and they should see all of them, as on a user's machine.
-pub(crate) fn pin(pid: u32, core: usize) -> Result<()> {
+pub(crate) fn pin_process(pid: u32, core: usize) -> Result<()> {
     let mut set = CpuSet::new();
     set.set(core);
     // Done twice, because a thread may have been created between listing the threads and pinning
     // its parent.
     for _ in 0..2 {
-        for thread in crate::usage::threads(pid)? {
+        for thread in thread_ids(pid)? {
             let Some(thread) = i32::try_from(thread).ok().and_then(Pid::from_raw) else { continue };
             match rustix::thread::sched_setaffinity(Some(thread), &set) {
                 // The thread has exited in the meantime.
@@ -191,7 +198,7 @@ pub(crate) fn sync_disk(dir: &std::path::Path) -> Result<()> {
 }
 
 /// Gives the calling thread the lowest priority, so that it runs almost only when its core is idle.
-pub(crate) fn give_way() -> Result<()> {
+pub(crate) fn lower_thread_priority() -> Result<()> {
     let thread = rustix::thread::gettid();
     rustix::process::setpriority_process(Some(thread), 19)
         .context("cannot lower a thread's priority")
@@ -199,7 +206,7 @@ pub(crate) fn give_way() -> Result<()> {
 
 /// The memory that programs can still allocate, in bytes.
 pub(crate) fn available_bytes() -> Result<u64> {
-    let text = read("/proc/meminfo")?;
+    let text = read_proc_file("/proc/meminfo")?;
     let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
     let kib = line.and_then(|rest| rest.split_whitespace().next()).and_then(|kib| kib.parse().ok());
     let kib: u64 = kib.context("/proc/meminfo has no MemAvailable")?;
@@ -214,17 +221,17 @@ pub(crate) fn pin_this_thread(core: usize) -> Result<()> {
 }
 
 /// Raises the limit on open files for this process and those it starts. Returns the new limit.
-pub(crate) fn raise_open_files(wanted: u64) -> Result<u64> {
+pub(crate) fn raise_open_files(desired: u64) -> Result<u64> {
     let limit = rustix::process::getrlimit(Resource::Nofile);
-    let enough = |value: Option<u64>| value.is_none_or(|value| value >= wanted);
-    if enough(limit.current) {
+    let is_enough = |value: Option<u64>| value.is_none_or(|value| value >= desired);
+    if is_enough(limit.current) {
         return Ok(limit.current.unwrap_or(u64::MAX));
     }
 
-    let hard = if enough(limit.maximum) { limit.maximum } else { Some(wanted) };
-    let raised = Rlimit { current: Some(wanted), maximum: hard };
+    let hard = if is_enough(limit.maximum) { limit.maximum } else { Some(desired) };
+    let raised = Rlimit { current: Some(desired), maximum: hard };
     if rustix::process::setrlimit(Resource::Nofile, raised).is_ok() {
-        return Ok(wanted);
+        return Ok(desired);
     }
 
     // Only root may raise the hard limit. Go as far as it allows.
@@ -236,7 +243,7 @@ pub(crate) fn raise_open_files(wanted: u64) -> Result<u64> {
 }
 
 /// Reads a small file in /proc as text.
-pub(crate) fn read(path: &str) -> Result<String> {
+pub(crate) fn read_proc_file(path: &str) -> Result<String> {
     std::fs::read_to_string(path).with_context(|| format!("cannot read {path}"))
 }
 
@@ -256,8 +263,8 @@ mod tests {
     #[test]
     fn pin_sets_the_core_of_a_process() {
         let mut child = std::process::Command::new("sleep").arg("30").spawn().unwrap();
-        super::pin(child.id(), 0).unwrap();
-        let status = super::read(&format!("/proc/{}/status", child.id())).unwrap();
+        super::pin_process(child.id(), 0).unwrap();
+        let status = super::read_proc_file(&format!("/proc/{}/status", child.id())).unwrap();
         child.kill().unwrap();
         child.wait().unwrap();
         let allowed = status.lines().find(|line| line.starts_with("Cpus_allowed_list:")).unwrap();

@@ -1,19 +1,19 @@
 //! `cargo xtask bench`: compares Walser with Apache Kafka and with the floor server, and guards
 //! against regressions.
 //!
-//! The modules in the order of a run: `scenarios` defines what is measured, and `peers` starts the
+//! The modules in the order of a run: `scenarios` defines what is measured, and `brokers` starts the
 //! programs. `measure` applies load with the generator of `walser_bench` and reads the resources
 //! used (`usage`). `results` stores every repeat, and `page` and `plot` present them. `counts` is
 //! the guard.
 
 mod ballast;
+mod brokers;
 mod client;
 mod counts;
 mod device;
 mod machine;
 mod measure;
 mod page;
-mod peers;
 mod plot;
 mod publish;
 mod results;
@@ -30,8 +30,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use clap::Parser;
 
-use crate::measure::{Options, Session};
-use crate::peers::{Kafka, Kind, Programs};
+use crate::brokers::{Kafka, Program, ProgramPaths};
+use crate::counts::Baseline;
+use crate::measure::{BenchmarkSession, Options};
 use crate::results::Results;
 use crate::scenarios::Scenario;
 
@@ -120,6 +121,8 @@ fn main() -> ExitCode {
     }
 }
 
+/// Does what the command line selects: one of the special measurements, or the comparison of the brokers in the chosen scenarios.
+/// A comparison saves its raw results as JSON and renders a page. Results for the repository's documentation must meet stricter rules.
 fn run(cli: &Cli) -> Result<ExitCode> {
     if cli.scale {
         scale::run()?;
@@ -127,7 +130,7 @@ fn run(cli: &Cli) -> Result<ExitCode> {
     }
 
     let root = root()?;
-    let (page, all) = if cli.cluster {
+    let (page, all_scenarios) = if cli.cluster {
         (page::CLUSTER, scenarios::cluster())
     } else if cli.coordinators {
         (page::COORDINATORS, scenarios::coordinators())
@@ -135,7 +138,7 @@ fn run(cli: &Cli) -> Result<ExitCode> {
         (page::SINGLE, scenarios::all())
     };
 
-    let scenarios = chosen(cli, all.clone())?;
+    let scenarios = select_scenarios(cli, all_scenarios.clone())?;
     if cli.list {
         for scenario in &scenarios {
             println!("{:<13} {}: {}", scenario.name, scenario.section.title(), scenario.title);
@@ -143,19 +146,20 @@ fn run(cli: &Cli) -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
 
-    let ours = root.join("bench");
+    let bench_dir = root.join("bench");
     let scratch = cli.scratch.clone().unwrap_or_else(|| root.join("target/bench"));
-    let beside = std::env::current_exe()?;
-    let beside = beside.parent().context("this program has no parent directory")?;
-    let walser = cli.walser.clone().unwrap_or_else(|| beside.join("walser"));
+    let binary_dir = std::env::current_exe()?;
+    let binary_dir = binary_dir.parent().context("this program has no parent directory")?;
+    let walser = cli.walser.clone().unwrap_or_else(|| binary_dir.join("walser"));
     if cli.counts {
-        return counts::run(&walser, &ours.join("instructions.json"), &scratch, cli.write);
+        let baseline = if cli.write { Baseline::Update } else { Baseline::Compare };
+        return counts::run(&walser, &bench_dir.join("instructions.json"), &scratch, baseline);
     }
 
     let output = cli.output.clone().unwrap_or_else(|| root.join("docs/benchmarks"));
     if cli.render {
-        let raw = raw_file(cli, &output, None)?;
-        page.write(&Results::load(&raw)?, &all, &raw)?;
+        let results_file = results_path(cli, &output, None)?;
+        page.write(&Results::load(&results_file)?, &all_scenarios, &results_file)?;
         println!("{}", output.display());
         return Ok(ExitCode::SUCCESS);
     }
@@ -169,9 +173,9 @@ fn run(cli: &Cli) -> Result<ExitCode> {
         eprintln!("the limit is {open_files} open files, which is too low for 10,000 connections");
     }
 
-    let mut programs = Programs {
+    let mut programs = ProgramPaths {
         walser: walser.clone(),
-        floor: beside.join("walser-bench"),
+        floor: binary_dir.join("walser-bench"),
         kafka: None,
         timelines: None,
     };
@@ -184,58 +188,61 @@ fn run(cli: &Cli) -> Result<ExitCode> {
     let warm_up_seconds = if cli.cluster { 120.0 } else { 90.0 };
     let publishes = publish::is_published(&output, &root);
     if publishes {
-        publish::check(
+        publish::ensure_publishable(
             &root,
-            &publish::Terms {
+            &publish::RunConditions {
                 repeats: cli.repeats,
                 warm_up_share: cli.warm_up.map(|seconds| seconds / warm_up_seconds),
-                has_peer: !cli.without_kafka,
+                includes_kafka: !cli.without_kafka,
                 binary: &walser,
             },
         )?;
     }
 
-    let options = |seconds: f64, repeats: u32, kinds: Vec<Kind>, output: PathBuf| Options {
-        repeats: cli.repeats.unwrap_or(repeats).max(1),
-        seconds: cli.seconds.unwrap_or(seconds),
-        warm_up_seconds: cli.warm_up.unwrap_or(warm_up_seconds),
-        idle_share: 0.85,
-        needs_idle: publishes,
-        idle_wait: Duration::from_secs(cli.patience),
-        memory_gib: cli.memory,
-        scratch: scratch.clone(),
-        output,
-        kinds,
-        commit: publish::commit(&root).unwrap_or_default(),
-        nodes: if cli.cluster { scenarios::NODES } else { 1 },
-    };
+    let options =
+        |seconds: f64, repeats: u32, program_kinds: Vec<Program>, output: PathBuf| Options {
+            repeats: cli.repeats.unwrap_or(repeats).max(1),
+            seconds: cli.seconds.unwrap_or(seconds),
+            warm_up_seconds: cli.warm_up.unwrap_or(warm_up_seconds),
+            idle_share: 0.85,
+            needs_idle: publishes,
+            idle_wait: Duration::from_secs(cli.patience),
+            memory_gib: cli.memory,
+            scratch: scratch.clone(),
+            output,
+            program_kinds,
+            commit: publish::commit(&root).unwrap_or_default(),
+            nodes: if cli.cluster { scenarios::NODES } else { 1 },
+        };
     if !cli.without_kafka {
         programs.kafka = Some(Kafka::install(&root)?);
     }
 
-    let kinds: Vec<Kind> =
-        Kind::ALL.into_iter().filter(|kind| *kind != Kind::Kafka || !cli.without_kafka).collect();
-    let raw = raw_file(cli, &output, programs.kafka.as_ref())?;
-    let mut results = Results::load(&raw)?;
-    describe(&mut results, &programs, &walser, cli.static_binary.as_deref())?;
+    let program_kinds: Vec<Program> = Program::ALL
+        .into_iter()
+        .filter(|program| *program != Program::Kafka || !cli.without_kafka)
+        .collect();
+    let results_file = results_path(cli, &output, programs.kafka.as_ref())?;
+    let mut results = Results::load(&results_file)?;
+    describe_programs(&mut results, &programs, &walser, cli.static_binary.as_deref())?;
     if cli.coordinators {
-        // It has no coordinators.
-        results.programs.remove(&Kind::Floor);
+        // The baseline server has no coordinators.
+        results.programs.remove(&Program::Floor);
     }
 
     // A run that fails or is interrupted must not leave half of its figures in the report.
-    let draft = if publishes { scratch.join("draft.json") } else { raw.clone() };
-    let options = options(4.0, publish::REPEATS_MIN, kinds, draft);
-    let began = machine::now();
-    let mut session = Session::new(programs, options, results)?;
+    let progress_file = if publishes { scratch.join("draft.json") } else { results_file.clone() };
+    let options = options(4.0, publish::REPEATS_MIN, program_kinds, progress_file);
+    let started_at = machine::now();
+    let mut session = BenchmarkSession::new(programs, options, results)?;
     session.run(&scenarios)?;
 
     let failures = session.failures.clone();
     let results = session.into_results();
     if failures.is_empty() || !publishes {
-        results.save(&raw)?;
-        page.write(&results, &all, &raw)?;
-        println!("{} after {:.0} s", output.display(), began.elapsed().as_secs_f64());
+        results.save(&results_file)?;
+        page.write(&results, &all_scenarios, &results_file)?;
+        println!("{} after {:.0} s", output.display(), started_at.elapsed().as_secs_f64());
     } else {
         eprintln!(
             "nothing is published; the figures so far are in {}",
@@ -250,21 +257,20 @@ fn run(cli: &Cli) -> Result<ExitCode> {
 }
 
 /// The selected scenarios. A name that matches none is an error.
-fn chosen(cli: &Cli, all: Vec<Scenario>) -> Result<Vec<Scenario>> {
+fn select_scenarios(cli: &Cli, all: Vec<Scenario>) -> Result<Vec<Scenario>> {
     for name in &cli.only {
-        if !all.iter().any(|scenario| scenario.is_called(name)) {
+        if !all.iter().any(|scenario| scenario.matches_name(name)) {
             bail!("no scenario starts with {name}; see --list");
         }
     }
-    let wanted = |scenario: &Scenario| {
-        cli.only.is_empty() || cli.only.iter().any(|name| scenario.is_called(name))
+    let is_selected = |scenario: &Scenario| {
+        cli.only.is_empty() || cli.only.iter().any(|name| scenario.matches_name(name))
     };
-    Ok(all.into_iter().filter(wanted).collect())
+    Ok(all.into_iter().filter(is_selected).collect())
 }
 
-/// The file with the raw results. That of single nodes is named after Kafka's version, or it is the
-/// existing one.
-fn raw_file(cli: &Cli, dir: &Path, kafka: Option<&Kafka>) -> Result<PathBuf> {
+/// The JSON file with the raw results. That of single nodes is named after Kafka's version. Without Kafka, it is the newest such file in `dir`.
+fn results_path(cli: &Cli, dir: &Path, kafka: Option<&Kafka>) -> Result<PathBuf> {
     if cli.cluster {
         return Ok(dir.join("cluster.json"));
     }
@@ -276,18 +282,18 @@ fn raw_file(cli: &Cli, dir: &Path, kafka: Option<&Kafka>) -> Result<PathBuf> {
     }
 
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    let found = entries.map(|entry| entry.path()).filter(|path| {
+    let candidates = entries.map(|entry| entry.path()).filter(|path| {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         name.starts_with("kafka-") && name.ends_with(".json")
     });
     // Sorting by name is good enough for the few versions there will be.
-    Ok(found.max().unwrap_or_else(|| dir.join("kafka-none.json")))
+    Ok(candidates.max().unwrap_or_else(|| dir.join("kafka-none.json")))
 }
 
-/// Adds a description of each program to the results.
-fn describe(
+/// Adds a description of each measured program to the results: versions, binary sizes and JVM flags. Keeps the earlier size of the static binary if none is given.
+fn describe_programs(
     results: &mut Results,
-    programs: &Programs,
+    programs: &ProgramPaths,
     walser: &Path,
     static_binary: Option<&Path>,
 ) -> Result<()> {
@@ -298,25 +304,28 @@ fn describe(
         Ok(format!("{:.1} MB", f64::from(u32::try_from(bytes / 1000)?) / 1000.0))
     };
 
-    let mut about = BTreeMap::new();
+    let mut description = BTreeMap::new();
     let version = std::process::Command::new(walser)
         .arg("--version")
         .output()
         .with_context(|| format!("cannot start {}", walser.display()))?;
-    about.insert("version".to_owned(), String::from_utf8_lossy(&version.stdout).trim().to_owned());
-    about.insert("binary".to_owned(), size(walser)?);
+    description
+        .insert("version".to_owned(), String::from_utf8_lossy(&version.stdout).trim().to_owned());
+    description.insert("binary".to_owned(), size(walser)?);
 
     if let Some(path) = static_binary {
-        about.insert("static binary".to_owned(), size(path)?);
-    } else if let Some(before) =
-        results.programs.get(&Kind::Walser).and_then(|about| about.get("static binary"))
+        description.insert("static binary".to_owned(), size(path)?);
+    } else if let Some(earlier_size) = results
+        .programs
+        .get(&Program::Walser)
+        .and_then(|description| description.get("static binary"))
     {
-        about.insert("static binary".to_owned(), before.clone());
+        description.insert("static binary".to_owned(), earlier_size.clone());
     }
 
-    results.programs.insert(Kind::Walser, about);
+    results.programs.insert(Program::Walser, description);
     if let Some(kafka) = &programs.kafka {
-        let about = BTreeMap::from([
+        let description = BTreeMap::from([
             ("version".to_owned(), format!("Apache Kafka {}", kafka.version)),
             ("java".to_owned(), kafka.java.clone()),
             (
@@ -324,11 +333,11 @@ fn describe(
                 "-Xmx1G -Xms1G and the others of kafka-server-start.sh".to_owned(),
             ),
         ]);
-        results.programs.insert(Kind::Kafka, about);
+        results.programs.insert(Program::Kafka, description);
     }
 
     let floor = "one thread, one epoll: receives, checks CRC-32C, sets the offset, writes, answers; no features".to_owned();
-    results.programs.insert(Kind::Floor, BTreeMap::from([("what".to_owned(), floor)]));
+    results.programs.insert(Program::Floor, BTreeMap::from([("what".to_owned(), floor)]));
     Ok(())
 }
 

@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 
 /// The median and range of a figure over its repeats.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Spread {
+pub(crate) struct MedianRange {
     pub(crate) median: f64,
     pub(crate) min: f64,
     pub(crate) max: f64,
@@ -20,7 +20,7 @@ pub(crate) struct Bar {
     pub(crate) name: String,
     /// A colour class of the style sheet, `a` to `d`.
     pub(crate) class: &'static str,
-    pub(crate) value: Spread,
+    pub(crate) value: MedianRange,
 }
 
 /// A group of bars with a common scale.
@@ -36,7 +36,7 @@ pub(crate) struct Panel {
 pub(crate) struct Line {
     pub(crate) name: String,
     pub(crate) class: &'static str,
-    pub(crate) points: Vec<(f64, Spread)>,
+    pub(crate) points: Vec<(f64, MedianRange)>,
 }
 
 /// A line chart with logarithmic axes.
@@ -75,87 +75,88 @@ text{fill:#f0f6fc}.m{fill:#9198a1}
 ";
 
 /// Draws panels of horizontal bars in `columns` columns. The whiskers show minimum and maximum.
-pub(crate) fn bars(title: &str, subtitle: &str, panels: &[Panel], columns: usize) -> String {
+pub(crate) fn bar_charts(title: &str, subtitle: &str, panels: &[Panel], columns: usize) -> String {
     const WIDTH: f64 = 900.0;
     const MARGIN: f64 = 24.0;
     const ROW: f64 = 26.0;
     const GAP: f64 = 36.0;
 
     let columns = columns.max(1);
-    let inner = (WIDTH - 2.0 * MARGIN - GAP * float(columns - 1)) / float(columns);
-    let tallest = panels.iter().map(|panel| panel.bars.len()).max().unwrap_or(0);
-    let panel_height = 34.0 + ROW * float(tallest) + 16.0;
+    let panel_width = (WIDTH - 2.0 * MARGIN - GAP * to_f64(columns - 1)) / to_f64(columns);
+    let bars_max = panels.iter().map(|panel| panel.bars.len()).max().unwrap_or(0);
+    let panel_height = 34.0 + ROW * to_f64(bars_max) + 16.0;
     let rows = panels.len().div_ceil(columns);
-    let height = 74.0 + panel_height * float(rows) + 6.0;
-    let mut svg = open(title, WIDTH, height);
-    text(&mut svg, "h", MARGIN, 34.0, title);
-    text(&mut svg, "m", MARGIN, 54.0, subtitle);
+    let height = 74.0 + panel_height * to_f64(rows) + 6.0;
+    let mut svg = svg_header(title, WIDTH, height);
+    draw_text(&mut svg, "h", MARGIN, 34.0, title);
+    draw_text(&mut svg, "m", MARGIN, 54.0, subtitle);
 
     for (index, panel) in panels.iter().enumerate() {
-        let left = MARGIN + float(index % columns) * (inner + GAP);
-        let top = 74.0 + float(index / columns) * panel_height;
-        draw_panel(&mut svg, panel, left, top, inner, ROW);
+        let left = MARGIN + to_f64(index % columns) * (panel_width + GAP);
+        let top = 74.0 + to_f64(index / columns) * panel_height;
+        draw_panel(&mut svg, panel, left, top, panel_width, ROW);
     }
-    close(svg)
+    finish_svg(svg)
 }
 
-fn draw_panel(svg: &mut String, panel: &Panel, left: f64, top: f64, width: f64, row: f64) {
-    const NAMES: f64 = 58.0;
-    const VALUES: f64 = 62.0;
-    text(svg, "t", left, top + 14.0, &panel.title);
-    text(svg, "m e", left + width, top + 14.0, &panel.unit);
+/// Draws a panel of horizontal bars with their names and values. A bar ends at the median, and its whisker spans minimum to maximum.
+fn draw_panel(svg: &mut String, panel: &Panel, left: f64, top: f64, width: f64, row_height: f64) {
+    const NAME_WIDTH: f64 = 58.0;
+    const VALUE_WIDTH: f64 = 62.0;
+    draw_text(svg, "t", left, top + 14.0, &panel.title);
+    draw_text(svg, "m e", left + width, top + 14.0, &panel.unit);
 
     let longest = panel.bars.iter().map(|bar| bar.value.max).fold(0.0, f64::max);
-    let room = width - NAMES - VALUES;
-    let scale = if longest > 0.0 { room / longest } else { 0.0 };
-    line(
+    let bar_area_width = width - NAME_WIDTH - VALUE_WIDTH;
+    let scale = if longest > 0.0 { bar_area_width / longest } else { 0.0 };
+    draw_line(
         svg,
         "grid",
-        (left + NAMES, top + 24.0),
-        (left + NAMES, top + 28.0 + row * float(panel.bars.len())),
+        (left + NAME_WIDTH, top + 24.0),
+        (left + NAME_WIDTH, top + 28.0 + row_height * to_f64(panel.bars.len())),
     );
 
     for (index, bar) in panel.bars.iter().enumerate() {
-        let y = top + 28.0 + row * float(index);
-        let middle = y + row / 2.0 - 2.0;
-        text(svg, "l e", left + NAMES - 8.0, middle + 4.0, &bar.name);
+        let y = top + 28.0 + row_height * to_f64(index);
+        let middle = y + row_height / 2.0 - 2.0;
+        draw_text(svg, "l e", left + NAME_WIDTH - 8.0, middle + 4.0, &bar.name);
 
         // Draw at least a sliver, even for values close to zero.
-        let long = (bar.value.median * scale).max(1.5);
+        let bar_width = (bar.value.median * scale).max(1.5);
         let _ = writeln!(
             svg,
-            "<rect class=\"f{}\" x=\"{:.1}\" y=\"{:.1}\" width=\"{long:.1}\" height=\"{:.1}\" rx=\"2\"/>",
+            "<rect class=\"f{}\" x=\"{:.1}\" y=\"{:.1}\" width=\"{bar_width:.1}\" height=\"{:.1}\" rx=\"2\"/>",
             bar.class,
-            left + NAMES,
+            left + NAME_WIDTH,
             y,
-            row - 6.0
+            row_height - 6.0
         );
 
-        let from = left + NAMES + bar.value.min * scale;
-        let to = left + NAMES + bar.value.max * scale;
-        if to - from > 2.0 {
-            line(svg, "whisker", (from, middle), (to, middle));
-            line(svg, "whisker", (from, middle - 4.0), (from, middle + 4.0));
-            line(svg, "whisker", (to, middle - 4.0), (to, middle + 4.0));
+        let min_x = left + NAME_WIDTH + bar.value.min * scale;
+        let max_x = left + NAME_WIDTH + bar.value.max * scale;
+        if max_x - min_x > 2.0 {
+            draw_line(svg, "whisker", (min_x, middle), (max_x, middle));
+            draw_line(svg, "whisker", (min_x, middle - 4.0), (min_x, middle + 4.0));
+            draw_line(svg, "whisker", (max_x, middle - 4.0), (max_x, middle + 4.0));
         }
 
-        let after = (left + NAMES + long).max(to) + 7.0;
-        text(svg, "l", after, middle + 4.0, &short(bar.value.median));
+        let label_x = (left + NAME_WIDTH + bar_width).max(max_x) + 7.0;
+        draw_text(svg, "l", label_x, middle + 4.0, &format_number(bar.value.median));
     }
 }
 
 /// Draws charts below each other, all with the same size.
-pub(crate) fn lines(title: &str, subtitle: &str, charts: &[Chart]) -> String {
+pub(crate) fn line_charts(title: &str, subtitle: &str, charts: &[Chart]) -> String {
     const WIDTH: f64 = 900.0;
-    const EACH: f64 = 380.0;
-    let height = 70.0 + EACH * float(charts.len());
-    let mut svg = open(title, WIDTH, height);
-    text(&mut svg, "h", 24.0, 34.0, title);
-    text(&mut svg, "m", 24.0, 54.0, subtitle);
+    const CHART_HEIGHT: f64 = 380.0;
+    let height = 70.0 + CHART_HEIGHT * to_f64(charts.len());
+    let mut svg = svg_header(title, WIDTH, height);
+    draw_text(&mut svg, "h", 24.0, 34.0, title);
+    draw_text(&mut svg, "m", 24.0, 54.0, subtitle);
     for (index, chart) in charts.iter().enumerate() {
-        draw_chart(&mut svg, chart, 70.0 + EACH * float(index));
+        draw_chart(&mut svg, chart, 70.0 + CHART_HEIGHT * to_f64(index));
     }
-    close(svg)
+    finish_svg(svg)
 }
 
 /// A logarithmic axis, which maps values to coordinates.
@@ -167,12 +168,13 @@ struct Axis {
 }
 
 impl Axis {
-    fn place(&self, value: f64) -> f64 {
+    fn to_coordinate(&self, value: f64) -> f64 {
         let share = (value.max(self.low).ln() - self.low.ln()) / (self.high.ln() - self.low.ln());
         self.from + share * (self.to - self.from)
     }
 }
 
+/// Draws a line chart with logarithmic axes. Each line shows medians, within a band from minimum to maximum. Draws nothing without a positive value.
 fn draw_chart(svg: &mut String, chart: &Chart, top: f64) {
     let left = 78.0;
     let right = 800.0;
@@ -190,86 +192,99 @@ fn draw_chart(svg: &mut String, chart: &Chart, top: f64) {
     let x_high = chart.x_ticks.iter().map(|tick| tick.0).fold(0.0, f64::max);
     let x = Axis { low: x_low, high: x_high, from: left, to: right };
     let y = Axis { low: smallest * 0.8, high: largest * 1.25, from: lower, to: upper };
-    text(svg, "t", 24.0, top + 18.0, &chart.title);
-    text(svg, "m", 24.0, top + 34.0, &chart.y_title);
+    draw_text(svg, "t", 24.0, top + 18.0, &chart.title);
+    draw_text(svg, "m", 24.0, top + 34.0, &chart.y_title);
 
-    for tick in steps(y.low, y.high) {
-        let at = y.place(tick);
-        line(svg, "grid", (left, at), (right, at));
-        text(svg, "m e", left - 8.0, at + 4.0, &short(tick));
+    for tick in grid_values(y.low, y.high) {
+        let position = y.to_coordinate(tick);
+        draw_line(svg, "grid", (left, position), (right, position));
+        draw_text(svg, "m e", left - 8.0, position + 4.0, &format_number(tick));
     }
 
     for (value, label) in &chart.x_ticks {
-        let at = x.place(*value);
-        line(svg, "grid", (at, upper), (at, lower));
-        text(svg, "m c", at, lower + 18.0, label);
+        let position = x.to_coordinate(*value);
+        draw_line(svg, "grid", (position, upper), (position, lower));
+        draw_text(svg, "m c", position, lower + 18.0, label);
     }
 
-    text(svg, "m c", (left + right) / 2.0, lower + 38.0, &chart.x_title);
-    let mut ends: Vec<(f64, &Line)> = Vec::new();
-    for one in &chart.lines {
-        let Some(last) = one.points.last() else { continue };
-        ends.push((y.place(last.1.median), one));
-        let upper_edge = one.points.iter().map(|(at, value)| (x.place(*at), y.place(value.max)));
-        let lower_edge =
-            one.points.iter().rev().map(|(at, value)| (x.place(*at), y.place(value.min)));
+    draw_text(svg, "m c", (left + right) / 2.0, lower + 38.0, &chart.x_title);
+    let mut line_ends: Vec<(f64, &Line)> = Vec::new();
+    for series in &chart.lines {
+        let Some(last) = series.points.last() else { continue };
+        line_ends.push((y.to_coordinate(last.1.median), series));
+        let upper_edge = series
+            .points
+            .iter()
+            .map(|(position, value)| (x.to_coordinate(*position), y.to_coordinate(value.max)));
+        let lower_edge = series
+            .points
+            .iter()
+            .rev()
+            .map(|(position, value)| (x.to_coordinate(*position), y.to_coordinate(value.min)));
         let band: Vec<(f64, f64)> = upper_edge.chain(lower_edge).collect();
-        let _ =
-            writeln!(svg, "<polygon class=\"band f{}\" points=\"{}\"/>", one.class, joined(&band));
-        let middle: Vec<(f64, f64)> =
-            one.points.iter().map(|(at, value)| (x.place(*at), y.place(value.median))).collect();
+        let _ = writeln!(
+            svg,
+            "<polygon class=\"band f{}\" points=\"{}\"/>",
+            series.class,
+            format_points(&band)
+        );
+        let middle: Vec<(f64, f64)> = series
+            .points
+            .iter()
+            .map(|(position, value)| (x.to_coordinate(*position), y.to_coordinate(value.median)))
+            .collect();
         let _ = writeln!(
             svg,
             "<polyline class=\"line s{}\" points=\"{}\"/>",
-            one.class,
-            joined(&middle)
+            series.class,
+            format_points(&middle)
         );
 
-        for (at, value) in middle {
+        for (position, value) in middle {
             let _ = writeln!(
                 svg,
-                "<circle class=\"f{}\" cx=\"{at:.1}\" cy=\"{value:.1}\" r=\"3.5\"/>",
-                one.class
+                "<circle class=\"f{}\" cx=\"{position:.1}\" cy=\"{value:.1}\" r=\"3.5\"/>",
+                series.class
             );
         }
     }
 
     // Write the names at the ends of their lines, and move them apart where lines meet.
-    ends.sort_by(|one, other| one.0.total_cmp(&other.0));
-    let mut free = f64::MIN;
-    for (at, one) in ends {
-        let at = at.max(free);
-        free = at + 15.0;
-        text(svg, "l", right + 28.0, at + 4.0, &one.name);
+    line_ends.sort_by(|series, other| series.0.total_cmp(&other.0));
+    let mut next_free_y = f64::MIN;
+    for (position, series) in line_ends {
+        let position = position.max(next_free_y);
+        next_free_y = position + 15.0;
+        draw_text(svg, "l", right + 28.0, position + 4.0, &series.name);
         let _ = writeln!(
             svg,
             "<rect class=\"f{}\" x=\"{:.1}\" y=\"{:.1}\" width=\"10\" height=\"10\" rx=\"2\"/>",
-            one.class,
+            series.class,
             right + 12.0,
-            at - 5.0
+            position - 5.0
         );
     }
 }
 
 /// The grid values 1, 2, 5, 10 … between `low` and `high`; only powers of ten if the range is wide.
-fn steps(low: f64, high: f64) -> Vec<f64> {
-    let wide = high / low > 100.0;
-    let mut found = Vec::new();
+fn grid_values(low: f64, high: f64) -> Vec<f64> {
+    let is_wide = high / low > 100.0;
+    let mut values = Vec::new();
     let mut power = 10f64.powf(low.log10().floor());
     while power <= high {
-        for factor in if wide { &[1.0][..] } else { &[1.0, 2.0, 5.0][..] } {
+        for factor in if is_wide { &[1.0][..] } else { &[1.0, 2.0, 5.0][..] } {
             let value = power * factor;
             if value >= low && value <= high {
-                found.push(value);
+                values.push(value);
             }
         }
         power *= 10.0;
     }
-    found
+    values
 }
 
 /// Formats a number for people, with three significant digits and thousands separators.
-pub(crate) fn short(value: f64) -> String {
+pub(crate) fn format_number(value: f64) -> String {
     let size = value.abs();
     if size >= 1000.0 {
         let digits = format!("{value:.0}");
@@ -299,7 +314,7 @@ pub(crate) fn short(value: f64) -> String {
     text
 }
 
-fn open(title: &str, width: f64, height: f64) -> String {
+fn svg_header(title: &str, width: f64, height: f64) -> String {
     format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width:.0} {height:.0}\" \
          width=\"{width:.0}\" height=\"{height:.0}\" role=\"img\">\n<title>{}</title>\n\
@@ -311,17 +326,17 @@ fn open(title: &str, width: f64, height: f64) -> String {
     )
 }
 
-fn close(mut svg: String) -> String {
+fn finish_svg(mut svg: String) -> String {
     svg.push_str("</svg>\n");
     svg
 }
 
-fn text(svg: &mut String, class: &str, x: f64, y: f64, words: &str) {
+fn draw_text(svg: &mut String, class: &str, x: f64, y: f64, words: &str) {
     let words = escaped(words);
     let _ = writeln!(svg, "<text class=\"{class}\" x=\"{x:.1}\" y=\"{y:.1}\">{words}</text>");
 }
 
-fn line(svg: &mut String, class: &str, from: (f64, f64), to: (f64, f64)) {
+fn draw_line(svg: &mut String, class: &str, from: (f64, f64), to: (f64, f64)) {
     let _ = writeln!(
         svg,
         "<line class=\"{class}\" x1=\"{:.1}\" y1=\"{:.1}\" x2=\"{:.1}\" y2=\"{:.1}\"/>",
@@ -329,7 +344,7 @@ fn line(svg: &mut String, class: &str, from: (f64, f64), to: (f64, f64)) {
     );
 }
 
-fn joined(points: &[(f64, f64)]) -> String {
+fn format_points(points: &[(f64, f64)]) -> String {
     let points: Vec<String> = points.iter().map(|(x, y)| format!("{x:.1},{y:.1}")).collect();
     points.join(" ")
 }
@@ -339,7 +354,7 @@ fn escaped(words: &str) -> String {
 }
 
 /// Converts a count to a coordinate.
-fn float(count: usize) -> f64 {
+fn to_f64(count: usize) -> f64 {
     f64::from(u32::try_from(count).unwrap_or(u32::MAX))
 }
 
@@ -360,23 +375,23 @@ mod tests {
             (12_345_678.0, "12,345,678"),
         ];
         for (value, expected) in cases {
-            assert_eq!(short(value), expected);
+            assert_eq!(format_number(value), expected);
         }
     }
 
     #[test]
     fn steps_are_within_the_range() {
-        assert_eq!(steps(0.9, 12.0), [1.0, 2.0, 5.0, 10.0]);
-        assert_eq!(steps(1.0, 1000.0), [1.0, 10.0, 100.0, 1000.0]);
+        assert_eq!(grid_values(0.9, 12.0), [1.0, 2.0, 5.0, 10.0]);
+        assert_eq!(grid_values(1.0, 1000.0), [1.0, 10.0, 100.0, 1000.0]);
     }
 
     #[test]
     fn plots_are_well_formed() {
-        let value = Spread { median: 2.0, min: 1.0, max: 3.0 };
+        let value = MedianRange { median: 2.0, min: 1.0, max: 3.0 };
         let bar = Bar { name: "A <b>".to_owned(), class: "a", value };
         let panel =
             Panel { title: "one & two".to_owned(), unit: "µs".to_owned(), bars: vec![bar] };
-        let svg = bars("title", "subtitle", &[panel], 2);
+        let svg = bar_charts("title", "subtitle", &[panel], 2);
         assert!(svg.contains("A &lt;b&gt;") && svg.contains("one &amp; two"));
         assert_eq!(svg.matches("<svg").count(), svg.matches("</svg>").count());
 
@@ -390,6 +405,6 @@ mod tests {
             x_ticks: ticks,
             lines: vec![line],
         };
-        assert!(!lines("title", "subtitle", &[chart]).contains("NaN"));
+        assert!(!line_charts("title", "subtitle", &[chart]).contains("NaN"));
     }
 }

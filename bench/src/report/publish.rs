@@ -15,11 +15,11 @@ const SOURCES: [&str; 4] = ["--", ".", ":(exclude)docs/benchmarks", ":(exclude)d
 
 /// How a run differs from the default.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Terms<'a> {
+pub(crate) struct RunConditions<'a> {
     pub(crate) repeats: Option<u32>,
-    /// The peer's warm-up, as a share of the default.
+    /// Kafka's warm-up, as a share of the default.
     pub(crate) warm_up_share: Option<f64>,
-    pub(crate) has_peer: bool,
+    pub(crate) includes_kafka: bool,
     pub(crate) binary: &'a Path,
 }
 
@@ -31,15 +31,15 @@ pub(crate) fn is_published(output: &Path, root: &Path) -> bool {
 }
 
 fn git(root: &Path, arguments: &[&str]) -> Result<String> {
-    let done = Command::new("git")
+    let output = Command::new("git")
         .args(arguments)
         .current_dir(root)
         .output()
         .context("cannot start git")?;
-    if !done.status.success() {
-        bail!("git {} failed: {}", arguments.join(" "), String::from_utf8_lossy(&done.stderr));
+    if !output.status.success() {
+        bail!("git {} failed: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr));
     }
-    Ok(String::from_utf8_lossy(&done.stdout).trim().to_owned())
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 fn changes(root: &Path) -> Result<String> {
@@ -52,29 +52,35 @@ pub(crate) fn commit(root: &Path) -> Result<String> {
         + if changes(root)?.is_empty() { "" } else { "-dirty" })
 }
 
-/// Fails unless the run may be published.
-pub(crate) fn check(root: &Path, terms: &Terms<'_>) -> Result<()> {
-    let modified = |path: &Path| std::fs::metadata(path).and_then(|it| it.modified()).ok();
+/// Fails unless this benchmark run may be published in the documentation: it needs a clean commit, a current binary, a warm Kafka and enough repeats.
+pub(crate) fn ensure_publishable(root: &Path, conditions: &RunConditions<'_>) -> Result<()> {
+    let modified =
+        |path: &Path| std::fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
     let sources = git(root, &["ls-files", "crates/*/src/*.rs", ":(exclude)*/tests*"])?;
     let is_stale =
-        sources.lines().any(|source| modified(&root.join(source)) > modified(terms.binary));
-    match obstacles(terms, !changes(root)?.is_empty(), is_stale).as_slice() {
+        sources.lines().any(|source| modified(&root.join(source)) > modified(conditions.binary));
+    match broken_rules(conditions, !changes(root)?.is_empty(), is_stale).as_slice() {
         [] => Ok(()),
-        all => bail!(
+        reasons => bail!(
             "this run cannot be published: {}. Give --output DIR to run it anyway",
-            all.join("; ")
+            reasons.join("; ")
         ),
     }
 }
 
-fn obstacles(terms: &Terms<'_>, is_dirty: bool, is_stale: bool) -> Vec<&'static str> {
+/// The reasons why a benchmark run must not be published. `is_dirty` means uncommitted changes, and `is_stale` a binary that is older than its sources.
+fn broken_rules(
+    conditions: &RunConditions<'_>,
+    is_dirty: bool,
+    is_stale: bool,
+) -> Vec<&'static str> {
     let rules = [
         (is_dirty, "the tree has changes that are not committed"),
         (is_stale, "the binary is older than its sources"),
-        (!terms.has_peer, "a ratio needs the peer in the same run"),
-        (terms.warm_up_share.is_some_and(|share| share < 1.0), "the peer would not be warm"),
+        (!conditions.includes_kafka, "a ratio needs the peer in the same run"),
+        (conditions.warm_up_share.is_some_and(|share| share < 1.0), "the peer would not be warm"),
         (
-            terms.repeats.is_some_and(|repeats| repeats < REPEATS_MIN),
+            conditions.repeats.is_some_and(|repeats| repeats < REPEATS_MIN),
             "a figure needs three repeats",
         ),
     ];
@@ -87,21 +93,21 @@ mod tests {
 
     #[test]
     fn each_rule_alone_keeps_a_run_from_being_published() {
-        let good = Terms {
+        let good = RunConditions {
             repeats: Some(3),
             warm_up_share: Some(1.0),
-            has_peer: true,
+            includes_kafka: true,
             binary: Path::new("walser"),
         };
-        assert_eq!(obstacles(&good, false, false), [""; 0]);
+        assert_eq!(broken_rules(&good, false, false), [""; 0]);
         for (terms, is_dirty, is_stale) in [
             (good, true, false),
             (good, false, true),
-            (Terms { repeats: Some(2), ..good }, false, false),
-            (Terms { warm_up_share: Some(0.5), ..good }, false, false),
-            (Terms { has_peer: false, ..good }, false, false),
+            (RunConditions { repeats: Some(2), ..good }, false, false),
+            (RunConditions { warm_up_share: Some(0.5), ..good }, false, false),
+            (RunConditions { includes_kafka: false, ..good }, false, false),
         ] {
-            assert_eq!(obstacles(&terms, is_dirty, is_stale).len(), 1, "{terms:?}");
+            assert_eq!(broken_rules(&terms, is_dirty, is_stale).len(), 1, "{terms:?}");
         }
     }
 }

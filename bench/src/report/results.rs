@@ -9,21 +9,21 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
+use crate::brokers::Program;
 use crate::machine::Machine;
-use crate::peers::Kind;
-use crate::plot::Spread;
+use crate::plot::MedianRange;
 
 /// The content of the result file.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Results {
     /// A description of each program (version, build, runtime).
-    pub(crate) programs: BTreeMap<Kind, BTreeMap<String, String>>,
-    pub(crate) scenarios: BTreeMap<String, Measured>,
+    pub(crate) programs: BTreeMap<Program, BTreeMap<String, String>>,
+    pub(crate) scenarios: BTreeMap<String, ScenarioResults>,
 }
 
 /// The results of one scenario, with all repeats and programs.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Measured {
+pub(crate) struct ScenarioResults {
     /// The time of the measurement, in UTC.
     pub(crate) at: String,
     /// Walser's commit. A later run of other scenarios does not change it.
@@ -39,7 +39,7 @@ pub(crate) struct Measured {
 /// One repeat with one program.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Run {
-    pub(crate) program: Kind,
+    pub(crate) program: Program,
     pub(crate) repeat: u32,
     /// The load averages just before the run.
     pub(crate) load: [f64; 3],
@@ -77,40 +77,57 @@ impl Results {
     }
 
     /// The minimum, median and maximum of a figure, if it was measured.
-    pub(crate) fn spread(&self, scenario: &str, program: Kind, figure: &str) -> Option<Spread> {
+    pub(crate) fn median_range(
+        &self,
+        scenario: &str,
+        program: Program,
+        figure: &str,
+    ) -> Option<MedianRange> {
         let runs = &self.scenarios.get(scenario)?.runs;
         let of_program = runs.iter().filter(|run| run.program == program);
-        spread(of_program.filter_map(|run| run.figures.get(figure).copied()).collect())
+        median_range(of_program.filter_map(|run| run.figures.get(figure).copied()).collect())
     }
 
     /// Whether the load generator was the bottleneck in at least half of the repeats.
-    pub(crate) fn generator_bound(&self, scenario: &str, program: Kind) -> bool {
-        self.half(scenario, program, |run| run.generator_bound)
+    pub(crate) fn generator_bound(&self, scenario: &str, program: Program) -> bool {
+        self.holds_in_half_of_runs(scenario, program, |run| run.generator_bound)
     }
 
     /// Whether the requested rate was missed in at least half of the repeats.
-    pub(crate) fn rate_missed(&self, scenario: &str, program: Kind) -> bool {
-        self.half(scenario, program, |run| run.rate_missed)
+    pub(crate) fn rate_missed(&self, scenario: &str, program: Program) -> bool {
+        self.holds_in_half_of_runs(scenario, program, |run| run.rate_missed)
     }
 
-    fn half(&self, scenario: &str, program: Kind, is: impl Fn(&Run) -> bool) -> bool {
+    fn holds_in_half_of_runs(
+        &self,
+        scenario: &str,
+        program: Program,
+        predicate: impl Fn(&Run) -> bool,
+    ) -> bool {
         let Some(measured) = self.scenarios.get(scenario) else { return false };
         let of_program = measured.runs.iter().filter(|run| run.program == program);
-        let (found, all) =
-            of_program.fold((0, 0), |(found, all), run| (found + usize::from(is(run)), all + 1));
-        all > 0 && found * 2 >= all
+        let (matching, total) = of_program.fold((0, 0), |(matching, total), run| {
+            (matching + usize::from(predicate(run)), total + 1)
+        });
+        total > 0 && matching * 2 >= total
     }
 
     /// The median of one program divided by the median of another.
-    pub(crate) fn ratio(&self, scenario: &str, figure: &str, of: Kind, to: Kind) -> Option<f64> {
-        let of = self.spread(scenario, of, figure)?.median;
-        let to = self.spread(scenario, to, figure)?.median;
-        (to > 0.0).then(|| of / to)
+    pub(crate) fn ratio(
+        &self,
+        scenario: &str,
+        figure: &str,
+        numerator: Program,
+        denominator: Program,
+    ) -> Option<f64> {
+        let numerator = self.median_range(scenario, numerator, figure)?.median;
+        let denominator = self.median_range(scenario, denominator, figure)?.median;
+        (denominator > 0.0).then(|| numerator / denominator)
     }
 }
 
 /// The minimum, median and maximum; `None` if there are no values.
-pub(crate) fn spread(mut values: Vec<f64>) -> Option<Spread> {
+pub(crate) fn median_range(mut values: Vec<f64>) -> Option<MedianRange> {
     values.sort_by(f64::total_cmp);
     let min = *values.first()?;
     let max = *values.last()?;
@@ -120,7 +137,7 @@ pub(crate) fn spread(mut values: Vec<f64>) -> Option<Spread> {
     } else {
         f64::midpoint(*values.get(middle - 1)?, *values.get(middle)?)
     };
-    Some(Spread { median, min, max })
+    Some(MedianRange { median, min, max })
 }
 
 #[cfg(test)]
@@ -129,9 +146,15 @@ mod tests {
 
     #[test]
     fn spread_computes_the_median() {
-        assert_eq!(spread(vec![]), None);
-        assert_eq!(spread(vec![3.0, 1.0, 9.0]), Some(Spread { median: 3.0, min: 1.0, max: 9.0 }));
-        assert_eq!(spread(vec![4.0, 1.0]), Some(Spread { median: 2.5, min: 1.0, max: 4.0 }));
+        assert_eq!(median_range(vec![]), None);
+        assert_eq!(
+            median_range(vec![3.0, 1.0, 9.0]),
+            Some(MedianRange { median: 3.0, min: 1.0, max: 9.0 })
+        );
+        assert_eq!(
+            median_range(vec![4.0, 1.0]),
+            Some(MedianRange { median: 2.5, min: 1.0, max: 4.0 })
+        );
     }
 
     #[test]
@@ -140,16 +163,16 @@ mod tests {
             program,
             repeat: 0,
             load: [0.0; 3],
-            generator_bound: program == Kind::Floor,
+            generator_bound: program == Program::Floor,
             rate_missed: false,
             figures: BTreeMap::from([("cpu_us_per_request".to_owned(), value)]),
         };
 
         let runs = [2.0, 4.0, 90.0]
             .iter()
-            .flat_map(|value| [run(Kind::Kafka, value * 10.0), run(Kind::Floor, *value)])
+            .flat_map(|value| [run(Program::Kafka, value * 10.0), run(Program::Floor, *value)])
             .collect();
-        let measured = Measured {
+        let measured = ScenarioResults {
             at: String::new(),
             commit: String::new(),
             machine: Machine::default(),
@@ -160,10 +183,10 @@ mod tests {
 
         let mut results = Results::default();
         results.scenarios.insert("x".to_owned(), measured);
-        let ratio = results.ratio("x", "cpu_us_per_request", Kind::Floor, Kind::Kafka);
+        let ratio = results.ratio("x", "cpu_us_per_request", Program::Floor, Program::Kafka);
         assert_eq!(ratio, Some(0.1));
-        assert_eq!(results.ratio("x", "cpu_us_per_request", Kind::Walser, Kind::Kafka), None);
-        assert!(results.generator_bound("x", Kind::Floor));
-        assert!(!results.generator_bound("x", Kind::Kafka));
+        assert_eq!(results.ratio("x", "cpu_us_per_request", Program::Walser, Program::Kafka), None);
+        assert!(results.generator_bound("x", Program::Floor));
+        assert!(!results.generator_bound("x", Program::Kafka));
     }
 }

@@ -15,7 +15,7 @@ use metadata::{
 use uuid::Uuid;
 
 use crate::machine::now;
-use crate::results::spread;
+use crate::results::median_range;
 
 const NODES: i32 = 100;
 const RACKS: i32 = 5;
@@ -24,7 +24,7 @@ const PARTITIONS: i32 = 100;
 const REPEATS: usize = 3;
 const DISK_BYTES: u64 = 100 << 40;
 
-fn id(node: i32) -> Uuid {
+fn node_uuid(node: i32) -> Uuid {
     Uuid::from_u128(node.unsigned_abs().into())
 }
 
@@ -32,21 +32,21 @@ fn registration(node: i32) -> Operation {
     Operation::RegisterBroker {
         node: NodeId(node),
         previous: None,
-        incarnation: id(node),
+        incarnation: node_uuid(node),
         endpoints: Vec::new(),
         rack: Some(format!("rack-{}", node % RACKS)),
-        directories: vec![Directory { id: id(node), path: "/data".to_owned() }],
+        directories: vec![Directory { id: node_uuid(node), path: "/data".to_owned() }],
         replaced: Vec::new(),
         fenced: false,
     }
 }
 
-fn records(image: &Image, operation: &Operation) -> Vec<MetadataRecord> {
+fn decide_records(image: &Image, operation: &Operation) -> Vec<MetadataRecord> {
     decide(image, operation, &Defaults::default(), &*env::Env::system().random).0
 }
 
-fn after(image: &Image, operation: &Operation) -> Image {
-    image.apply(&records(image, operation)).0
+fn apply_operation(image: &Image, operation: &Operation) -> Image {
+    image.apply(&decide_records(image, operation)).0
 }
 
 fn encoded(records: &[MetadataRecord]) -> Vec<u8> {
@@ -56,103 +56,119 @@ fn encoded(records: &[MetadataRecord]) -> Vec<u8> {
 }
 
 /// Prints a row with the median time of `work`, and what `describe` says of its result.
-fn row<T>(name: &str, work: impl Fn() -> T, describe: impl Fn(&T) -> String) -> Result<()> {
+fn print_timed_row<T>(
+    name: &str,
+    work: impl Fn() -> T,
+    describe: impl Fn(&T) -> String,
+) -> Result<()> {
     let runs: Vec<(Duration, String)> = (0..REPEATS)
         .map(|_| {
-            let begun = now();
+            let started_at = now();
             let result = work();
-            (begun.elapsed(), describe(&result))
+            (started_at.elapsed(), describe(&result))
         })
         .collect();
 
-    let time = spread(runs.iter().map(|(time, _)| time.as_secs_f64() * 1e3).collect())
+    let time = median_range(runs.iter().map(|(time, _)| time.as_secs_f64() * 1e3).collect())
         .context("no run")?;
     println!("| {name} | {:.0} | {} |", time.median, runs.last().map_or("", |(_, text)| text));
     Ok(())
 }
 
-fn cluster() -> Image {
+/// Builds the metadata image of `NODES` brokers and `TOPICS` topics, through the controller's real decisions.
+fn build_large_cluster() -> Image {
     let mut image = (1..=NODES).fold(
-        after(&Image::default(), &Operation::Upgrade(metadata::Level::NEWEST)),
-        |image, node| after(&image, &registration(node)),
+        apply_operation(&Image::default(), &Operation::Upgrade(metadata::Level::NEWEST)),
+        |image, node| apply_operation(&image, &registration(node)),
     );
     for first in (0..TOPICS).step_by(100) {
-        let topic = |number| NewTopic {
-            name: format!("topic-{number}"),
+        let topic = |index| NewTopic {
+            name: format!("topic-{index}"),
             placement: Placement::Spread { partitions: PARTITIONS, replication_factor: 3 },
             configs: BTreeMap::new(),
             internal: false,
             fixed_factor: false,
         };
         let topics = (first..first + 100).map(topic).collect();
-        image = after(&image, &Operation::CreateTopics { topics, directories: None });
+        image = apply_operation(&image, &Operation::CreateTopics { topics, directories: None });
     }
     image
 }
 
-/// Partitions of 1 MiB to 4 GiB, by topic.
-fn usage(image: &Image) -> BTreeMap<NodeId, Usage> {
+/// Invents each node's disk usage for the balancer: half-full disks, and partitions of 1 MiB to 4 GiB, by topic.
+fn synthetic_disk_usage(image: &Image) -> BTreeMap<NodeId, Usage> {
     let empty = |node: NodeId| Usage {
-        disks: vec![DiskUse { id: id(node.0), total: DISK_BYTES, free: DISK_BYTES / 2 }],
+        disks: vec![DiskUse { id: node_uuid(node.0), total: DISK_BYTES, free: DISK_BYTES / 2 }],
         sizes: Vec::new(),
     };
-    let mut all = BTreeMap::from_iter(image.brokers().map(|broker| (broker.id, empty(broker.id))));
-    for (place, topic) in image.topics().enumerate() {
-        for (number, partition) in (0..).zip(&topic.partitions) {
+    let mut usage_by_node =
+        BTreeMap::from_iter(image.brokers().map(|broker| (broker.id, empty(broker.id))));
+    for (topic_index, topic) in image.topics().enumerate() {
+        for (partition_index, partition) in (0..).zip(&topic.partitions) {
             for node in partition.replicas.iter() {
-                all.entry(*node).and_modify(|it| {
-                    it.sizes.push((topic.id, vec![(number, 1 << (20 + place % 13))]));
+                usage_by_node.entry(*node).and_modify(|node_usage| {
+                    node_usage
+                        .sizes
+                        .push((topic.id, vec![(partition_index, 1 << (20 + topic_index % 13))]));
                 });
             }
         }
     }
-    all
+    usage_by_node
 }
 
-/// Prints the table of `docs/design/scale.md`.
+/// Times the controller's decisions, snapshots and the balancer's plans on the metadata of a million partitions, and prints the table of `docs/design/scale.md`.
 pub(crate) fn run() -> Result<()> {
-    let resident = || crate::usage::footprint(std::process::id()).map(|it| it.rss_mb);
-    let before = resident()?;
-    let image = cluster();
+    let rss_mb = || crate::usage::footprint(std::process::id()).map(|footprint| footprint.rss_mb);
+    let rss_before = rss_mb()?;
+    let image = build_large_cluster();
     println!(
         "The image takes {:.0} MB.\n\n| step | ms | result |\n|---|--:|---|",
-        resident()? - before
+        rss_mb()? - rss_before
     );
 
-    let size = |records: &Vec<MetadataRecord>| {
+    let describe_records = |records: &Vec<MetadataRecord>| {
         format!("{} records, {} KB", records.len(), encoded(records).len() / 1_000)
     };
     let epoch = image.broker(NodeId(1)).context("no node")?.epoch;
     let fence = Operation::FenceBroker { node: NodeId(1), epoch };
-    row("decide the failover of one node", || records(&image, &fence), size)?;
+    print_timed_row(
+        "decide the failover of one node",
+        || decide_records(&image, &fence),
+        describe_records,
+    )?;
 
-    let entry = records(&image, &fence);
-    row(
+    let failover_records = decide_records(&image, &fence);
+    print_timed_row(
         "replay it, on each node",
-        || image.apply(&entry),
+        || image.apply(&failover_records),
         |(_, delta)| format!("{} partitions change", delta.partitions_changed.len()),
     )?;
-    row(
+    print_timed_row(
         "drain one node",
-        || records(&image, &Operation::Steer(Steer::Serve(NodeId(1), Service::Drained))),
-        size,
+        || decide_records(&image, &Operation::Steer(Steer::Serve(NodeId(1), Service::Drained))),
+        describe_records,
     )?;
-    row("look for due elections and moves", || records(&image, &Operation::Tend), size)?;
-    row(
+    print_timed_row(
+        "look for due elections and moves",
+        || decide_records(&image, &Operation::Tend),
+        describe_records,
+    )?;
+    print_timed_row(
         "encode a snapshot",
         || encoded(&image.to_records()),
         |bytes| format!("{} MB", bytes.len() / 1_000_000),
     )?;
 
     let snapshot = image.to_records();
-    row(
+    print_timed_row(
         "replay a snapshot",
         || Image::default().apply(&snapshot),
         |(image, _)| format!("{} topics", image.topic_count()),
     )?;
 
-    let grown = after(&image, &registration(NODES + 1));
-    let usage = usage(&grown);
+    let with_new_node = apply_operation(&image, &registration(NODES + 1));
+    let usage = synthetic_disk_usage(&with_new_node);
     let dead = BTreeSet::new();
     let situation = Situation {
         usage: &usage,
@@ -166,12 +182,15 @@ pub(crate) fn run() -> Result<()> {
         ("plan the next moves to a new node", 1_024),
         ("plan all of them, as a dry run does", 100_000),
     ] {
-        row(
+        print_timed_row(
             name,
-            || plan(&grown, &situation, moves_max),
+            || plan(&with_new_node, &situation, moves_max),
             |plan| {
-                let to_new =
-                    plan.moves.iter().filter(|it| it.target.contains(&NodeId(NODES + 1))).count();
+                let to_new = plan
+                    .moves
+                    .iter()
+                    .filter(|planned_move| planned_move.target.contains(&NodeId(NODES + 1)))
+                    .count();
                 format!("{} moves, {to_new} of them to that node", plan.moves.len())
             },
         )?;

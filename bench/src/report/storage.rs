@@ -29,7 +29,7 @@ impl Storage {
             .args(["-t", "tmpfs", "-o", &size, "tmpfs"])
             .arg(path)
             .output()
-            .is_ok_and(|done| done.status.success());
+            .is_ok_and(|output| output.status.success());
         if !mounted {
             eprintln!("    cannot mount a tmpfs (this needs root): all logs go to the disk");
         }
@@ -45,7 +45,7 @@ impl Storage {
         reason = "the benchmark's own directory, not a broker's file"
     )]
     pub(crate) fn on_disk(path: &Path) -> Result<Storage> {
-        clear(path)?;
+        unmount_and_delete(path)?;
         std::fs::create_dir_all(path)
             .with_context(|| format!("cannot create the directory {}", path.display()))?;
         Ok(Storage { path: path.to_owned(), ballast: None })
@@ -57,20 +57,19 @@ impl Storage {
     }
 
     /// The type of the file system, for the report.
-    pub(crate) fn kind(&self) -> Result<String> {
+    pub(crate) fn filesystem(&self) -> Result<String> {
         crate::machine::filesystem(&self.path)
     }
 
-    /// Runs work that writes up to `bytes` bytes to the brokers' logs. On a tmpfs, that memory
-    /// comes from a ballast that is filled beforehand.
+    /// Runs `work`, which writes up to `bytes` bytes to the brokers' logs. On a tmpfs, that memory is reserved beforehand and released as the logs grow.
     pub(crate) fn while_writing<T>(&self, bytes: u64, work: impl FnOnce() -> T) -> Result<T> {
         let Some(ballast) = &self.ballast else { return Ok(work()) };
         ballast.fill(bytes)?;
-        ballast.while_giving_way(work)
+        ballast.shrink_during(work)
     }
 
     /// The bytes not used by any broker, if the size is limited.
-    pub(crate) fn room(&self) -> Result<Option<u64>> {
+    pub(crate) fn free_bytes(&self) -> Result<Option<u64>> {
         let Some(ballast) = &self.ballast else { return Ok(None) };
         Ok(Some(ballast.bytes()? + ballast.free_bytes()?))
     }
@@ -79,21 +78,21 @@ impl Storage {
 impl Drop for Storage {
     fn drop(&mut self) {
         self.ballast = None;
-        if let Err(error) = clear(&self.path) {
+        if let Err(error) = unmount_and_delete(&self.path) {
             eprintln!("    {error:#}");
         }
     }
 }
 
 /// Deletes what an earlier run has left, even if it was killed with its tmpfs mounted.
-fn clear(path: &Path) -> Result<()> {
+fn unmount_and_delete(path: &Path) -> Result<()> {
     if !path.exists() {
         return Ok(());
     }
     while crate::machine::filesystem(path)? == "tmpfs" && is_mount(path)? {
-        let done = Command::new("umount").arg(path).output().context("cannot start umount")?;
-        if !done.status.success() {
-            bail!("cannot unmount {}: {}", path.display(), String::from_utf8_lossy(&done.stderr));
+        let output = Command::new("umount").arg(path).output().context("cannot start umount")?;
+        if !output.status.success() {
+            bail!("cannot unmount {}: {}", path.display(), String::from_utf8_lossy(&output.stderr));
         }
     }
     std::fs::remove_dir_all(path)
@@ -102,8 +101,8 @@ fn clear(path: &Path) -> Result<()> {
 
 fn is_mount(path: &Path) -> Result<bool> {
     let path = path.canonicalize()?;
-    let mounts = crate::machine::read("/proc/self/mounts")?;
-    Ok(mounts
-        .lines()
-        .any(|line| line.split_whitespace().nth(1).is_some_and(|at| path == Path::new(at))))
+    let mounts = crate::machine::read_proc_file("/proc/self/mounts")?;
+    Ok(mounts.lines().any(|line| {
+        line.split_whitespace().nth(1).is_some_and(|mount_point| path == Path::new(mount_point))
+    }))
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::machine::read;
+use crate::machine::{read_proc_file, thread_ids};
 
 /// Ticks per second in /proc/PID/stat. The kernel's interface fixes this value.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -53,27 +53,28 @@ impl CpuClock {
 
     /// Reads the CPU time of all threads of several processes.
     pub(crate) fn read_all(pids: &[u32]) -> Result<CpuClock> {
-        let mut all =
+        let mut clock =
             CpuClock { threads: BTreeMap::new(), wake_ups: 0, user_ticks: 0.0, system_ticks: 0.0 };
         for pid in pids {
-            for thread in threads(*pid)? {
+            for thread in thread_ids(*pid)? {
                 // A thread that has exited in the meantime has no file.
-                let Ok(text) = read(&format!("/proc/{pid}/task/{thread}/schedstat")) else {
+                let Ok(text) = read_proc_file(&format!("/proc/{pid}/task/{thread}/schedstat"))
+                else {
                     continue;
                 };
                 let mut numbers = text.split_whitespace().map_while(|word| word.parse().ok());
-                all.threads.insert(thread, numbers.next().context("schedstat is not a number")?);
-                all.wake_ups += numbers.nth(1).unwrap_or(0);
+                clock.threads.insert(thread, numbers.next().context("schedstat is not a number")?);
+                clock.wake_ups += numbers.nth(1).unwrap_or(0);
             }
 
-            let (user, system) = ticks(&read(&format!("/proc/{pid}/stat"))?)?;
-            all.user_ticks += user;
-            all.system_ticks += system;
+            let (user, system) = parse_stat_ticks(&read_proc_file(&format!("/proc/{pid}/stat"))?)?;
+            clock.user_ticks += user;
+            clock.system_ticks += system;
         }
-        Ok(all)
+        Ok(clock)
     }
 
-    /// The time used since `earlier`.
+    /// The CPU time used since `earlier`: the sum of the threads' exact run times, split into user and kernel time by the coarser tick counts.
     pub(crate) fn since(&self, earlier: &CpuClock) -> CpuTime {
         let user = self.user_ticks - earlier.user_ticks;
         let system = self.system_ticks - earlier.system_ticks;
@@ -95,16 +96,8 @@ impl CpuClock {
     }
 }
 
-/// The thread ids of a process.
-pub(crate) fn threads(pid: u32) -> Result<Vec<u32>> {
-    let dir = format!("/proc/{pid}/task");
-    let entries =
-        std::fs::read_dir(&dir).with_context(|| format!("process {pid} is not running"))?;
-    Ok(entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).collect())
-}
-
 /// User and system ticks from the text of /proc/PID/stat.
-fn ticks(stat: &str) -> Result<(f64, f64)> {
+fn parse_stat_ticks(stat: &str) -> Result<(f64, f64)> {
     // The program name is in parentheses and may contain anything. Start after the last closing
     // one.
     let after = stat.rsplit_once(')').context("/proc/PID/stat has no name")?.1;
@@ -117,38 +110,38 @@ fn ticks(stat: &str) -> Result<(f64, f64)> {
 
 /// Reads the current footprint of several processes together.
 pub(crate) fn footprint_of_all(pids: &[u32]) -> Result<Footprint> {
-    pids.iter().try_fold(Footprint::default(), |all, pid| {
-        let one = footprint(*pid)?;
+    pids.iter().try_fold(Footprint::default(), |total, pid| {
+        let process = footprint(*pid)?;
         Ok(Footprint {
-            rss_mb: all.rss_mb + one.rss_mb,
-            pss_mb: all.pss_mb + one.pss_mb,
-            threads: all.threads + one.threads,
-            descriptors: all.descriptors + one.descriptors,
+            rss_mb: total.rss_mb + process.rss_mb,
+            pss_mb: total.pss_mb + process.pss_mb,
+            threads: total.threads + process.threads,
+            descriptors: total.descriptors + process.descriptors,
         })
     })
 }
 
 /// Reads the current footprint of a process.
 pub(crate) fn footprint(pid: u32) -> Result<Footprint> {
-    let rollup = read(&format!("/proc/{pid}/smaps_rollup"))?;
+    let rollup = read_proc_file(&format!("/proc/{pid}/smaps_rollup"))?;
     let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd"))?.count();
     Ok(Footprint {
-        rss_mb: megabytes(&rollup, "Rss:")?,
-        pss_mb: megabytes(&rollup, "Pss:")?,
-        threads: u64::try_from(threads(pid)?.len())?,
+        rss_mb: parse_megabytes(&rollup, "Rss:")?,
+        pss_mb: parse_megabytes(&rollup, "Pss:")?,
+        threads: u64::try_from(thread_ids(pid)?.len())?,
         descriptors: u64::try_from(descriptors)?,
     })
 }
 
 /// The bytes that a process has caused to be read from disks, including read-ahead.
 pub(crate) fn disk_reads(pid: u32) -> Result<u64> {
-    let text = read(&format!("/proc/{pid}/io"))?;
+    let text = read_proc_file(&format!("/proc/{pid}/io"))?;
     let line = text.lines().find_map(|line| line.strip_prefix("read_bytes:"));
     line.and_then(|bytes| bytes.trim().parse().ok()).context("/proc/PID/io has no read_bytes")
 }
 
 /// Parses a line `Name:  123 kB` into decimal megabytes.
-fn megabytes(rollup: &str, name: &str) -> Result<f64> {
+fn parse_megabytes(rollup: &str, name: &str) -> Result<f64> {
     let kib: f64 = rollup
         .lines()
         .find_map(|line| line.strip_prefix(name))
@@ -190,8 +183,8 @@ mod tests {
     #[test]
     fn program_names_may_contain_parentheses() {
         let stat = "7 (a) b (c) S 1 1 1 0 -1 0 1 2 3 4 77 33 0 0 20 0 1 0 5";
-        assert_eq!(ticks(stat).unwrap(), (77.0, 33.0));
-        assert!(ticks("7 (a) S").is_err());
+        assert_eq!(parse_stat_ticks(stat).unwrap(), (77.0, 33.0));
+        assert!(parse_stat_ticks("7 (a) S").is_err());
     }
 
     #[test]

@@ -9,13 +9,13 @@ use wire::messages::incremental_alter_configs::{
 };
 use wire::messages::metadata::MetadataRequest;
 
-use super::{Client, refuse};
+use super::{Client, check_error_code};
 
 /// The last versions that are not flexible.
-const CREATE_PARTITIONS: i16 = 1;
-const INCREMENTAL_ALTER_CONFIGS: i16 = 0;
-const DESCRIBE_LOG_DIRS: i16 = 1;
-const METADATA: i16 = 8;
+const CREATE_PARTITIONS_VERSION: i16 = 1;
+const INCREMENTAL_ALTER_CONFIGS_VERSION: i16 = 0;
+const DESCRIBE_LOG_DIRS_VERSION: i16 = 1;
+const METADATA_VERSION: i16 = 8;
 
 /// The protocol's codes for topics and groups as resources, and for setting a value.
 const TOPIC: i8 = 2;
@@ -24,9 +24,9 @@ const SET: i8 = 0;
 
 impl Client {
     /// The number of brokers that serve clients.
-    pub(crate) fn brokers(&mut self) -> Result<usize> {
+    pub(crate) fn broker_count(&mut self) -> Result<usize> {
         let request = MetadataRequest { topics: Some(Vec::new()), ..MetadataRequest::default() };
-        Ok(self.ask(METADATA, &request)?.brokers.len())
+        Ok(self.call(METADATA_VERSION, &request)?.brokers.len())
     }
 
     /// Increases the number of a topic's partitions.
@@ -41,24 +41,25 @@ impl Client {
             timeout_ms: 60_000,
             ..CreatePartitionsRequest::default()
         };
-        for answer in self.ask(CREATE_PARTITIONS, &request)?.results {
-            let why = answer.error_message.as_ref().map_or("", |text| text.as_str());
-            refuse(answer.error_code, "create partitions").context(why.to_owned())?;
+        for response in self.call(CREATE_PARTITIONS_VERSION, &request)?.results {
+            let message = response.error_message.as_ref().map_or("", |text| text.as_str());
+            check_error_code(response.error_code, "create partitions")
+                .context(message.to_owned())?;
         }
         Ok(())
     }
 
     /// Changes one setting of a topic.
-    pub(crate) fn set_topic(&mut self, name: &str, key: &str, value: &str) -> Result<()> {
-        self.set(TOPIC, name, key, value)
+    pub(crate) fn set_topic_config(&mut self, name: &str, key: &str, value: &str) -> Result<()> {
+        self.set_config(TOPIC, name, key, value)
     }
 
     /// Changes one setting of a group.
-    pub(crate) fn set_group(&mut self, name: &str, key: &str, value: &str) -> Result<()> {
-        self.set(GROUP, name, key, value)
+    pub(crate) fn set_group_config(&mut self, name: &str, key: &str, value: &str) -> Result<()> {
+        self.set_config(GROUP, name, key, value)
     }
 
-    fn set(&mut self, resource_type: i8, name: &str, key: &str, value: &str) -> Result<()> {
+    fn set_config(&mut self, resource_type: i8, name: &str, key: &str, value: &str) -> Result<()> {
         let setting = AlterableConfig {
             name: Str::from(key),
             config_operation: SET,
@@ -71,9 +72,9 @@ impl Client {
         };
         let request =
             IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
-        for answer in self.ask(INCREMENTAL_ALTER_CONFIGS, &request)?.responses {
-            let why = answer.error_message.as_ref().map_or("", |text| text.as_str());
-            refuse(answer.error_code, "alter configs").context(why.to_owned())?;
+        for response in self.call(INCREMENTAL_ALTER_CONFIGS_VERSION, &request)?.responses {
+            let message = response.error_message.as_ref().map_or("", |text| text.as_str());
+            check_error_code(response.error_code, "alter configs").context(message.to_owned())?;
         }
         Ok(())
     }
@@ -82,8 +83,8 @@ impl Client {
     pub(crate) fn topic_bytes(&mut self, name: &str) -> Result<u64> {
         let request = DescribeLogDirsRequest { topics: None };
         let mut bytes = 0;
-        for dir in self.ask(DESCRIBE_LOG_DIRS, &request)?.results {
-            refuse(dir.error_code, "describe log dirs")?;
+        for dir in self.call(DESCRIBE_LOG_DIRS_VERSION, &request)?.results {
+            check_error_code(dir.error_code, "describe log dirs")?;
             for topic in dir.topics.iter().filter(|topic| topic.name.as_str() == name) {
                 for partition in &topic.partitions {
                     bytes += u64::try_from(partition.partition_size)?;

@@ -16,19 +16,20 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow};
 use walser_bench::{Mark, Mode, Workload};
 
-use super::beside::{LatencySamples, alternate};
-use super::drive::{acknowledged, create, delete, refused, settings};
-use super::figures::Figures;
-use super::{COMPILE_SECONDS, Session};
-use crate::client::{Client, Frame, LONG_AGO};
-use crate::machine::{self, pause};
-use crate::peers::{Kind, Peer};
+use super::interference::{LatencySamples, compare_interference};
+use super::load::{create_topic, delete_topic, explain_error, send_until_acked, topic_settings};
+use super::metrics::Metrics;
+use super::{BenchmarkSession, JIT_WARM_UP_SECONDS};
+use crate::brokers::{BrokerProcess, Program};
+use crate::client::{Client, Frame, OLD_TIMESTAMP};
+use crate::machine::{self, sleep};
+use crate::scenarios::Durability;
 use crate::storage::Storage;
 use crate::usage;
 
 /// The number of single-partition topics that are scanned in turn. By the time a topic is scanned
 /// again, the others have evicted it from memory.
-const BACKLOGS: usize = 4;
+const BACKLOG_TOPICS: usize = 4;
 
 /// Each request reads one megabyte, like a consumer that is far behind.
 const SCAN_BYTES: u32 = 1 << 20;
@@ -46,98 +47,109 @@ const SCAN_MARGIN_SECONDS: f64 = 2.0;
 
 /// The amount a scan has read, its duration, and the part that came from the disk.
 #[derive(Default)]
-struct Scan {
+struct ScanStats {
     bytes: u64,
     seconds: f64,
     disk_bytes: u64,
 }
 
-impl Scan {
-    fn add(&mut self, other: &Scan) {
+impl ScanStats {
+    fn add(&mut self, other: &ScanStats) {
         self.bytes += other.bytes;
         self.seconds += other.seconds;
         self.disk_bytes += other.disk_bytes;
     }
 
-    fn put(&self, figures: &mut Figures, prefix: &str) {
-        let bytes = float(self.bytes);
-        let disk_bytes = float(self.disk_bytes);
-        figures.insert(format!("{prefix}scan_mb_per_second"), bytes / self.seconds / 1e6);
-        figures.insert(format!("{prefix}scan_disk_share"), disk_bytes / bytes.max(1.0));
+    fn add_to_metrics(&self, metrics: &mut Metrics, prefix: &str) {
+        let bytes = to_f64(self.bytes);
+        let disk_bytes = to_f64(self.disk_bytes);
+        metrics.insert(format!("{prefix}scan_mb_per_second"), bytes / self.seconds / 1e6);
+        metrics.insert(format!("{prefix}scan_disk_share"), disk_bytes / bytes.max(1.0));
     }
 }
 
-impl Session {
-    /// Measures the scan alone, then the tail alone and next to the scan. Walser is also measured
-    /// with every batch synced, which is its default.
-    pub(super) fn backlog(
+impl BenchmarkSession {
+    /// Measures how a consumer that scans an old backlog from the disk affects the latency of consumers at the log's end.
+    /// Reserves memory so that only `cache_bytes` remain for the page cache. Walser is also measured with every batch synced, which is its default.
+    pub(super) fn measure_backlog(
         &self,
-        kind: Kind,
+        program: Program,
         storage: &Storage,
         bytes: u64,
         cache_bytes: u64,
         load: &Workload,
-    ) -> Result<Figures> {
-        let peer = Peer::start(&self.programs, kind, &storage.path().join("broker"), &[])?;
-        if kind == Kind::Kafka {
-            self.compile(&peer, false, load, 3.0 * COMPILE_SECONDS)?;
+    ) -> Result<Metrics> {
+        let broker =
+            BrokerProcess::start(&self.programs, program, &storage.path().join("broker"), &[])?;
+        if program == Program::Kafka {
+            self.warm_up_jit(&broker, Durability::Relaxed, load, 3.0 * JIT_WARM_UP_SECONDS)?;
         }
-        fill(&peer, bytes)?;
+        write_backlogs(&broker, bytes)?;
         machine::sync_disk(storage.path())?;
-        let held = ReservedMemory::take(machine::available_bytes()?.saturating_sub(cache_bytes))?;
+        let reserved =
+            ReservedMemory::take(machine::available_bytes()?.saturating_sub(cache_bytes))?;
 
-        let mut figures = Figures::new();
-        figures.insert("held_mb".to_owned(), float(held.bytes.len() as u64) / 1e6);
-        peer.pin()?;
-        let mut backlogs = (0..BACKLOGS).map(backlog).cycle();
-        let mut next = || backlogs.next().context("there is always a next one");
-        let alone = scan(&peer, &next()?, self.options.seconds, None).context("the scan alone")?;
-        alone.put(&mut figures, "");
-        let mut beside = Scan::default();
-        let mut tail = |prefix, synced| {
-            alternate(&mut figures, prefix, |alone, scanned| {
-                beside.add(&self.round(&peer, load, synced, &next()?, alone, scanned)?);
+        let mut metrics = Metrics::new();
+        metrics.insert("held_mb".to_owned(), to_f64(reserved.bytes.len() as u64) / 1e6);
+        broker.pin()?;
+        let mut backlogs = (0..BACKLOG_TOPICS).map(backlog_topic).cycle();
+        let mut next_topic = || backlogs.next().context("there is always a next one");
+        let alone = scan_backlog(&broker, &next_topic()?, self.options.seconds, None)
+            .context("the scan alone")?;
+        alone.add_to_metrics(&mut metrics, "");
+        let mut concurrent_scans = ScanStats::default();
+        let mut measure_tail = |prefix, durability| {
+            compare_interference(&mut metrics, prefix, |alone, with_scan| {
+                concurrent_scans.add(&self.measure_tail_latency(
+                    &broker,
+                    load,
+                    durability,
+                    &next_topic()?,
+                    alone,
+                    with_scan,
+                )?);
                 Ok(())
             })
         };
-        tail("", false)?;
-        if kind == Kind::Walser {
-            tail("synced_", true)?;
+        measure_tail("", Durability::Relaxed)?;
+        if program == Program::Walser {
+            measure_tail("synced_", Durability::Synced)?;
         }
-        beside.put(&mut figures, "beside_");
-        peer.stop()?;
-        drop(held);
-        Ok(figures)
+        concurrent_scans.add_to_metrics(&mut metrics, "beside_");
+        broker.stop()?;
+        drop(reserved);
+        Ok(metrics)
     }
 
-    /// Measures the tail without and with the scan. Returns what the scan did.
-    fn round(
+    /// Measures the end-to-end latency of consumers at the log's end twice: alone, and while another consumer scans the topic `backlog`. Returns what that scan has read.
+    fn measure_tail_latency(
         &self,
-        peer: &Peer,
+        broker: &BrokerProcess,
         load: &Workload,
-        synced: bool,
+        durability: Durability,
         backlog: &str,
         alone: &mut LatencySamples,
-        beside: &mut LatencySamples,
-    ) -> Result<Scan> {
+        with_scan: &mut LatencySamples,
+    ) -> Result<ScanStats> {
         let seconds = self.options.seconds;
         let load = Workload { seconds, warm_up_seconds: (seconds / 2.0).min(1.0), ..load.clone() };
-        let tail = |latencies: &mut LatencySamples| {
-            latencies.add(&load, peer, |outcome| outcome.end_to_end.as_ref())
+        let run_load = |latencies: &mut LatencySamples| {
+            latencies.add(&load, broker, |outcome| outcome.end_to_end.as_ref())
         };
-        create(peer, load.partitions, synced)?;
-        peer.pin()?;
-        tail(alone).context("the tail alone")?;
-        delete(peer)?;
-        create(peer, load.partitions, synced)?;
+        create_topic(broker, load.partitions, durability)?;
+        broker.pin()?;
+        run_load(alone).context("the tail alone")?;
+        delete_topic(broker)?;
+        create_topic(broker, load.partitions, durability)?;
 
         let scan_seconds = load.warm_up_seconds + seconds + SCAN_MARGIN_SECONDS;
         std::thread::scope(|scope| {
-            let scanning = scope.spawn(|| scan(peer, backlog, scan_seconds, Some(SCAN_RATE)));
-            pause(SCAN_LEAD);
-            let latencies = tail(beside).context("the tail next to the scan");
+            let scanning =
+                scope.spawn(|| scan_backlog(broker, backlog, scan_seconds, Some(SCAN_RATE)));
+            sleep(SCAN_LEAD);
+            let latencies = run_load(with_scan).context("the tail next to the scan");
             let scan = scanning.join().map_err(|_| anyhow!("the scan panicked"))?;
-            delete(peer)?;
+            delete_topic(broker)?;
             latencies?;
             scan.context("the scan")
         })
@@ -145,14 +157,19 @@ impl Session {
 }
 
 /// The name of a backlog topic.
-fn backlog(number: usize) -> String {
-    format!("backlog-{number}")
+fn backlog_topic(index: usize) -> String {
+    format!("backlog-{index}")
 }
 
-/// Reads a backlog repeatedly, one request at a time.
-fn scan(peer: &Peer, topic: &str, seconds: f64, rate_max: Option<f64>) -> Result<Scan> {
+/// Reads `topic` from its start again and again for `seconds`, with the lowest priority. Returns how much it has read, and how much of that the broker read from the disk.
+fn scan_backlog(
+    broker: &BrokerProcess,
+    topic: &str,
+    seconds: f64,
+    rate_max: Option<f64>,
+) -> Result<ScanStats> {
     machine::pin_this_thread(machine::GENERATOR_CORE)?;
-    machine::give_way()?;
+    machine::lower_thread_priority()?;
     let workload = Workload {
         mode: Mode::Fetch { window: 1, response_bytes: SCAN_BYTES, rate_max },
         topic: topic.to_owned(),
@@ -165,34 +182,42 @@ fn scan(peer: &Peer, topic: &str, seconds: f64, rate_max: Option<f64>) -> Result
         ..Workload::default()
     };
 
-    let read: Mutex<Vec<Result<u64>>> = Mutex::default();
-    let note = |_: Mark| {
-        if let Ok(mut read) = read.lock() {
-            read.push(usage::disk_reads(peer.pid()));
+    let disk_read_samples: Mutex<Vec<Result<u64>>> = Mutex::default();
+    let sample_disk_reads = |_: Mark| {
+        if let Ok(mut disk_read_samples) = disk_read_samples.lock() {
+            disk_read_samples.push(usage::disk_reads(broker.pid()));
         }
     };
-    let outcome =
-        walser_bench::run_marked(&workload, peer.address, &mut { note }).map_err(refused)?;
-    let mut read = read.into_inner().map_err(|_| anyhow!("a mark callback panicked"))?.into_iter();
-    let from = read.next().context("the start mark is missing")??;
-    let to = read.next().context("the end mark is missing")??;
-    Ok(Scan { bytes: outcome.bytes, seconds: outcome.seconds, disk_bytes: to.saturating_sub(from) })
+    let outcome = walser_bench::run_marked(&workload, broker.address, &mut { sample_disk_reads })
+        .map_err(explain_error)?;
+    let mut disk_read_samples = disk_read_samples
+        .into_inner()
+        .map_err(|_| anyhow!("a mark callback panicked"))?
+        .into_iter();
+    let start_bytes = disk_read_samples.next().context("the start mark is missing")??;
+    let end_bytes = disk_read_samples.next().context("the end mark is missing")??;
+    Ok(ScanStats {
+        bytes: outcome.bytes,
+        seconds: outcome.seconds,
+        disk_bytes: end_bytes.saturating_sub(start_bytes),
+    })
 }
 
-/// Writes the backlogs, one megabyte per request.
-fn fill(peer: &Peer, bytes: u64) -> Result<()> {
+/// Creates the backlog topics, and writes `bytes` to them in total, one megabyte per request.
+fn write_backlogs(broker: &BrokerProcess, bytes: u64) -> Result<()> {
     const RECORDS: usize = 1_000;
     const RECORD_BYTES: usize = 1_000;
-    let mut client = Client::connect(peer.address)?;
+    let mut client = Client::connect(broker.address)?;
 
     // The records have old timestamps. With retention enabled, a broker could delete them during
     // the run.
-    let settings = [settings(peer.kind, false), &[("retention.ms", "-1")]].concat();
-    let requests = bytes / (BACKLOGS * RECORDS * RECORD_BYTES) as u64;
-    for topic in (0..BACKLOGS).map(backlog) {
+    let settings =
+        [topic_settings(broker.program, Durability::Relaxed), &[("retention.ms", "-1")]].concat();
+    let requests = bytes / (BACKLOG_TOPICS * RECORDS * RECORD_BYTES) as u64;
+    for topic in (0..BACKLOG_TOPICS).map(backlog_topic) {
         client.create_topic(&topic, 1, &settings)?;
-        acknowledged(&mut client, &Frame::produce(&topic, 1, 1, 10)?)?;
-        let frame = Frame::produce_to(&topic, 0..1, RECORDS, RECORD_BYTES, LONG_AGO)?;
+        send_until_acked(&mut client, &Frame::produce(&topic, 1, 1, 10)?)?;
+        let frame = Frame::produce_to(&topic, 0..1, RECORDS, RECORD_BYTES, OLD_TIMESTAMP)?;
         for _ in 0..requests.max(1) {
             client.send(&frame).context("while writing the backlog")?;
         }
@@ -233,6 +258,6 @@ fn set_oom_score(score: &str) -> std::io::Result<()> {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "sizes are far below 2^53")]
-fn float(bytes: u64) -> f64 {
+fn to_f64(bytes: u64) -> f64 {
     bytes as f64
 }

@@ -11,25 +11,30 @@ use records::Timestamp;
 use wire::ErrorCode;
 use wire::messages::find_coordinator::FindCoordinatorRequest;
 
-use super::Session;
-use super::drive::{create_probed, delete};
-use super::figures::Figures;
+use super::BenchmarkSession;
+use super::load::{create_topic_with_probe, delete_topic};
+use super::metrics::Metrics;
+use crate::brokers::{BrokerProcess, Program};
 use crate::client::Client;
-use crate::machine::{self, now, pause};
-use crate::peers::{Kind, Peer};
-use crate::scenarios::{PARTITIONS, Task};
+use crate::machine::{self, now, sleep};
+use crate::scenarios::{Durability, PARTITIONS, Task};
 use crate::usage::CpuClock;
 
 /// How long anything here may take before the run fails.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The kinds of coordinators in FindCoordinator.
-const GROUP: i8 = 0;
-const TRANSACTION: i8 = 1;
+const GROUP_KEY_TYPE: i8 = 0;
+const TRANSACTION_KEY_TYPE: i8 = 1;
 
-impl Session {
-    /// Runs a task on a broker that is already running.
-    pub(super) fn coordinated(&self, peer: &Peer, name: &str, task: Task) -> Result<Figures> {
+impl BenchmarkSession {
+    /// Measures transactions, a share group or a rebalance on a running broker, with a new topic that it deletes afterwards.
+    pub(super) fn measure_coordinator_task(
+        &self,
+        broker: &BrokerProcess,
+        name: &str,
+        task: Task,
+    ) -> Result<Metrics> {
         let partitions = match task {
             Task::Transactions { partitions } => partitions,
             Task::Queue { .. } => PARTITIONS,
@@ -38,60 +43,74 @@ impl Session {
 
         // Retention would delete the segments of old records in the middle of a long run.
         let time = Timestamp(jiff::Timestamp::now().as_millisecond());
-        create_probed(std::slice::from_ref(peer), partitions, peer.kind == Kind::Walser, time)?;
-        let figures = self.run_task(peer, name, task);
+        create_topic_with_probe(
+            std::slice::from_ref(broker),
+            partitions,
+            Durability::default_of(broker.program),
+            time,
+        )?;
+        let metrics = self.run_task(broker, name, task);
 
         // Also after a failure: the next scenario creates the topic again.
-        let deleted = delete(peer);
-        figures.and_then(|figures| deleted.map(|()| figures))
+        let deleted = delete_topic(broker);
+        metrics.and_then(|metrics| deleted.map(|()| metrics))
     }
 
-    fn run_task(&self, peer: &Peer, name: &str, task: Task) -> Result<Figures> {
+    /// Runs a coordinator benchmark, with the broker pinned to its core. Kafka first gets an unmeasured run to warm up its JVM.
+    fn run_task(&self, broker: &BrokerProcess, name: &str, task: Task) -> Result<Metrics> {
         if matches!(task, Task::Queue { .. }) {
-            queue::fill(peer)?;
+            queue::write_backlog(broker)?;
         }
 
         let run = |name: &str, seconds| match task {
-            Task::Transactions { partitions } => transactions::run(peer, name, partitions, seconds),
-            Task::Queue { members } => queue::run(peer, name, members),
-            Task::Rebalance { members } => rebalance::run(peer, name, members),
+            Task::Transactions { partitions } => {
+                transactions::run(broker, name, partitions, seconds)
+            }
+            Task::Queue { members } => queue::run(broker, name, members),
+            Task::Rebalance { members } => rebalance::run(broker, name, members),
         };
-        if peer.kind == Kind::Kafka {
+        if broker.program == Program::Kafka {
             run(&format!("{name}-warm-up"), self.options.warm_up_seconds)?;
         }
 
-        peer.pin()?;
+        broker.pin()?;
         run(name, self.options.seconds)
     }
 }
 
 /// What some work took.
 #[derive(Clone, Copy, Debug)]
-struct Took {
+struct TimeSpent {
     seconds: f64,
     cpu_seconds: f64,
 }
 
-impl Took {
-    fn of<T>(peer: &Peer, work: impl FnOnce() -> Result<T>) -> Result<(T, Took)> {
-        let cpu = CpuClock::read(peer.pid())?;
-        let began = now();
-        let done = work()?;
-        let seconds = began.elapsed().as_secs_f64();
-        Ok((done, Took { seconds, cpu_seconds: CpuClock::read(peer.pid())?.since(&cpu).seconds }))
+impl TimeSpent {
+    fn measure<T>(
+        broker: &BrokerProcess,
+        work: impl FnOnce() -> Result<T>,
+    ) -> Result<(T, TimeSpent)> {
+        let cpu = CpuClock::read(broker.pid())?;
+        let started_at = now();
+        let result = work()?;
+        let seconds = started_at.elapsed().as_secs_f64();
+        Ok((
+            result,
+            TimeSpent { seconds, cpu_seconds: CpuClock::read(broker.pid())?.since(&cpu).seconds },
+        ))
     }
 
     /// The figures of `count` operations.
-    fn rates(self, count: u32) -> Figures {
-        Figures::from([
+    fn rates(self, count: u32) -> Metrics {
+        Metrics::from([
             ("per_second".to_owned(), f64::from(count) / self.seconds),
             ("cpu_us_each".to_owned(), self.cpu_seconds * 1e6 / f64::from(count)),
         ])
     }
 }
 
-/// Runs `work` for all clients at once, on the core of the load.
-fn at_once<C: Send, T: Send>(
+/// Runs `work` for each client on its own thread, all pinned to the load generator's core.
+fn run_in_parallel<C: Send, T: Send>(
     clients: &mut [C],
     work: impl Fn(&mut C) -> Result<T> + Sync,
 ) -> Result<Vec<T>> {
@@ -102,41 +121,44 @@ fn at_once<C: Send, T: Send>(
     std::thread::scope(|scope| {
         let threads: Vec<_> =
             clients.iter_mut().map(|client| scope.spawn(move || pinned(client))).collect();
-        threads.into_iter().map(|it| it.join().map_err(|_| anyhow!("a client panicked"))?).collect()
+        threads
+            .into_iter()
+            .map(|thread| thread.join().map_err(|_| anyhow!("a client panicked"))?)
+            .collect()
     })
 }
 
-/// Repeats a request while its error code says that the broker is not ready for it.
-fn patiently<T>(what: &str, mut ask: impl FnMut() -> Result<(i16, T)>) -> Result<T> {
-    const PASSING: [ErrorCode; 5] = [
+/// Repeats `send` while the error code that it returns says that the coordinator is not ready. `operation` names the request in errors.
+fn retry_transient<T>(operation: &str, mut send: impl FnMut() -> Result<(i16, T)>) -> Result<T> {
+    const TRANSIENT_ERRORS: [ErrorCode; 5] = [
         ErrorCode::CoordinatorLoadInProgress,
         ErrorCode::CoordinatorNotAvailable,
         ErrorCode::NotCoordinator,
         ErrorCode::ConcurrentTransactions,
         ErrorCode::NotEnoughReplicas,
     ];
-    let began = now();
+    let started_at = now();
     loop {
-        let (code, answer) = ask()?;
+        let (code, response) = send()?;
         match ErrorCode::from_wire(code).ok() {
-            Ok(()) => return Ok(answer),
-            Err(code) if PASSING.contains(&code) && began.elapsed() < PATIENCE => {
-                pause(Duration::from_millis(1));
+            Ok(()) => return Ok(response),
+            Err(code) if TRANSIENT_ERRORS.contains(&code) && started_at.elapsed() < TIMEOUT => {
+                sleep(Duration::from_millis(1));
             }
-            Err(code) => bail!("{what} failed with {code:?}"),
+            Err(code) => bail!("{operation} failed with {code:?}"),
         }
     }
 }
 
 /// Connects, and waits until the broker coordinates `key`.
-fn coordinator(peer: &Peer, key_type: i8, key: &str) -> Result<Client> {
-    let mut client = Client::connect(peer.address)?;
+fn connect_to_coordinator(broker: &BrokerProcess, key_type: i8, key: &str) -> Result<Client> {
+    let mut client = Client::connect(broker.address)?;
     let request = FindCoordinatorRequest { key: key.into(), key_type, ..Default::default() };
-    patiently("find coordinator", || Ok((client.ask(3, &request)?.error_code, ())))?;
+    retry_transient("find coordinator", || Ok((client.call(3, &request)?.error_code, ())))?;
     Ok(client)
 }
 
 /// A member id. Kafka wants the 22 characters of a UUID in Base64.
-fn member_id(number: u32) -> wire::Str {
-    format!("member{number:015}A").as_str().into()
+fn member_id(index: u32) -> wire::Str {
+    format!("member{index:015}A").as_str().into()
 }

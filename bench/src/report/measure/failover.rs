@@ -12,14 +12,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
-use super::drive::{await_in_sync, create};
-use super::figures::Figures;
-use super::{Session, milliseconds};
+use super::load::{await_in_sync, create_topic};
+use super::metrics::Metrics;
+use super::{BenchmarkSession, milliseconds};
+use crate::brokers::{BrokerProcess, Program, cluster};
 use crate::client::{Client, Frame};
-use crate::machine::{now, pause};
-use crate::peers::{Kind, Peer, cluster};
-use crate::results::spread;
-use crate::scenarios::TOPIC;
+use crate::machine::{now, sleep};
+use crate::results::median_range;
+use crate::scenarios::{Durability, TOPIC};
 use crate::storage::Storage;
 use crate::usage::CpuClock;
 
@@ -27,135 +27,136 @@ use crate::usage::CpuClock;
 const PROBES_MAX: u32 = 30;
 
 /// The time between an acknowledgement and the next write to the same partition.
-const PACE: Duration = Duration::from_millis(20);
+const WRITE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The time between a failed write and the next attempt at another node.
-const RETRY: Duration = Duration::from_millis(5);
+const RETRY_BACKOFF: Duration = Duration::from_millis(5);
 
 /// The number of acknowledgements after which a partition counts as available. The leader may still
 /// acknowledge one write right after the kill.
-const ACKS: usize = 10;
+const RECOVERY_ACKS: usize = 10;
 
 /// How long a partition may take no writes before the run fails.
 const PAUSE_MAX: Duration = Duration::from_secs(120);
 
 /// How long the cluster is left alone before it is measured: after the creation of its topic, and
 /// after each return of a node, which takes back its share of the leaders.
-const SETTLE: Duration = Duration::from_secs(5);
+const SETTLE_TIME: Duration = Duration::from_secs(5);
 
-impl Session {
-    /// Measures the CPU time of each idle node, then the pause after each kill.
+impl BenchmarkSession {
+    /// Starts a cluster, and kills and restarts one node after the other. Measures for how long a partition accepts no writes after each kill.
+    /// If `idle_seconds` is not zero, it first measures the CPU use of the idle nodes.
     #[expect(clippy::cast_precision_loss, reason = "the number of kills is small")]
-    pub(super) fn failover(
+    pub(super) fn measure_failover(
         &self,
-        kind: Kind,
+        program: Program,
         storage: &Storage,
         partitions: u32,
         kills: usize,
-        rest_seconds: f64,
-    ) -> Result<Figures> {
+        idle_seconds: f64,
+    ) -> Result<Metrics> {
         let dir = storage.path().join("broker");
-        let count = self.options.nodes;
-        let mut nodes = cluster::start(&self.programs, kind, &dir, count)?;
-        let began = now();
-        create(&nodes, partitions, kind == Kind::Walser)?;
+        let node_count = self.options.nodes;
+        let mut nodes = cluster::start(&self.programs, program, &dir, node_count)?;
+        let started_at = now();
+        create_topic(&nodes, partitions, Durability::default_of(program))?;
 
-        let mut figures = BTreeMap::from([
-            ("create_ms".to_owned(), milliseconds(began.elapsed())),
+        let mut metrics = BTreeMap::from([
+            ("create_ms".to_owned(), milliseconds(started_at.elapsed())),
             ("kills".to_owned(), kills as f64),
         ]);
-        pause(SETTLE);
-        if rest_seconds > 0.0 {
-            figures.extend(rest(&nodes, rest_seconds)?);
+        sleep(SETTLE_TIME);
+        if idle_seconds > 0.0 {
+            metrics.extend(measure_idle_cpu(&nodes, idle_seconds)?);
         }
 
-        let probes = Probes::start(&nodes, partitions)?;
+        let writers = ProbeWriters::start(&nodes, partitions)?;
         let mut pauses = Vec::new();
         for kill in 0..kills {
-            pause(SETTLE);
-            let number = kill % count;
+            sleep(SETTLE_TIME);
+            let node_index = kill % node_count;
             let killed_at = now();
-            nodes.remove(number).kill();
+            nodes.remove(node_index).kill();
 
-            let longest = milliseconds(probes.pause_since(killed_at)?);
+            let pause_ms = milliseconds(writers.pause_since(killed_at)?);
             eprintln!(
-                "    {kind}: no writes for {longest:.0} ms after a kill of node {}",
-                number + 1
+                "    {program}: no writes for {pause_ms:.0} ms after a kill of node {}",
+                node_index + 1
             );
-            figures.insert(format!("kill_{}_pause_ms", kill + 1), longest);
-            pauses.push(longest);
+            metrics.insert(format!("kill_{}_pause_ms", kill + 1), pause_ms);
+            pauses.push(pause_ms);
 
-            let mut node = cluster::spawn(&self.programs, kind, &dir, number, count)?;
-            node.ready()?;
-            nodes.insert(number, node);
+            let mut node = cluster::spawn(&self.programs, program, &dir, node_index, node_count)?;
+            node.wait_until_listening()?;
+            nodes.insert(node_index, node);
             await_in_sync(&nodes, partitions)?;
         }
 
-        if let Some(spread) = spread(pauses) {
-            figures.insert("pause_ms".to_owned(), spread.median);
-            figures.insert("pause_ms_max".to_owned(), spread.max);
+        if let Some(spread) = median_range(pauses) {
+            metrics.insert("pause_ms".to_owned(), spread.median);
+            metrics.insert("pause_ms_max".to_owned(), spread.max);
         }
 
         cluster::stop(nodes)?;
-        Ok(figures)
+        Ok(metrics)
     }
 }
 
 /// The CPU time of each node while no client is connected, as a share of a core.
-fn rest(nodes: &[Peer], seconds: f64) -> Result<Figures> {
+fn measure_idle_cpu(nodes: &[BrokerProcess], seconds: f64) -> Result<Metrics> {
     let read = || nodes.iter().map(|node| CpuClock::read(node.pid())).collect::<Result<Vec<_>>>();
     let before = read()?;
-    let began = now();
-    pause(Duration::from_secs_f64(seconds));
+    let started_at = now();
+    sleep(Duration::from_secs_f64(seconds));
 
     let after = read()?;
-    let seconds = began.elapsed().as_secs_f64();
-    let mut figures = Figures::new();
-    let mut most = 0.0_f64;
-    for (number, (after, before)) in (1..).zip(after.iter().zip(&before)) {
+    let seconds = started_at.elapsed().as_secs_f64();
+    let mut metrics = Metrics::new();
+    let mut share_max = 0.0_f64;
+    for (node_id, (after, before)) in (1..).zip(after.iter().zip(&before)) {
         let share = after.since(before).seconds / seconds;
-        figures.insert(format!("node_{number}_rest_core_share"), share);
-        most = most.max(share);
+        metrics.insert(format!("node_{node_id}_rest_core_share"), share);
+        share_max = share_max.max(share);
     }
 
-    figures.insert("rest_core_share_max".to_owned(), most);
-    Ok(figures)
+    metrics.insert("rest_core_share_max".to_owned(), share_max);
+    Ok(metrics)
 }
 
 /// Writers with acks=all, each for one partition and with one request at a time.
-struct Probes {
+struct ProbeWriters {
     /// The times of all acknowledgements of each partition.
     acks: Vec<Arc<Mutex<Vec<Instant>>>>,
     stop: Arc<AtomicBool>,
 }
 
-impl Probes {
-    /// Starts writing to partitions that are spread evenly over the topic.
-    fn start(nodes: &[Peer], partitions: u32) -> Result<Probes> {
+impl ProbeWriters {
+    /// Starts a thread that keeps writing to one partition, for some partitions that are spread evenly over the topic.
+    fn start(nodes: &[BrokerProcess], partitions: u32) -> Result<ProbeWriters> {
         let addresses: Vec<SocketAddr> = nodes.iter().map(|node| node.address).collect();
-        let mut probes = Probes { acks: Vec::new(), stop: Arc::default() };
+        let mut probes = ProbeWriters { acks: Vec::new(), stop: Arc::default() };
         let count = partitions.min(PROBES_MAX);
         for probe in 0..count {
-            let frame = Frame::replicated(TOPIC, i32::try_from(probe * partitions / count)?)?;
+            let frame = Frame::produce_acks_all(TOPIC, i32::try_from(probe * partitions / count)?)?;
             let addresses = addresses.clone();
             let acks = Arc::default();
             let stop = Arc::clone(&probes.stop);
             probes.acks.push(Arc::clone(&acks));
             // A thread may wait for a broker that is gone, so nobody waits for the thread.
-            std::thread::spawn(move || write(&addresses, &frame, &acks, &stop));
+            std::thread::spawn(move || write_until_stopped(&addresses, &frame, &acks, &stop));
         }
         Ok(probes)
     }
 
-    /// Waits until all partitions take writes again, and returns the longest pause.
+    /// Waits until all probed partitions acknowledge writes again after a kill, and returns the longest gap between two acknowledgements.
     fn pause_since(&self, killed_at: Instant) -> Result<Duration> {
         loop {
-            pause(PACE);
+            sleep(WRITE_INTERVAL);
             let pauses: Option<Vec<Duration>> = self
                 .acks
                 .iter()
                 .map(|acks| {
-                    longest(killed_at, &acks.lock().unwrap_or_else(PoisonError::into_inner))
+                    longest_gap(killed_at, &acks.lock().unwrap_or_else(PoisonError::into_inner))
                 })
                 .collect();
             if let Some(pauses) = pauses {
@@ -168,33 +169,38 @@ impl Probes {
     }
 }
 
-impl Drop for Probes {
+impl Drop for ProbeWriters {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
     }
 }
 
 /// The longest time between two acknowledgements after the kill; `None` until there are enough.
-fn longest(killed_at: Instant, acks: &[Instant]) -> Option<Duration> {
-    let later = acks.get(acks.partition_point(|at| *at <= killed_at)..)?;
+fn longest_gap(killed_at: Instant, acks: &[Instant]) -> Option<Duration> {
+    let later = acks.get(acks.partition_point(|time| *time <= killed_at)..)?;
     let befores = std::iter::once(&killed_at).chain(later);
-    let gaps = later.iter().zip(befores).map(|(at, before)| at.duration_since(*before));
-    gaps.max().filter(|_| later.len() >= ACKS)
+    let gaps = later.iter().zip(befores).map(|(time, before)| time.duration_since(*before));
+    gaps.max().filter(|_| later.len() >= RECOVERY_ACKS)
 }
 
-/// Writes to one partition until told to stop. After an error, the next node may be its leader.
-fn write(addresses: &[SocketAddr], frame: &Frame, acks: &Mutex<Vec<Instant>>, stop: &AtomicBool) {
+/// Sends `frame` to one partition until `stop` is set, and records the time of each acknowledgement. After an error, it tries the next node, which may be the new leader.
+fn write_until_stopped(
+    addresses: &[SocketAddr],
+    frame: &Frame,
+    acks: &Mutex<Vec<Instant>>,
+    stop: &AtomicBool,
+) {
     for address in addresses.iter().cycle() {
         if let Ok(mut client) = Client::connect(*address) {
             while !stop.load(Ordering::Relaxed) && client.send(frame).is_ok() {
                 acks.lock().unwrap_or_else(PoisonError::into_inner).push(now());
-                pause(PACE);
+                sleep(WRITE_INTERVAL);
             }
         }
         if stop.load(Ordering::Relaxed) {
             return;
         }
-        pause(RETRY);
+        sleep(RETRY_BACKOFF);
     }
 }
 
@@ -208,14 +214,14 @@ mod tests {
         let at = |ms: u64| start + Duration::from_millis(ms);
         // One more acknowledgement after the kill at 100 ms, then none until 900 ms.
         let mut acks: Vec<Instant> = [0, 90, 110, 900].map(at).to_vec();
-        assert_eq!(longest(at(100), &acks), None, "two acknowledgements are not enough");
+        assert_eq!(longest_gap(at(100), &acks), None, "two acknowledgements are not enough");
 
         acks.extend((1..=8).map(|number| at(900 + number * 20)));
-        assert_eq!(longest(at(100), &acks), Some(Duration::from_millis(790)));
+        assert_eq!(longest_gap(at(100), &acks), Some(Duration::from_millis(790)));
         // A pause before the kill does not count.
-        assert_eq!(longest(at(895), &acks), None);
+        assert_eq!(longest_gap(at(895), &acks), None);
 
         acks.push(at(1080));
-        assert_eq!(longest(at(895), &acks), Some(Duration::from_millis(20)));
+        assert_eq!(longest_gap(at(895), &acks), Some(Duration::from_millis(20)));
     }
 }

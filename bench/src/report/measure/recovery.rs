@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::drive::acknowledged;
-use super::figures::Figures;
-use super::partitions::{ends, make};
-use super::sweep::{RECORD_BYTES, Sweep};
-use super::{Session, milliseconds};
-use crate::client::{Client, Frame, LONG_AGO};
+use super::load::send_until_acked;
+use super::log_filler::{LogFiller, RECORD_BYTES};
+use super::metrics::Metrics;
+use super::partitions::{create_partitions, wait_for_end_offsets};
+use super::{BenchmarkSession, milliseconds};
+use crate::brokers::{BrokerProcess, PreparedBroker, Program};
+use crate::client::{Client, Frame, OLD_TIMESTAMP};
 use crate::machine::{self, now};
-use crate::peers::{Kind, Peer, Prepared};
 use crate::scenarios::TOPIC;
 use crate::storage::Storage;
 
@@ -26,102 +26,112 @@ const BATCH_RECORDS: u64 = 64;
 /// Time limits for filling the logs and for the last write to each partition. Kafka's first write
 /// to each of 10,000 partitions may take minutes. The share that was reached is part of the
 /// results.
-const FILLED_WITHIN: Duration = Duration::from_secs(120);
-const TOUCHED_WITHIN: Duration = Duration::from_secs(20);
+const FILL_TIMEOUT: Duration = Duration::from_secs(120);
+const LAST_WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The time limit for a response from every partition.
-const SERVED_WITHIN: Duration = Duration::from_secs(120);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
-impl Session {
-    /// Fills the logs, kills and restarts the broker, then stops and restarts it.
-    pub(super) fn recovery(
+impl BenchmarkSession {
+    /// Measures how long a broker with `partitions` partitions and `bytes` of data takes to serve again, after a kill and after a clean stop.
+    pub(super) fn measure_recovery(
         &self,
-        kind: Kind,
+        program: Program,
         storage: &Storage,
         partitions: u32,
         bytes: u64,
-    ) -> Result<Figures> {
+    ) -> Result<Metrics> {
         let dir = storage.path().join("broker");
-        let peer = Peer::start(&self.programs, kind, &dir, &[])?;
+        let broker = BrokerProcess::start(&self.programs, program, &dir, &[])?;
         // Use each broker's defaults, so that the result matches what users experience.
-        make(&peer, partitions, &[])?;
-        let mut logs = Sweep::new(&peer, partitions)?;
-        let each = (bytes / u64::from(partitions) / RECORD_BYTES).max(1);
-        let began = now();
-        let mut left = each;
-        while left > 0 && began.elapsed() < FILLED_WITHIN {
-            let records = left.min(BATCH_RECORDS);
-            logs.write(records, FILLED_WITHIN.saturating_sub(began.elapsed()))?;
-            left -= records;
+        create_partitions(&broker, partitions, &[])?;
+        let mut filler = LogFiller::new(&broker, partitions)?;
+        let records_per_partition = (bytes / u64::from(partitions) / RECORD_BYTES).max(1);
+        let started_at = now();
+        let mut remaining_records = records_per_partition;
+        while remaining_records > 0 && started_at.elapsed() < FILL_TIMEOUT {
+            let records = remaining_records.min(BATCH_RECORDS);
+            filler.write(records, FILL_TIMEOUT.saturating_sub(started_at.elapsed()))?;
+            remaining_records -= records;
         }
-        let filled = logs.records();
+        let filled_records = filler.records();
         // Pending writes of the kernel would disturb the start.
         machine::sync_disk(storage.path())?;
-        logs.write(1, TOUCHED_WITHIN)?;
-        let mut figures = Figures::new();
-        let mut put = |name: &str, value: f64| figures.insert(name.to_owned(), value);
-        let wanted = u64::from(partitions) * each;
-        put("filled_share", ratio(filled, wanted));
-        put("log_mb", ratio(filled * RECORD_BYTES, 1_000_000));
-        put("touched_partitions", ratio(logs.records() - filled, 1));
-        peer.kill();
+        // Each partition gets a fresh write, so that there is something to recover.
+        filler.write(1, LAST_WRITE_TIMEOUT)?;
+        let mut metrics = Metrics::new();
+        let mut put = |name: &str, value: f64| metrics.insert(name.to_owned(), value);
+        let target_records = u64::from(partitions) * records_per_partition;
+        put("filled_share", ratio(filled_records, target_records));
+        put("log_mb", ratio(filled_records * RECORD_BYTES, 1_000_000));
+        put("touched_partitions", ratio(filler.records() - filled_records, 1));
+        broker.kill();
 
-        let (peer, times) = self.served(kind, storage, &logs)?;
+        let (broker, times) = self.restart_and_verify(program, storage, &filler)?;
         put("killed_listening_ms", times.listening);
         put("killed_first_ack_ms", times.first_ack);
-        put("killed_all_ms", times.all);
-        logs.ends = ends(&peer, partitions, SERVED_WITHIN)?;
-        let began = now();
-        peer.stop()?;
-        put("stop_ms", milliseconds(began.elapsed()));
+        put("killed_all_ms", times.all_partitions);
+        // The restart has written one more record.
+        filler.end_offsets = wait_for_end_offsets(&broker, partitions, RECOVERY_TIMEOUT)?;
+        let started_at = now();
+        broker.stop()?;
+        put("stop_ms", milliseconds(started_at.elapsed()));
 
-        let (peer, times) = self.served(kind, storage, &logs)?;
+        let (broker, times) = self.restart_and_verify(program, storage, &filler)?;
         put("clean_listening_ms", times.listening);
         put("clean_first_ack_ms", times.first_ack);
-        put("clean_all_ms", times.all);
-        peer.stop()?;
-        Ok(figures)
+        put("clean_all_ms", times.all_partitions);
+        broker.stop()?;
+        Ok(metrics)
     }
 
-    /// Restarts the broker on its existing data, and compares its records with those it
-    /// acknowledged.
-    fn served(&self, kind: Kind, storage: &Storage, logs: &Sweep) -> Result<(Peer, Times)> {
-        let prepared = Prepared::new(&self.programs, kind, &storage.path().join("broker"), &[])?;
+    /// Restarts the broker on its existing data, and times its first connection, its first acknowledgement and the responses of all partitions.
+    /// Fails unless each partition ends where `filler` had its last acknowledgement.
+    fn restart_and_verify(
+        &self,
+        program: Program,
+        storage: &Storage,
+        filler: &LogFiller,
+    ) -> Result<(BrokerProcess, StartupTimes)> {
+        let prepared =
+            PreparedBroker::new(&self.programs, program, &storage.path().join("broker"), &[])?;
         // Use a partition in the middle, which no broker prepares first by chance.
-        let partition = i32::try_from(logs.ends.len() / 2)?;
-        let frame = Frame::produce_to(TOPIC, partition..partition + 1, 1, 1000, LONG_AGO)?;
+        let partition = i32::try_from(filler.end_offsets.len() / 2)?;
+        let frame = Frame::produce_to(TOPIC, partition..partition + 1, 1, 1000, OLD_TIMESTAMP)?;
         machine::wait_until_idle(self.options.idle_share, self.options.idle_wait)?;
 
-        let began = now();
-        let mut peer = prepared.spawn()?;
+        let started_at = now();
+        let mut broker = prepared.spawn()?;
         // Do not pin the process. On a user's machine, a broker starts with all cores.
-        peer.ready()?;
+        broker.wait_until_listening()?;
 
-        let listening = milliseconds(began.elapsed());
-        acknowledged(&mut Client::connect(peer.address)?, &frame)?;
-        let first_ack = milliseconds(began.elapsed());
-        let count = u32::try_from(logs.ends.len())?;
-        let found = ends(&peer, count, SERVED_WITHIN)?;
-        let all = milliseconds(began.elapsed());
+        let listening = milliseconds(started_at.elapsed());
+        send_until_acked(&mut Client::connect(broker.address)?, &frame)?;
+        let first_ack = milliseconds(started_at.elapsed());
+        let count = u32::try_from(filler.end_offsets.len())?;
+        let end_offset = wait_for_end_offsets(&broker, count, RECOVERY_TIMEOUT)?;
+        let all = milliseconds(started_at.elapsed());
 
-        for (index, (found, acknowledged)) in found.iter().zip(&logs.ends).enumerate() {
+        for (index, (end_offset, acknowledged)) in
+            end_offset.iter().zip(&filler.end_offsets).enumerate()
+        {
             let written_here = i64::from(usize::try_from(partition)? == index);
             ensure!(
-                *found == acknowledged + written_here,
-                "partition {index} has {found} records, but acknowledged {acknowledged} before the \
+                *end_offset == acknowledged + written_here,
+                "partition {index} has {end_offset} records, but acknowledged {acknowledged} before the \
                  restart and {written_here} after it"
             );
         }
-        Ok((peer, Times { listening, first_ack, all }))
+        Ok((broker, StartupTimes { listening, first_ack, all_partitions: all }))
     }
 }
 
 /// Milliseconds since the start of the process.
 #[derive(Clone, Copy, Debug)]
-struct Times {
+struct StartupTimes {
     listening: f64,
     first_ack: f64,
-    all: f64,
+    all_partitions: f64,
 }
 
 #[expect(clippy::cast_precision_loss, reason = "counts and sizes are far below 2^53")]

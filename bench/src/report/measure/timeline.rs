@@ -12,9 +12,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use walser_bench::{Answered, Workload};
 
-use super::drive::{create, generate};
-use crate::machine::pause;
-use crate::peers::{Kind, Programs, cluster};
+use super::load::{create_topic, run_load};
+use crate::brokers::{Program, ProgramPaths, cluster};
+use crate::machine::sleep;
 use crate::scenarios::{NODES, Scenario, TOPIC, Work};
 use crate::storage::Storage;
 
@@ -40,58 +40,61 @@ struct Timeline {
     work: BTreeMap<String, Vec<(i64, i64)>>,
 }
 
-/// Runs each load on a new cluster of Walser, and prints its tables.
+/// Shows where the slowest Produce requests wait. Runs each load on a new cluster that traces every step of a batch, and joins those traces with the load generator's times.
 pub(crate) fn run(
-    programs: &Programs,
+    programs: &ProgramPaths,
     scratch: &Path,
     scenarios: &[Scenario],
     seconds: f64,
 ) -> Result<()> {
     for scenario in scenarios {
         let Work::Load { workload, .. } = &scenario.work else { continue };
-        // On the disk, the lines would compete with the records.
-        let lines = Storage::on_disk(
+        // On the disk, the traces would compete with the records.
+        let trace_dir = Storage::on_disk(
             &Path::new("/dev/shm").join(format!("walser-{}", std::process::id())),
         )?;
-        let programs = Programs { timelines: Some(lines.path().to_owned()), ..programs.clone() };
+        let programs =
+            ProgramPaths { timelines: Some(trace_dir.path().to_owned()), ..programs.clone() };
         let storage = Storage::on_disk(&scratch.join("logs"))?;
-        let nodes = cluster::start(&programs, Kind::Walser, storage.path(), NODES)?;
-        create(&nodes, workload.partitions, scenario.syncs.is_before_ack(Kind::Walser))?;
+        let nodes = cluster::start(&programs, Program::Walser, storage.path(), NODES)?;
+        create_topic(&nodes, workload.partitions, scenario.syncs.durability_for(Program::Walser))?;
 
         let load =
             Workload { seconds, warm_up_seconds: 2.0, lists_answers: true, ..workload.clone() };
         let is_done = AtomicBool::new(false);
-        let (generated, machine) = std::thread::scope(|scope| {
-            let watching = scope.spawn(|| pauses(&is_done));
-            let generated = generate(&load, &nodes);
+        let (generated, machine_timeline) = std::thread::scope(|scope| {
+            let pause_watcher = scope.spawn(|| watch_machine_pauses(&is_done));
+            let generated = run_load(&load, &nodes);
             is_done.store(true, Ordering::Relaxed);
-            (generated, watching.join().unwrap_or_default())
+            (generated, pause_watcher.join().unwrap_or_default())
         });
 
         let (outcome, _) = generated?;
-        let files =
-            Vec::from_iter(nodes.iter().map(|it| lines.path().join(it.address.port().to_string())));
+        let files = Vec::from_iter(
+            nodes.iter().map(|node| trace_dir.path().join(node.address.port().to_string())),
+        );
         cluster::stop(nodes)?;
 
         let read = |file| Ok(Timeline::parse(&std::fs::read_to_string(file)?));
-        let timelines = files.iter().map(read).chain([Ok(machine)]).collect::<Result<Vec<_>>>()?;
+        let timelines =
+            files.iter().map(read).chain([Ok(machine_timeline)]).collect::<Result<Vec<_>>>()?;
         println!("## {}: {:.0} a second\n", scenario.title, outcome.achieved_rate);
-        println!("{}", tables(outcome.answers, &timelines)?);
+        println!("{}", render_tables(outcome.answers, &timelines)?);
     }
     Ok(())
 }
 
-/// The times in which a thread that only sleeps did not run. A host may withhold the processors of a virtual machine.
-fn pauses(is_done: &AtomicBool) -> Timeline {
-    let mut found = Vec::new();
-    let mut before = jiff::Timestamp::now().as_microsecond();
+/// Records the intervals in which a thread that only sleeps did not run, until `is_done`. The host of a virtual machine may withhold its processors.
+fn watch_machine_pauses(is_done: &AtomicBool) -> Timeline {
+    let mut gaps = Vec::new();
+    let mut previous = jiff::Timestamp::now().as_microsecond();
     while !is_done.load(Ordering::Relaxed) {
-        pause(Duration::from_millis(1));
+        sleep(Duration::from_millis(1));
         let now = jiff::Timestamp::now().as_microsecond();
-        found.extend((now - before > PAUSE_US_MIN).then_some((before, now)));
-        before = now;
+        gaps.extend((now - previous > PAUSE_US_MIN).then_some((previous, now)));
+        previous = now;
     }
-    Timeline { work: [("pause of the machine".to_owned(), found)].into(), ..Timeline::default() }
+    Timeline { work: [("pause of the machine".to_owned(), gaps)].into(), ..Timeline::default() }
 }
 
 impl Timeline {
@@ -99,22 +102,23 @@ impl Timeline {
         let mut timeline = Timeline::default();
         for line in text.lines() {
             // Other lines of the log do not matter.
-            let _ = timeline.add(line);
+            let _ = timeline.parse_line(line);
         }
-        timeline.steps.values_mut().for_each(|it| it.sort_unstable());
+        timeline.steps.values_mut().for_each(|events| events.sort_unstable());
         timeline
     }
 
-    fn add(&mut self, line: &str) -> Option<()> {
+    /// Parses a trace line of a broker: either a piece of disk work with its duration, or a step that a partition has reached up to an end offset. `None` for any other line.
+    fn parse_line(&mut self, line: &str) -> Option<()> {
         let (time, rest) = line.split_once(" TRACE timeline: ")?;
-        let at = time.parse::<jiff::Timestamp>().ok()?.as_microsecond();
-        let field = |name: &str| rest.split(' ').find_map(|it| it.strip_prefix(name));
+        let time_us = time.parse::<jiff::Timestamp>().ok()?.as_microsecond();
+        let field = |name: &str| rest.split(' ').find_map(|word| word.strip_prefix(name));
         if let Some(work) = field("work=") {
-            let took: i64 = field("took_us=")?.parse().ok()?;
-            self.work.entry(work.to_owned()).or_default().push((at - took, at));
+            let duration_us: i64 = field("took_us=")?.parse().ok()?;
+            self.work.entry(work.to_owned()).or_default().push((time_us - duration_us, time_us));
         } else if field("topic=")? == TOPIC {
             let key = (field("step=")?.to_owned(), field("partition=")?.parse().ok()?);
-            self.steps.entry(key).or_default().push((field("end=")?.parse().ok()?, at));
+            self.steps.entry(key).or_default().push((field("end=")?.parse().ok()?, time_us));
         }
         Some(())
     }
@@ -126,12 +130,13 @@ impl Timeline {
     }
 }
 
-/// The duration of each of [`STAGES`].
-fn stages(batch: &Answered, nodes: &[Timeline]) -> Option<[i64; STAGES.len()]> {
+/// How many microseconds an acknowledged batch has spent in each of [`STAGES`], from the traces of the leader and the slowest follower. `None` if a step is not in the traces.
+fn stage_durations(batch: &Answered, nodes: &[Timeline]) -> Option<[i64; STAGES.len()]> {
     let (leader, appended) =
-        nodes.iter().find_map(|it| Some((it, it.reached("appended", batch)?)))?;
-    let copy = |it: &Timeline| Some((it.reached("durable", batch)?, it.reached("copied", batch)?));
-    let (synced, copied) = nodes.iter().filter_map(copy).max()?;
+        nodes.iter().find_map(|node| Some((node, node.reached("appended", batch)?)))?;
+    let follower_times =
+        |node: &Timeline| Some((node.reached("durable", batch)?, node.reached("copied", batch)?));
+    let (synced, copied) = nodes.iter().filter_map(follower_times).max()?;
     let durable = leader.reached("durable", batch)?;
     let committed = leader.reached("committed", batch)?;
     Some([
@@ -144,43 +149,50 @@ fn stages(batch: &Answered, nodes: &[Timeline]) -> Option<[i64; STAGES.len()]> {
     ])
 }
 
-fn tables(mut all: Vec<Answered>, nodes: &[Timeline]) -> Result<String> {
-    all.sort_by_key(|it| it.answered_us - it.sent_us);
-    let (others, slow) = all.split_at(all.len() * 99 / 100);
-    let [of_others, of_slow] =
-        [others, slow].map(|some| Vec::from_iter(some.iter().filter_map(|it| stages(it, nodes))));
-    ensure!(!of_slow.is_empty(), "the nodes have logged no timeline");
+/// Renders two Markdown tables that compare the slowest 1 % of requests with the others: the mean time in each stage, and how often a request overlaps each kind of disk work.
+fn render_tables(mut acks: Vec<Answered>, nodes: &[Timeline]) -> Result<String> {
+    acks.sort_by_key(|batch| batch.answered_us - batch.sent_us);
+    let (others, slow) = acks.split_at(acks.len() * 99 / 100);
+    let [other_stages, slow_stages] = [others, slow].map(|batches| {
+        Vec::from_iter(batches.iter().filter_map(|batch| stage_durations(batch, nodes)))
+    });
+    ensure!(!slow_stages.is_empty(), "the nodes have logged no timeline");
     let mut text = String::from("| mean wait in µs | up to the p99 | above it |\n|---|--:|--:|\n");
-    for (at, stage) in STAGES.iter().enumerate() {
-        let [others, slow] =
-            [&of_others, &of_slow].map(|it| mean(it.iter().map(|waits| waits[at])));
+    for (stage_index, stage) in STAGES.iter().enumerate() {
+        let [others, slow] = [&other_stages, &slow_stages]
+            .map(|stage_times| mean(stage_times.iter().map(|waits| waits[stage_index])));
         writeln!(text, "| {stage} | {others} | {slow} |")?;
     }
-    let [all_others, all_slow] =
-        [others, slow].map(|it| mean(it.iter().map(|it| it.answered_us - it.sent_us)));
+    let [all_others, all_slow] = [others, slow]
+        .map(|batches| mean(batches.iter().map(|batch| batch.answered_us - batch.sent_us)));
     writeln!(text, "| the whole request | {all_others} | {all_slow} |\n")?;
 
     text +=
         "| meanwhile | times | mean µs | longest µs | % of the others meet it | % of the slow |\n";
     text += "|---|--:|--:|--:|--:|--:|\n";
-    let from = all.iter().map(|it| it.sent_us).min().context("no request was answered")?;
-    let mut kinds: BTreeMap<&str, Vec<(i64, i64)>> = BTreeMap::new();
-    for (kind, spans) in nodes.iter().flat_map(|it| &it.work) {
-        kinds.entry(kind).or_default().extend(spans.iter().filter(|(_, end)| *end >= from));
+    let first_sent_us =
+        acks.iter().map(|batch| batch.sent_us).min().context("no request was answered")?;
+    let mut spans_by_work: BTreeMap<&str, Vec<(i64, i64)>> = BTreeMap::new();
+    for (work, spans) in nodes.iter().flat_map(|node| &node.work) {
+        spans_by_work
+            .entry(work)
+            .or_default()
+            .extend(spans.iter().filter(|(_, end)| *end >= first_sent_us));
     }
-    for (kind, mut spans) in kinds {
+    for (work, mut spans) in spans_by_work {
         let durations = Vec::from_iter(spans.iter().map(|(start, end)| end - start));
         let Some(&longest) = durations.iter().max() else { continue };
         spans.sort_unstable();
-        let meets = |it: &Answered| {
-            let first = spans.partition_point(|(start, _)| *start < it.sent_us - longest);
-            let begun = spans[first..].iter().take_while(|(start, _)| *start < it.answered_us);
-            100 * i64::from(begun.clone().any(|(_, end)| *end > it.sent_us))
+        let overlap_percent = |batch: &Answered| {
+            let first = spans.partition_point(|(start, _)| *start < batch.sent_us - longest);
+            let begun = spans[first..].iter().take_while(|(start, _)| *start < batch.answered_us);
+            100 * i64::from(begun.clone().any(|(_, end)| *end > batch.sent_us))
         };
-        let [others, slow] = [others, slow].map(|it| mean(it.iter().map(meets)));
+        let [others, slow] =
+            [others, slow].map(|batches| mean(batches.iter().map(overlap_percent)));
         let count = spans.len();
-        let usual = mean(durations.into_iter());
-        writeln!(text, "| {kind} | {count} | {usual} | {longest} | {others} | {slow} |")?;
+        let mean_us = mean(durations.into_iter());
+        writeln!(text, "| {work} | {count} | {mean_us} | {longest} | {others} | {slow} |")?;
     }
     Ok(text)
 }
@@ -217,7 +229,7 @@ mod tests {
             timeline(&[(400, "copied", 8), (700, "durable", 8)]),
         ];
         let batch = Answered { partition: 3, offset: 7, sent_us: 100, answered_us: 760 };
-        assert_eq!(stages(&batch, &nodes), Some([10, 190, 290, 300, 40, 20]));
-        assert_eq!(stages(&Answered { partition: 4, ..batch }, &nodes), None);
+        assert_eq!(stage_durations(&batch, &nodes), Some([10, 190, 290, 300, 40, 20]));
+        assert_eq!(stage_durations(&Answered { partition: 4, ..batch }, &nodes), None);
     }
 }

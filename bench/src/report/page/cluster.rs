@@ -1,7 +1,7 @@
 //! The page of `--cluster`: what is compared, and how.
 
 use super::Page;
-use crate::peers::Kind;
+use crate::brokers::Program;
 
 pub(crate) const CLUSTER: Page = Page {
     file: "cluster.md",
@@ -18,7 +18,7 @@ minutes of warm-up.
 at a time.
 - **No writes** is the longest pause after `kill -9` of a node, whose connections break at once. Up to 30 \
 partitions are written every 20 ms. Kafka gives up a node after 9 seconds.",
-    peers: &[Kind::Kafka, Kind::Floor],
+    compared_programs: &[Program::Kafka, Program::Floor],
     headlines: &[
         ("16 KB, 4 connections", "acks-16k", LOAD),
         ("1 KB, 4 connections", "acks-4c", LOAD),

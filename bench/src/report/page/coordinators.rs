@@ -1,7 +1,7 @@
 //! The page of `--coordinators`: what is compared, and how.
 
 use super::Page;
-use crate::peers::Kind;
+use crate::brokers::Program;
 
 pub(crate) const COORDINATORS: Page = Page {
     file: "coordinators.md",
@@ -14,7 +14,7 @@ of each scenario.
 - Sixteen producers write 1 KB to every partition in each transaction.
 - Share groups accept 4 million records of 100 bytes, 500 at a time.
 - The consumer group (KIP-848) has 5,000 partitions. Its members send heartbeats without a pause.",
-    peers: &[Kind::Kafka],
+    compared_programs: &[Program::Kafka],
     headlines: &[
         ("1 partition", "transactions-1p", &["per_second"]),
         ("100 partitions", "transactions-100p", &["per_second"]),

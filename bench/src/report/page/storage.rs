@@ -1,13 +1,13 @@
 //! Plots of the storage engine: synced batches compared with the device, partitions, and recovery.
 
-use super::{class, programs_lines};
-use crate::peers::Kind;
-use crate::plot::{self, Bar, Chart, Line, Panel, Spread};
+use super::{color_class, lines_by_program};
+use crate::brokers::Program;
+use crate::plot::{self, Bar, Chart, Line, MedianRange, Panel};
 use crate::results::Results;
 use crate::scenarios::{PARTITION_COUNTS, SYNCED_CELLS, SYNCED_CONNECTIONS, SYNCED_SIZES};
 
-/// MB/s by batch size, with one chart per number of connections.
-pub(super) fn synced(results: &Results) -> Option<String> {
+/// Plots the throughput with a sync before each acknowledgement against the batch size, beside the limits of the disk alone. One SVG chart for each number of connections, or `None` without results.
+pub(super) fn synced_throughput_plot(results: &Results) -> Option<String> {
     let mut charts = Vec::new();
     for (column, connections) in SYNCED_CONNECTIONS.into_iter().enumerate() {
         let cells = || {
@@ -17,10 +17,10 @@ pub(super) fn synced(results: &Results) -> Option<String> {
                 .filter_map(move |((size, _), row)| Some((size, row.get(column)?.0)))
         };
 
-        let mut lines = programs_lines(|program| {
+        let mut lines = lines_by_program(|program| {
             cells()
                 .filter_map(|(size, name)| {
-                    Some((size, results.spread(name, program, "mb_per_second")?))
+                    Some((size, results.median_range(name, program, "mb_per_second")?))
                 })
                 .collect()
         });
@@ -33,9 +33,9 @@ pub(super) fn synced(results: &Results) -> Option<String> {
             ("device_mb_per_second", "overwriting", "c"),
             ("growing_mb_per_second", "growing", "d"),
         ] {
-            let device: Vec<(f64, Spread)> = cells()
+            let device: Vec<(f64, MedianRange)> = cells()
                 .filter_map(|(size, name)| {
-                    Some((size, results.spread(name, Kind::Walser, figure)?))
+                    Some((size, results.median_range(name, Program::Walser, figure)?))
                 })
                 .collect();
             if !device.is_empty() {
@@ -43,9 +43,9 @@ pub(super) fn synced(results: &Results) -> Option<String> {
             }
         }
 
-        let each = if connections == 1 { "connection" } else { "connections" };
+        let noun = if connections == 1 { "connection" } else { "connections" };
         charts.push(Chart {
-            title: format!("{connections} {each}, one request in flight on each"),
+            title: format!("{connections} {noun}, one request in flight on each"),
             x_title: "batch size".to_owned(),
             y_title: "MB/s acknowledged after a sync".to_owned(),
             x_ticks: SYNCED_SIZES
@@ -58,11 +58,11 @@ pub(super) fn synced(results: &Results) -> Option<String> {
 
     let subtitle = "Both axes are logarithmic; higher is better. Overwriting, growing: the device alone, with files of that kind.";
     (!charts.is_empty())
-        .then(|| plot::lines("Synced before the acknowledgement, by size", subtitle, &charts))
+        .then(|| plot::line_charts("Synced before the acknowledgement, by size", subtitle, &charts))
 }
 
-/// The cost of a partition, by the number of partitions.
-pub(super) fn partitions(results: &Results) -> Option<String> {
+/// Plots creation time, memory, throughput and open files against the number of partitions, as SVG. `None` without results.
+pub(super) fn partition_cost_plot(results: &Results) -> Option<String> {
     const FIGURES: [(&str, &str, &str); 4] = [
         ("create_ms", "Creation", "milliseconds per partition"),
         ("rest_kb_per_partition", "Memory at rest", "KB per partition"),
@@ -72,11 +72,11 @@ pub(super) fn partitions(results: &Results) -> Option<String> {
 
     let mut charts = Vec::new();
     for (figure, title, y_title) in FIGURES {
-        let lines = programs_lines(|program| {
+        let lines = lines_by_program(|program| {
             PARTITION_COUNTS
                 .iter()
                 .filter_map(|(count, _, name)| {
-                    let spread = results.spread(name, program, figure)?;
+                    let spread = results.median_range(name, program, figure)?;
                     // A logarithmic axis cannot show zero or negative values.
                     (spread.min > 0.0).then_some((f64::from(*count), spread))
                 })
@@ -97,19 +97,20 @@ pub(super) fn partitions(results: &Results) -> Option<String> {
     }
 
     let subtitle = "Both axes are logarithmic; lower is better unless stated otherwise.";
-    (!charts.is_empty()).then(|| plot::lines("From 1 to 100,000 partitions", subtitle, &charts))
+    (!charts.is_empty())
+        .then(|| plot::line_charts("From 1 to 100,000 partitions", subtitle, &charts))
 }
 
-/// The time without service after a kill and after a clean stop.
-pub(super) fn recovery(results: &Results) -> Option<String> {
+/// Plots the time until the first acknowledgement after a kill and after a clean stop, as SVG. `None` without results.
+pub(super) fn recovery_plot(results: &Results) -> Option<String> {
     const FIGURES: [(&str, &str); 2] = [
         ("killed_first_ack_ms", "after kill -9, to an acknowledged produce"),
         ("clean_first_ack_ms", "after a clean stop, to an acknowledged produce"),
     ];
-    const BARS: [(&str, Kind, &str); 3] = [
-        ("recovery-10k", Kind::Kafka, "Kafka"),
-        ("recovery-10k", Kind::Walser, "Walser"),
-        ("recovery-10gib", Kind::Walser, "10 GiB"),
+    const BARS: [(&str, Program, &str); 3] = [
+        ("recovery-10k", Program::Kafka, "Kafka"),
+        ("recovery-10k", Program::Walser, "Walser"),
+        ("recovery-10gib", Program::Walser, "10 GiB"),
     ];
 
     let mut panels = Vec::new();
@@ -117,8 +118,8 @@ pub(super) fn recovery(results: &Results) -> Option<String> {
         let bars: Vec<Bar> = BARS
             .iter()
             .filter_map(|(scenario, program, name)| {
-                let value = results.spread(scenario, *program, figure)?;
-                Some(Bar { name: (*name).to_owned(), class: class(*program), value })
+                let value = results.median_range(scenario, *program, figure)?;
+                Some(Bar { name: (*name).to_owned(), class: color_class(*program), value })
             })
             .collect();
         if !bars.is_empty() {
@@ -127,5 +128,6 @@ pub(super) fn recovery(results: &Results) -> Option<String> {
     }
 
     let subtitle = "From the start of the process; shorter is better. \"10 GiB\" is Walser with that much data.";
-    (!panels.is_empty()).then(|| plot::bars("Start with 10,000 partitions", subtitle, &panels, 2))
+    (!panels.is_empty())
+        .then(|| plot::bar_charts("Start with 10,000 partitions", subtitle, &panels, 2))
 }

@@ -3,9 +3,10 @@
 use walser_bench::Workload;
 
 use super::{
-    BROKERS, PER_GB, Place, Scenario, Section, Shown, Syncs, Work, end_to_end, load, produce, shown,
+    BROKERS, DisplayedMetric, PER_GB, Scenario, Section, StorageKind, SyncPolicy, Work,
+    end_to_end_workload, load_scenario, metric, produce_workload,
 };
-use crate::peers::Kind;
+use crate::brokers::Program;
 
 /// The number of nodes of each program.
 pub(crate) const NODES: usize = 3;
@@ -37,26 +38,29 @@ fn with_acks_of_all(workload: Workload) -> Workload {
     Workload { acks: -1, partitions: PARTITIONS, ..workload }
 }
 
-fn of(
+fn replicated_scenario(
     name: &'static str,
     title: &'static str,
     section: Section,
     workload: Workload,
-    shown: &'static [Shown],
+    displayed: &'static [DisplayedMetric],
 ) -> Scenario {
-    Scenario { programs: BROKERS, ..load(name, title, section, with_acks_of_all(workload), shown) }
+    Scenario {
+        programs: BROKERS,
+        ..load_scenario(name, title, section, with_acks_of_all(workload), displayed)
+    }
 }
 
 fn replicated() -> Vec<Scenario> {
-    const SHOWN: &[Shown] = &[PER_GB, shown("mb_per_second", "throughput", "MB/s")];
+    const SHOWN: &[DisplayedMetric] = &[PER_GB, metric("mb_per_second", "throughput", "MB/s")];
     let of = |name, title, records| Scenario {
         // Three replicas of everything go to the same memory.
         seconds_max: 1.5,
-        ..of(
+        ..replicated_scenario(
             name,
             title,
             Section::Replicated,
-            Workload { connections: CONNECTIONS, ..produce(records, 1000, IN_FLIGHT) },
+            Workload { connections: CONNECTIONS, ..produce_workload(records, 1000, IN_FLIGHT) },
             SHOWN,
         )
     };
@@ -64,22 +68,22 @@ fn replicated() -> Vec<Scenario> {
 }
 
 fn acknowledged() -> Vec<Scenario> {
-    const SHOWN: &[Shown] = &[
-        shown("requests_per_second", "acknowledgements", "acks/s"),
+    const SHOWN: &[DisplayedMetric] = &[
+        metric("requests_per_second", "acknowledgements", "acks/s"),
         PER_GB,
-        Shown { figure: "ack_p50_us", label: "p50", unit: "ms", scale: MILLISECONDS },
-        Shown { figure: "ack_p99_us", label: "p99", unit: "ms", scale: MILLISECONDS },
-        shown("wake_ups_per_request", "wake-ups", "per ack"),
+        DisplayedMetric { key: "ack_p50_us", label: "p50", unit: "ms", scale: MILLISECONDS },
+        DisplayedMetric { key: "ack_p99_us", label: "p99", unit: "ms", scale: MILLISECONDS },
+        metric("wake_ups_per_request", "wake-ups", "per ack"),
     ];
     let of = |name, title, records, connections, window| Scenario {
-        programs: &Kind::ALL,
-        place: Place::Disk,
-        syncs: Syncs::ByDefault,
-        ..of(
+        programs: &Program::ALL,
+        storage: StorageKind::Disk,
+        syncs: SyncPolicy::ByDefault,
+        ..replicated_scenario(
             name,
             title,
             Section::Acknowledged,
-            Workload { connections, ..produce(records, 1000, window) },
+            Workload { connections, ..produce_workload(records, 1000, window) },
             SHOWN,
         )
     };
@@ -92,18 +96,18 @@ fn acknowledged() -> Vec<Scenario> {
 }
 
 fn delivered() -> Vec<Scenario> {
-    const SHOWN: &[Shown] = &[
-        Shown { figure: "e2e_p50_us", label: "p50", unit: "ms", scale: MILLISECONDS },
-        Shown { figure: "e2e_p99_us", label: "p99", unit: "ms", scale: MILLISECONDS },
+    const SHOWN: &[DisplayedMetric] = &[
+        DisplayedMetric { key: "e2e_p50_us", label: "p50", unit: "ms", scale: MILLISECONDS },
+        DisplayedMetric { key: "e2e_p99_us", label: "p99", unit: "ms", scale: MILLISECONDS },
     ];
     let of = |name, title, place, syncs| Scenario {
-        place,
+        storage: place,
         syncs,
-        ..of(
+        ..replicated_scenario(
             name,
             title,
             Section::Delivered,
-            Workload { connections: CONNECTIONS, ..end_to_end(1_000.0, 1, 1) },
+            Workload { connections: CONNECTIONS, ..end_to_end_workload(1_000.0, 1, 1) },
             SHOWN,
         )
     };
@@ -111,41 +115,46 @@ fn delivered() -> Vec<Scenario> {
         of(
             "delivered-relaxed",
             "1,000 records of 1 KB per second, neither syncs",
-            Place::Memory,
-            Syncs::Never,
+            StorageKind::Memory,
+            SyncPolicy::Never,
         ),
         of(
             "delivered",
             "1,000 records of 1 KB per second, Walser syncs",
-            Place::Disk,
-            Syncs::ByDefault,
+            StorageKind::Disk,
+            SyncPolicy::ByDefault,
         ),
     ]
 }
 
 fn failover() -> Vec<Scenario> {
-    const SHOWN: &[Shown] = &[
-        Shown { figure: "pause_ms", label: "no writes, median", unit: "s", scale: MILLISECONDS },
-        Shown {
-            figure: "pause_ms_max",
+    const SHOWN: &[DisplayedMetric] = &[
+        DisplayedMetric {
+            key: "pause_ms",
+            label: "no writes, median",
+            unit: "s",
+            scale: MILLISECONDS,
+        },
+        DisplayedMetric {
+            key: "pause_ms_max",
             label: "no writes, longest",
             unit: "s",
             scale: MILLISECONDS,
         },
-        shown("kills", "kills", ""),
-        Shown {
-            figure: "rest_core_share_max",
+        metric("kills", "kills", ""),
+        DisplayedMetric {
+            key: "rest_core_share_max",
             label: "CPU of the busiest idle node",
             unit: "% of a core",
             scale: 100.0,
         },
     ];
     let of = |name, title, programs, work| Scenario {
-        place: Place::Disk,
-        syncs: Syncs::ByDefault,
+        storage: StorageKind::Disk,
+        syncs: SyncPolicy::ByDefault,
         programs,
         work,
-        ..of(name, title, Section::Failover, produce(1, 1000, 1), SHOWN)
+        ..replicated_scenario(name, title, Section::Failover, produce_workload(1, 1000, 1), SHOWN)
     };
     vec![
         of(
@@ -157,7 +166,7 @@ fn failover() -> Vec<Scenario> {
         of(
             "failover-10k",
             "10,000 partitions",
-            &[Kind::Walser],
+            &[Program::Walser],
             Work::Failover { partitions: 10_000, kills: 3, rest_seconds: REST_SECONDS },
         ),
     ]

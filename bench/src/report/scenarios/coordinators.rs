@@ -1,6 +1,9 @@
 //! The scenarios of `--coordinators`: transactions, a queue, and the rebalance of a large group.
 
-use super::{BROKERS, Place, Scenario, Section, Shown, Syncs, Work, load, produce, shown};
+use super::{
+    BROKERS, DisplayedMetric, Scenario, Section, StorageKind, SyncPolicy, Work, load_scenario,
+    metric, produce_workload,
+};
 
 /// Work that needs a coordinator.
 #[derive(Clone, Copy, Debug)]
@@ -13,26 +16,28 @@ pub(crate) enum Task {
     Rebalance { members: u32 },
 }
 
-const TRANSACTIONS: &[Shown] = &[
-    shown("per_second", "transactions", "1/s"),
-    shown("cpu_us_each", "CPU per transaction", "µs"),
+const TRANSACTIONS: &[DisplayedMetric] = &[
+    metric("per_second", "transactions", "1/s"),
+    metric("cpu_us_each", "CPU per transaction", "µs"),
 ];
-const QUEUE: &[Shown] =
-    &[shown("per_second", "accepted records", "1/s"), shown("cpu_us_each", "CPU per record", "µs")];
-const REBALANCE: &[Shown] = &[
-    shown("join_seconds", "all join, until stable", "s"),
-    shown("join_cpu_seconds", "all join, CPU", "s"),
-    shown("leave_seconds", "one leaves, until stable", "s"),
+const QUEUE: &[DisplayedMetric] = &[
+    metric("per_second", "accepted records", "1/s"),
+    metric("cpu_us_each", "CPU per record", "µs"),
+];
+const REBALANCE: &[DisplayedMetric] = &[
+    metric("join_seconds", "all join, until stable", "s"),
+    metric("join_cpu_seconds", "all join, CPU", "s"),
+    metric("leave_seconds", "one leaves, until stable", "s"),
 ];
 
 /// All scenarios in the order in which they run.
 pub(crate) fn coordinators() -> Vec<Scenario> {
     let of = |name, title, task, shown| Scenario {
-        place: Place::Disk,
-        syncs: Syncs::ByDefault,
+        storage: StorageKind::Disk,
+        syncs: SyncPolicy::ByDefault,
         programs: BROKERS,
         work: Work::Coordinated(task),
-        ..load(name, title, Section::Coordinated, produce(1, 1000, 1), shown)
+        ..load_scenario(name, title, Section::Coordinated, produce_workload(1, 1000, 1), shown)
     };
     let over = |partitions| Task::Transactions { partitions };
     vec![

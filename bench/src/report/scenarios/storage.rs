@@ -4,12 +4,13 @@
 use walser_bench::{Arrivals, BatchShape, Mode, Workload};
 
 use super::{
-    BROKERS, Place, Scenario, Section, Shown, Syncs, Work, end_to_end, load, produce, shown,
+    BROKERS, DisplayedMetric, Scenario, Section, StorageKind, SyncPolicy, Work,
+    end_to_end_workload, load_scenario, metric, produce_workload,
 };
-use crate::peers::Kind;
+use crate::brokers::Program;
 
 /// For scenarios in which Kafka would take too long or does not start with default limits.
-const WALSER: &[Kind] = &[Kind::Walser];
+const WALSER: &[Program] = &[Program::Walser];
 
 const MILLISECONDS: f64 = 0.001;
 
@@ -74,19 +75,20 @@ pub(super) fn scenarios() -> Vec<Scenario> {
     all
 }
 
+/// The scenarios that sync each batch before its acknowledgement, for each batch size and number of connections.
 fn synced() -> Vec<Scenario> {
-    const SHOWN: &[Shown] = &[
-        shown("requests_per_second", "acknowledgements", "acks/s"),
-        shown("mb_per_second", "throughput", "MB/s"),
-        Shown { figure: "ack_p99_us", label: "p99", unit: "ms", scale: MILLISECONDS },
-        Shown {
-            figure: "device_share",
+    const SHOWN: &[DisplayedMetric] = &[
+        metric("requests_per_second", "acknowledgements", "acks/s"),
+        metric("mb_per_second", "throughput", "MB/s"),
+        DisplayedMetric { key: "ack_p99_us", label: "p99", unit: "ms", scale: MILLISECONDS },
+        DisplayedMetric {
+            key: "device_share",
             label: "share of the limit for overwritten files",
             unit: "%",
             scale: 100.0,
         },
-        Shown {
-            figure: "growing_share",
+        DisplayedMetric {
+            key: "growing_share",
             label: "share of the limit for growing files",
             unit: "%",
             scale: 100.0,
@@ -94,19 +96,22 @@ fn synced() -> Vec<Scenario> {
     ];
 
     let of = |name, title, workload| Scenario {
-        place: Place::Disk,
-        syncs: Syncs::Always,
+        storage: StorageKind::Disk,
+        syncs: SyncPolicy::Always,
         programs: BROKERS,
         seconds_max: 1.5,
-        beside_device: true,
-        ..load(name, title, Section::SyncedSizes, workload, SHOWN)
+        measures_device: true,
+        ..load_scenario(name, title, Section::SyncedSizes, workload, SHOWN)
     };
 
     let mut all = Vec::new();
     for (records, cells) in [1, 16, 64, 1000].into_iter().zip(SYNCED_CELLS) {
         for (connections, (name, title)) in SYNCED_CONNECTIONS.into_iter().zip(cells) {
-            let workload =
-                Workload { connections, partitions: connections, ..produce(records, 1000, 1) };
+            let workload = Workload {
+                connections,
+                partitions: connections,
+                ..produce_workload(records, 1000, 1)
+            };
             all.push(of(name, title, workload));
         }
     }
@@ -115,51 +120,57 @@ fn synced() -> Vec<Scenario> {
         let workload = Workload {
             connections: 100,
             partitions: 100,
-            ..produce(records, 1000, IN_FLIGHT_BY_DEFAULT)
+            ..produce_workload(records, 1000, IN_FLIGHT_BY_DEFAULT)
         };
         all.push(of(name, title, workload));
     }
     all
 }
 
+/// One scenario for each number of partitions. Only Walser runs those with more than 10,000.
 fn partitions() -> Vec<Scenario> {
-    const SHOWN: &[Shown] = &[
-        shown("create_ms", "creation per partition", "ms"),
-        shown("rest_kb_per_partition", "memory per partition, idle", "KB"),
-        shown("rest_rss_mb", "resident, idle", "MB"),
-        shown("rest_descriptors", "file descriptors, idle", ""),
-        Shown { figure: "rest_core_share", label: "CPU, idle", unit: "% of a core", scale: 100.0 },
-        shown("mb_per_second", "produce to all partitions", "MB/s"),
-        shown("synced_mb_per_second", "the same with every batch synced", "MB/s"),
+    const SHOWN: &[DisplayedMetric] = &[
+        metric("create_ms", "creation per partition", "ms"),
+        metric("rest_kb_per_partition", "memory per partition, idle", "KB"),
+        metric("rest_rss_mb", "resident, idle", "MB"),
+        metric("rest_descriptors", "file descriptors, idle", ""),
+        DisplayedMetric {
+            key: "rest_core_share",
+            label: "CPU, idle",
+            unit: "% of a core",
+            scale: 100.0,
+        },
+        metric("mb_per_second", "produce to all partitions", "MB/s"),
+        metric("synced_mb_per_second", "the same with every batch synced", "MB/s"),
     ];
     PARTITION_COUNTS
         .iter()
         .map(|&(count, title, name)| {
-            let load = Workload { partitions: count, ..produce(16, 1000, 5) };
+            let load = Workload { partitions: count, ..produce_workload(16, 1000, 5) };
             Scenario {
                 work: Work::Partitions { count, load: load.clone() },
-                place: Place::Disk,
+                storage: StorageKind::Disk,
                 programs: if count > 10_000 { WALSER } else { BROKERS },
                 seconds_max: 2.0,
-                ..super::load(name, title, Section::Partitions, load, SHOWN)
+                ..super::load_scenario(name, title, Section::Partitions, load, SHOWN)
             }
         })
         .collect()
 }
 
 fn recovery() -> Vec<Scenario> {
-    const SHOWN: &[Shown] = &[
-        shown("killed_first_ack_ms", "kill -9 to an acknowledged produce", "ms"),
-        shown("killed_all_ms", "kill -9 to a response for every partition", "ms"),
-        shown("stop_ms", "clean stop", "ms"),
-        shown("clean_first_ack_ms", "clean start to an acknowledged produce", "ms"),
-        shown("clean_all_ms", "clean start to a response for every partition", "ms"),
+    const SHOWN: &[DisplayedMetric] = &[
+        metric("killed_first_ack_ms", "kill -9 to an acknowledged produce", "ms"),
+        metric("killed_all_ms", "kill -9 to a response for every partition", "ms"),
+        metric("stop_ms", "clean stop", "ms"),
+        metric("clean_first_ack_ms", "clean start to an acknowledged produce", "ms"),
+        metric("clean_all_ms", "clean start to a response for every partition", "ms"),
     ];
     let of = |name, title, bytes, programs| Scenario {
         work: Work::Recovery { partitions: 10_000, bytes },
-        place: Place::Disk,
+        storage: StorageKind::Disk,
         programs,
-        ..load(name, title, Section::Recovery, produce(1, 1000, 1), SHOWN)
+        ..load_scenario(name, title, Section::Recovery, produce_workload(1, 1000, 1), SHOWN)
     };
     vec![
         of("recovery-10k", "10,000 partitions", 10_000 * 16_000, BROKERS),
@@ -168,35 +179,35 @@ fn recovery() -> Vec<Scenario> {
 }
 
 fn compaction() -> Scenario {
-    const SHOWN: &[Shown] = &[
-        shown("cleaned_mb_per_cpu_second", "compacted per core", "MB/s, higher is better"),
-        shown("cleaned_mb_per_second", "compacted", "MB/s, higher is better"),
-        Shown {
-            figure: "alone_p99_us",
+    const SHOWN: &[DisplayedMetric] = &[
+        metric("cleaned_mb_per_cpu_second", "compacted per core", "MB/s, higher is better"),
+        metric("cleaned_mb_per_second", "compacted", "MB/s, higher is better"),
+        DisplayedMetric {
+            key: "alone_p99_us",
             label: "produce p99, idle cleaner",
             unit: "ms",
             scale: MILLISECONDS,
         },
-        Shown {
-            figure: "beside_p99_us",
+        DisplayedMetric {
+            key: "beside_p99_us",
             label: "produce p99, busy cleaner",
             unit: "ms",
             scale: MILLISECONDS,
         },
-        shown("beside_to_alone", "rise of a producer's p99", "times"),
+        metric("beside_to_alone", "rise of a producer's p99", "times"),
     ];
     let load = Workload {
         mode: Mode::Produce {
             arrivals: Arrivals::Constant { rate: 1_000.0 },
             partitions_per_request: 1,
         },
-        ..produce(1, 1000, 1)
+        ..produce_workload(1, 1000, 1)
     };
     Scenario {
         work: Work::Compaction { bytes: 3 * GIB / 2, load: load.clone() },
-        place: Place::Disk,
+        storage: StorageKind::Disk,
         programs: BROKERS,
-        ..super::load(
+        ..super::load_scenario(
             "compaction",
             "1.5 GiB of 1 KB records, 200,000 keys",
             Section::Compaction,
@@ -207,50 +218,50 @@ fn compaction() -> Scenario {
 }
 
 fn backlog() -> Scenario {
-    const SHOWN: &[Shown] = &[
-        Shown {
-            figure: "alone_p99_us",
+    const SHOWN: &[DisplayedMetric] = &[
+        DisplayedMetric {
+            key: "alone_p99_us",
             label: "end-to-end p99, tail alone",
             unit: "ms",
             scale: MILLISECONDS,
         },
-        Shown {
-            figure: "beside_p99_us",
+        DisplayedMetric {
+            key: "beside_p99_us",
             label: "end-to-end p99, next to the scan",
             unit: "ms",
             scale: MILLISECONDS,
         },
-        shown("beside_to_alone", "rise of the p99 at the tail", "times"),
-        shown("scan_mb_per_second", "scan", "MB/s, higher is better"),
-        Shown {
-            figure: "scan_disk_share",
+        metric("beside_to_alone", "rise of the p99 at the tail", "times"),
+        metric("scan_mb_per_second", "scan", "MB/s, higher is better"),
+        DisplayedMetric {
+            key: "scan_disk_share",
             label: "share of the scan read from disk",
             unit: "%",
             scale: 100.0,
         },
-        Shown {
-            figure: "synced_alone_p99_us",
+        DisplayedMetric {
+            key: "synced_alone_p99_us",
             label: "end-to-end p99 when synced, tail alone",
             unit: "ms",
             scale: MILLISECONDS,
         },
-        Shown {
-            figure: "synced_beside_p99_us",
+        DisplayedMetric {
+            key: "synced_beside_p99_us",
             label: "end-to-end p99 when synced, next to the scan",
             unit: "ms",
             scale: MILLISECONDS,
         },
-        shown("synced_beside_to_alone", "p99 when synced, next to the scan to alone", "times"),
+        metric("synced_beside_to_alone", "p99 when synced, next to the scan to alone", "times"),
     ];
     let load = Workload {
         batch: BatchShape { records: 1, value_bytes: 1000 },
-        ..end_to_end(1_000.0, 1, 4)
+        ..end_to_end_workload(1_000.0, 1, 4)
     };
     Scenario {
         work: Work::Backlog { bytes: 8 * GIB, cache_bytes: 4 * GIB, load: load.clone() },
-        place: Place::Disk,
+        storage: StorageKind::Disk,
         programs: BROKERS,
-        ..super::load(
+        ..super::load_scenario(
             "backlog",
             "8 GiB read with 4 GiB of free memory",
             Section::Backlog,

@@ -13,10 +13,13 @@ use wire::messages::share_fetch::{
 };
 use wire::messages::share_group_heartbeat::{ShareGroupHeartbeatRequest, TopicPartitions};
 
-use super::{Figures, GROUP, PATIENCE, Took, at_once, coordinator, member_id, patiently};
-use crate::client::{Client, Frame, refuse};
-use crate::machine::{now, pause};
-use crate::peers::{Kind, Peer};
+use super::{
+    GROUP_KEY_TYPE, Metrics, TIMEOUT, TimeSpent, connect_to_coordinator, member_id,
+    retry_transient, run_in_parallel,
+};
+use crate::brokers::{BrokerProcess, Program};
+use crate::client::{Client, Frame, check_error_code};
+use crate::machine::{now, sleep};
 use crate::scenarios::{PARTITIONS, TOPIC};
 
 const BATCHES: u32 = 2_500;
@@ -28,45 +31,51 @@ const VERSION: i16 = 1;
 const ACCEPT: i8 = 1;
 
 /// Writes the backlog.
-pub(super) fn fill(peer: &Peer) -> Result<()> {
+pub(super) fn write_backlog(broker: &BrokerProcess) -> Result<()> {
     let time = Timestamp(jiff::Timestamp::now().as_millisecond());
     let frame =
         Frame::produce_to(TOPIC, 0..PARTITIONS.try_into()?, BATCH_RECORDS.try_into()?, 100, time)?;
-    let mut client = Client::connect(peer.address)?;
+    let mut client = Client::connect(broker.address)?;
     (0..BATCHES).try_for_each(|_| client.send(&frame).map(drop))
 }
 
-pub(super) fn run(peer: &Peer, group: &str, members: u32) -> Result<Figures> {
-    Client::connect(peer.address)?.set_group(group, "share.auto.offset.reset", "earliest")?;
-    let connect = |number| {
-        let client = coordinator(peer, GROUP, group)?;
-        let id = member_id(number);
+/// Forms a share group, and measures how fast its members accept all records of the topic. Fails unless they accept as many as were written.
+pub(super) fn run(broker: &BrokerProcess, group: &str, members: u32) -> Result<Metrics> {
+    Client::connect(broker.address)?.set_group_config(
+        group,
+        "share.auto.offset.reset",
+        "earliest",
+    )?;
+    let connect = |index| {
+        let client = connect_to_coordinator(broker, GROUP_KEY_TYPE, group)?;
+        let id = member_id(index);
         Ok(Member { client, group: group.into(), id, epoch: 0, assigned: Vec::new() })
     };
     let mut members = (0..members).map(connect).collect::<Result<Vec<_>>>()?;
-    let began = now();
+    let started_at = now();
 
     while !is_stable(&members) {
-        ensure!(began.elapsed() < PATIENCE, "the group is not stable after {PATIENCE:?}");
-        at_once(&mut members, Member::heartbeat)?;
-        pause(Duration::from_millis(100));
+        ensure!(started_at.elapsed() < TIMEOUT, "the group is not stable after {TIMEOUT:?}");
+        run_in_parallel(&mut members, Member::heartbeat)?;
+        sleep(Duration::from_millis(100));
     }
 
-    // Each partition also has the records that showed that it is ready.
-    let ends = Control::connect(peer.address)?.high_watermarks(TOPIC, PARTITIONS)?;
-    let written = u32::try_from(ends.iter().sum::<i64>())?;
+    // Each partition also has the records that tested whether it accepts writes.
+    let high_watermarks = Control::connect(broker.address)?.high_watermarks(TOPIC, PARTITIONS)?;
+    let written = u32::try_from(high_watermarks.iter().sum::<i64>())?;
     let accepted = AtomicU32::new(0);
-    let (_, took) =
-        Took::of(peer, || at_once(&mut members, |member| member.drain(&accepted, written)))?;
+    let (_, time_spent) = TimeSpent::measure(broker, || {
+        run_in_parallel(&mut members, |member| member.drain(&accepted, written))
+    })?;
     let accepted = accepted.into_inner();
 
     // A share group may deliver a record again. Kafka's count is a little too high now and then.
-    let repeated_max = if peer.kind == Kind::Kafka { written / 1000 } else { 0 };
+    let duplicates_max = if broker.program == Program::Kafka { written / 1000 } else { 0 };
     ensure!(
-        (written..=written + repeated_max).contains(&accepted),
+        (written..=written + duplicates_max).contains(&accepted),
         "{accepted} records were accepted, and {written} written"
     );
-    Ok(took.rates(accepted))
+    Ok(time_spent.rates(accepted))
 }
 
 fn is_stable(members: &[Member]) -> bool {
@@ -83,6 +92,7 @@ struct Member {
 }
 
 impl Member {
+    /// Sends a ShareGroupHeartbeat, and takes the member epoch and any new assignment from its response. Epoch 0 joins the group.
     fn heartbeat(&mut self) -> Result<()> {
         let request = ShareGroupHeartbeatRequest {
             group_id: self.group.clone(),
@@ -92,17 +102,17 @@ impl Member {
             subscribed_topic_names: (self.epoch == 0).then(|| vec![TOPIC.into()]),
         };
 
-        let answer = patiently("heartbeat", || {
-            self.client.ask(VERSION, &request).map(|answer| (answer.error_code, answer))
+        let response = retry_transient("heartbeat", || {
+            self.client.call(VERSION, &request).map(|response| (response.error_code, response))
         })?;
-        self.epoch = answer.member_epoch;
-        if let Some(assignment) = answer.assignment {
+        self.epoch = response.member_epoch;
+        if let Some(assignment) = response.assignment {
             self.assigned = assignment.topic_partitions;
         }
         Ok(())
     }
 
-    /// Fetches and accepts until the group has accepted everything.
+    /// Fetches from the share group until all members together have accepted `written` records. Each request acknowledges the records of the response before it.
     fn drain(&mut self, accepted: &AtomicU32, written: u32) -> Result<()> {
         let partition =
             |index: &i32| FetchPartition { partition_index: *index, ..Default::default() };
@@ -122,28 +132,29 @@ impl Member {
             ..Default::default()
         };
 
-        let began = now();
-        let mut held = 0;
-        while accepted.load(Relaxed) < written && began.elapsed() < PATIENCE {
-            let answer = self.client.ask(VERSION, &request)?;
-            refuse(answer.error_code, "share fetch")?;
-            accepted.fetch_add(std::mem::take(&mut held), Relaxed);
+        let started_at = now();
+        let mut unconfirmed = 0;
+        while accepted.load(Relaxed) < written && started_at.elapsed() < TIMEOUT {
+            let response = self.client.call(VERSION, &request)?;
+            check_error_code(response.error_code, "share fetch")?;
+            // This response confirms the acknowledgements of its request.
+            accepted.fetch_add(std::mem::take(&mut unconfirmed), Relaxed);
             request.share_session_epoch += 1;
             request.topics.clear();
 
-            for topic in answer.responses {
+            for topic in response.responses {
                 let mut partitions = Vec::new();
-                for part in topic.partitions {
-                    refuse(part.error_code, "share fetch")?;
-                    refuse(part.acknowledge_error_code, "acknowledgement")?;
-                    for range in &part.acquired_records {
-                        held += u32::try_from(range.last_offset - range.first_offset + 1)?;
+                for partition_data in topic.partitions {
+                    check_error_code(partition_data.error_code, "share fetch")?;
+                    check_error_code(partition_data.acknowledge_error_code, "acknowledgement")?;
+                    for range in &partition_data.acquired_records {
+                        unconfirmed += u32::try_from(range.last_offset - range.first_offset + 1)?;
                     }
 
-                    if !part.acquired_records.is_empty() {
+                    if !partition_data.acquired_records.is_empty() {
                         partitions.push(FetchPartition {
-                            partition_index: part.partition_index,
-                            acknowledgement_batches: part
+                            partition_index: partition_data.partition_index,
+                            acknowledgement_batches: partition_data
                                 .acquired_records
                                 .iter()
                                 .map(accept)

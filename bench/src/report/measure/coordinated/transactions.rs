@@ -7,10 +7,13 @@ use wire::messages::end_txn::EndTxnRequest;
 use wire::messages::init_producer_id::InitProducerIdRequest;
 use wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 
-use super::{Figures, TRANSACTION, Took, at_once, coordinator, patiently};
+use super::{
+    Metrics, TRANSACTION_KEY_TYPE, TimeSpent, connect_to_coordinator, retry_transient,
+    run_in_parallel,
+};
+use crate::brokers::BrokerProcess;
 use crate::client::Client;
 use crate::machine::now;
-use crate::peers::Peer;
 use crate::scenarios::TOPIC;
 
 const PRODUCERS: u32 = 16;
@@ -20,15 +23,21 @@ const PRODUCE: i16 = 12;
 const END_TXN: i16 = 5;
 const INIT_PRODUCER_ID: i16 = 5;
 
-pub(super) fn run(peer: &Peer, name: &str, partitions: u32, seconds: f64) -> Result<Figures> {
+/// Measures the transactions per second of several producers, and the broker's CPU time for each. A transaction writes one record to each of `partitions` partitions.
+pub(super) fn run(
+    broker: &BrokerProcess,
+    name: &str,
+    partitions: u32,
+    seconds: f64,
+) -> Result<Metrics> {
     let partitions = i32::try_from(partitions)?;
-    let start = |number| Producer::start(peer, &format!("{name}-{number}"));
+    let start = |index| Producer::start(broker, &format!("{name}-{index}"));
     let mut producers = (0..PRODUCERS).map(start).collect::<Result<Vec<_>>>()?;
-    let (counts, took) = Took::of(peer, || {
-        at_once(&mut producers, |producer| {
-            let began = now();
+    let (counts, time_spent) = TimeSpent::measure(broker, || {
+        run_in_parallel(&mut producers, |producer| {
+            let started_at = now();
             let mut count = 0_u32;
-            while began.elapsed().as_secs_f64() < seconds {
+            while started_at.elapsed().as_secs_f64() < seconds {
                 producer.write(partitions)?;
                 producer.commit()?;
                 count += 1;
@@ -36,31 +45,33 @@ pub(super) fn run(peer: &Peer, name: &str, partitions: u32, seconds: f64) -> Res
             Ok(count)
         })
     })?;
-    Ok(took.rates(counts.iter().sum()))
+    Ok(time_spent.rates(counts.iter().sum()))
 }
 
 struct Producer {
     client: Client,
-    name: Str,
+    transactional_id: Str,
     id: i64,
     epoch: i16,
 }
 
 impl Producer {
-    fn start(peer: &Peer, name: &str) -> Result<Producer> {
-        let mut client = coordinator(peer, TRANSACTION, name)?;
+    /// Connects to the transaction coordinator, and gets a producer id and epoch for the transactional id `name`.
+    fn start(broker: &BrokerProcess, name: &str) -> Result<Producer> {
+        let mut client = connect_to_coordinator(broker, TRANSACTION_KEY_TYPE, name)?;
         let request = InitProducerIdRequest {
             transactional_id: Some(name.into()),
             transaction_timeout_ms: 60_000,
             ..Default::default()
         };
-        let (id, epoch) = patiently("init producer id", || {
-            let answer = client.ask(INIT_PRODUCER_ID, &request)?;
-            Ok((answer.error_code, (answer.producer_id, answer.producer_epoch)))
+        let (id, epoch) = retry_transient("init producer id", || {
+            let response = client.call(INIT_PRODUCER_ID, &request)?;
+            Ok((response.error_code, (response.producer_id, response.producer_epoch)))
         })?;
-        Ok(Producer { client, name: name.into(), id, epoch })
+        Ok(Producer { client, transactional_id: name.into(), id, epoch })
     }
 
+    /// Writes one transactional record to each partition. In transaction version 2, that also adds the partitions to the transaction.
     fn write(&mut self, partitions: i32) -> Result<()> {
         // Each transaction has an epoch of its own, so sequences start at 0.
         let mut batch = BatchBuilder::new(Codec::None)
@@ -70,7 +81,7 @@ impl Producer {
         let batch = batch.push(time, None, Some(&[b'a'; 1000]), &[]).build()?;
         let part = |index| PartitionProduceData { index, records: Some(batch.clone()) };
         let request = ProduceRequest {
-            transactional_id: Some(self.name.clone()),
+            transactional_id: Some(self.transactional_id.clone()),
             acks: -1,
             timeout_ms: 30_000,
             topic_data: vec![TopicProduceData {
@@ -80,23 +91,24 @@ impl Producer {
             }],
         };
 
-        patiently("produce", || {
-            let answer = self.client.ask(PRODUCE, &request)?;
-            let parts = answer.responses.iter().flat_map(|topic| &topic.partition_responses);
+        retry_transient("produce", || {
+            let response = self.client.call(PRODUCE, &request)?;
+            let parts = response.responses.iter().flat_map(|topic| &topic.partition_responses);
             Ok((parts.map(|part| part.error_code).find(|code| *code != 0).unwrap_or(0), ()))
         })
     }
 
+    /// Commits the transaction, and takes the bumped producer epoch from the response.
     fn commit(&mut self) -> Result<()> {
         let request = EndTxnRequest {
-            transactional_id: self.name.clone(),
+            transactional_id: self.transactional_id.clone(),
             producer_id: self.id,
             producer_epoch: self.epoch,
             committed: true,
         };
-        (self.id, self.epoch) = patiently("commit", || {
-            let answer = self.client.ask(END_TXN, &request)?;
-            Ok((answer.error_code, (answer.producer_id, answer.producer_epoch)))
+        (self.id, self.epoch) = retry_transient("commit", || {
+            let response = self.client.call(END_TXN, &request)?;
+            Ok((response.error_code, (response.producer_id, response.producer_epoch)))
         })?;
         Ok(())
     }

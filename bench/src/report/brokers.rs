@@ -4,7 +4,7 @@
 //! Each program runs with its defaults, as its users would start it. Only the listener, the data
 //! directory and the settings of the scenario are set. Kafka's JVM gets the flags of its start
 //! script, and Kafka gets the values of the `server.properties` that it ships with. Dropping a
-//! `Peer` kills its process.
+//! `BrokerProcess` kills its process.
 
 pub(crate) mod cluster;
 
@@ -18,11 +18,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 
-use crate::machine::{self, now, pause};
+use crate::machine::{self, now, sleep};
 
 /// The longest wait for a start or a clean stop. After a kill with 10,000 partitions, Kafka needs a
 /// minute or more.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The flags that `kafka-server-start.sh` passes to the JVM.
 const KAFKA_JVM: &[&str] = &[
@@ -46,30 +46,30 @@ const FLOOR_LEADER: &str = "leader";
 /// A program under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Kind {
+pub(crate) enum Program {
     Kafka,
     Walser,
     Floor,
 }
 
-impl Kind {
+impl Program {
     /// All programs, in the order of their turns.
-    pub(crate) const ALL: [Kind; 3] = [Kind::Kafka, Kind::Walser, Kind::Floor];
+    pub(crate) const ALL: [Program; 3] = [Program::Kafka, Program::Walser, Program::Floor];
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for Program {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Kind::Kafka => "Kafka",
-            Kind::Walser => "Walser",
-            Kind::Floor => "floor",
+            Program::Kafka => "Kafka",
+            Program::Walser => "Walser",
+            Program::Floor => "floor",
         })
     }
 }
 
 /// The locations of the programs.
 #[derive(Clone, Debug)]
-pub(crate) struct Programs {
+pub(crate) struct ProgramPaths {
     pub(crate) walser: PathBuf,
     pub(crate) floor: PathBuf,
     /// `None` if Kafka is not part of the run.
@@ -95,17 +95,17 @@ impl Kafka {
                       from harness import install\n\
                       with install.alone('install'): install.kafka()\n\
                       print(install.LOG4J); print(install.classpath())";
-        let done = Command::new("python3")
+        let output = Command::new("python3")
             .args(["-c", script])
             .current_dir(root)
             .stderr(Stdio::inherit())
             .output()
             .context("cannot start python3, which installs Apache Kafka")?;
-        if !done.status.success() {
+        if !output.status.success() {
             bail!("Apache Kafka cannot be installed");
         }
 
-        let text = String::from_utf8(done.stdout)?;
+        let text = String::from_utf8(output.stdout)?;
         let mut lines = text.lines().rev();
         let classpath = lines.next().context("the installer printed no class path")?.to_owned();
         let logging =
@@ -117,9 +117,10 @@ impl Kafka {
             .context("there is no broker among Kafka's jars")?
             .to_owned();
 
-        let about = Command::new("java").arg("-version").output().context("cannot start java")?;
-        let about = String::from_utf8_lossy(&about.stderr).into_owned();
-        let java = about
+        let java_version =
+            Command::new("java").arg("-version").output().context("cannot start java")?;
+        let java_version = String::from_utf8_lossy(&java_version.stderr).into_owned();
+        let java = java_version
             .lines()
             .find(|line| line.contains("Runtime Environment"))
             .unwrap_or("unknown")
@@ -139,11 +140,11 @@ impl Kafka {
     /// Writes the properties file, and formats the data directory if it is new. `settings` win over
     /// those of a single node.
     #[expect(clippy::disallowed_methods, reason = "the file a user would write by hand")]
-    fn prepare(
+    fn write_config(
         &self,
         dir: &Path,
         port: u16,
-        controller: u16,
+        controller_port: u16,
         settings: &[(String, String)],
     ) -> Result<PathBuf> {
         std::fs::create_dir_all(dir)?;
@@ -153,12 +154,13 @@ impl Kafka {
         put("process.roles", "broker,controller");
         put("node.id", "1");
 
-        let is_member = settings.iter().any(|(key, _)| key == QUORUM_VOTERS);
-        if !is_member {
-            put("controller.quorum.bootstrap.servers", &format!("127.0.0.1:{controller}"));
+        let has_static_quorum = settings.iter().any(|(key, _)| key == QUORUM_VOTERS);
+        if !has_static_quorum {
+            put("controller.quorum.bootstrap.servers", &format!("127.0.0.1:{controller_port}"));
         }
 
-        let listeners = format!("PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller}");
+        let listeners =
+            format!("PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller_port}");
         put("listeners", &listeners);
         put("advertised.listeners", &listeners);
         put("controller.listener.names", "CONTROLLER");
@@ -192,20 +194,20 @@ impl Kafka {
         let properties = dir.join("server.properties");
         std::fs::write(&properties, text)?;
         if !data.join("meta.properties").exists() {
-            let done = self
+            let output = self
                 .java()
                 .args(["-Xmx256m", "-XX:+UseSerialGC", "-cp", &self.classpath])
                 .args(["kafka.tools.StorageTool", "format"])
-                .args((!is_member).then_some("--standalone"))
+                .args((!has_static_quorum).then_some("--standalone"))
                 .args(["-t", "AAAAAAAAQACAAAAAAAAAAQ", "-c"])
                 .arg(&properties)
                 .stdin(Stdio::null())
                 .output()
                 .context("cannot start java")?;
-            if !done.status.success() {
+            if !output.status.success() {
                 bail!(
                     "cannot format Kafka's data directory: {}",
-                    String::from_utf8_lossy(&done.stderr)
+                    String::from_utf8_lossy(&output.stderr)
                 );
             }
         }
@@ -219,58 +221,58 @@ impl Kafka {
     }
 }
 
-/// A running program.
+/// A running broker: Walser, Kafka, or the minimal baseline server.
 #[derive(Debug)]
-pub(crate) struct Peer {
-    pub(crate) kind: Kind,
+pub(crate) struct BrokerProcess {
+    pub(crate) program: Program,
     pub(crate) address: SocketAddr,
     dir: PathBuf,
     child: Child,
 }
 
-impl Peer {
-    /// Starts a program and returns as soon as its process exists; see [`Peer::ready`].
+impl BrokerProcess {
+    /// Starts a program and returns as soon as its process exists; see [`BrokerProcess::wait_until_listening`].
     pub(crate) fn spawn(
-        programs: &Programs,
-        kind: Kind,
+        programs: &ProgramPaths,
+        program: Program,
         dir: &Path,
         settings: &[(String, String)],
-    ) -> Result<Peer> {
-        let prepared = Prepared::new(programs, kind, dir, settings)?;
+    ) -> Result<BrokerProcess> {
+        let prepared = PreparedBroker::new(programs, program, dir, settings)?;
         prepared.spawn()
     }
 
     /// Starts a program, waits until it is listening, and pins it to its core.
     pub(crate) fn start(
-        programs: &Programs,
-        kind: Kind,
+        programs: &ProgramPaths,
+        program: Program,
         dir: &Path,
         settings: &[(String, String)],
-    ) -> Result<Peer> {
-        let mut peer = Peer::spawn(programs, kind, dir, settings)?;
-        peer.ready()?;
-        peer.pin()?;
-        Ok(peer)
+    ) -> Result<BrokerProcess> {
+        let mut broker = BrokerProcess::spawn(programs, program, dir, settings)?;
+        broker.wait_until_listening()?;
+        broker.pin()?;
+        Ok(broker)
     }
 
     /// Waits until the program accepts connections.
-    pub(crate) fn ready(&mut self) -> Result<()> {
-        let began = now();
+    pub(crate) fn wait_until_listening(&mut self) -> Result<()> {
+        let started_at = now();
         while TcpStream::connect_timeout(&self.address, Duration::from_millis(500)).is_err() {
             if let Some(status) = self.child.try_wait()? {
-                bail!("{} exited during startup ({status}):\n{}", self.kind, self.tail());
+                bail!("{} exited during startup ({status}):\n{}", self.program, self.log_tail());
             }
-            if began.elapsed() > PATIENCE {
-                bail!("{} was not listening after {PATIENCE:?}:\n{}", self.kind, self.tail());
+            if started_at.elapsed() > TIMEOUT {
+                bail!("{} was not listening after {TIMEOUT:?}:\n{}", self.program, self.log_tail());
             }
-            pause(Duration::from_millis(2));
+            sleep(Duration::from_millis(2));
         }
         Ok(())
     }
 
     /// Pins all threads to the broker's core.
     pub(crate) fn pin(&self) -> Result<()> {
-        machine::pin(self.pid(), machine::BROKER_CORE)
+        machine::pin_process(self.pid(), machine::BROKER_CORE)
     }
 
     /// The process id.
@@ -279,27 +281,29 @@ impl Peer {
     }
 
     /// Returns an error with the end of the program's log if it is no longer running.
-    pub(crate) fn alive(&mut self) -> Result<()> {
+    pub(crate) fn ensure_running(&mut self) -> Result<()> {
         match self.child.try_wait()? {
             None => Ok(()),
-            Some(status) => bail!("{} exited unexpectedly ({status}):\n{}", self.kind, self.tail()),
+            Some(status) => {
+                bail!("{} exited unexpectedly ({status}):\n{}", self.program, self.log_tail())
+            }
         }
     }
 
     /// Sends SIGTERM and waits for the process to exit.
     pub(crate) fn stop(mut self) -> Result<()> {
-        self.alive()?;
+        self.ensure_running()?;
         terminate(self.pid())?;
-        let began = now();
+        let started_at = now();
         while self.child.try_wait()?.is_none() {
-            if began.elapsed() > PATIENCE {
+            if started_at.elapsed() > TIMEOUT {
                 bail!(
-                    "{} is still running {PATIENCE:?} after SIGTERM:\n{}",
-                    self.kind,
-                    self.tail()
+                    "{} is still running {TIMEOUT:?} after SIGTERM:\n{}",
+                    self.program,
+                    self.log_tail()
                 );
             }
-            pause(Duration::from_millis(5));
+            sleep(Duration::from_millis(5));
         }
         Ok(())
     }
@@ -310,7 +314,7 @@ impl Peer {
     }
 
     /// The last lines of the program's log.
-    fn tail(&self) -> String {
+    fn log_tail(&self) -> String {
         let text = std::fs::read_to_string(self.dir.join("output.log")).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
         lines.get(lines.len().saturating_sub(20)..).unwrap_or_default().join("\n")
@@ -318,13 +322,13 @@ impl Peer {
 }
 
 /// A program with a single node is used like a cluster of one.
-impl AsRef<[Peer]> for Peer {
-    fn as_ref(&self) -> &[Peer] {
+impl AsRef<[BrokerProcess]> for BrokerProcess {
+    fn as_ref(&self) -> &[BrokerProcess] {
         std::slice::from_ref(self)
     }
 }
 
-impl Drop for Peer {
+impl Drop for BrokerProcess {
     fn drop(&mut self) {
         // The process may already have exited. Either way, nothing more needs to be done.
         let _ = self.child.kill();
@@ -334,32 +338,32 @@ impl Drop for Peer {
 
 /// A program ready to be started: its data directory is formatted and its port is chosen.
 #[derive(Debug)]
-pub(crate) struct Prepared {
-    kind: Kind,
+pub(crate) struct PreparedBroker {
+    program: Program,
     address: SocketAddr,
     dir: PathBuf,
     command: Command,
 }
 
-impl Prepared {
-    /// Prepares the directory and the command line.
+impl PreparedBroker {
+    /// Prepares the data directory, ports, log file and command line of Kafka, Walser or the minimal baseline server, without starting it.
     #[expect(clippy::disallowed_methods, reason = "the log file of a child")]
     pub(crate) fn new(
-        programs: &Programs,
-        kind: Kind,
+        programs: &ProgramPaths,
+        program: Program,
         dir: &Path,
         settings: &[(String, String)],
-    ) -> Result<Prepared> {
+    ) -> Result<PreparedBroker> {
         std::fs::create_dir_all(dir)?;
         // A directory keeps its ports, because KRaft remembers the address of its voter.
-        let (port, controller) = ports(dir)?;
+        let (port, controller_port) = assigned_ports(dir)?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let mut command = match kind {
-            Kind::Kafka => {
+        let mut command = match program {
+            Program::Kafka => {
                 let kafka = programs.kafka.as_ref().context("Kafka is not part of this run")?;
-                kafka.command(&kafka.prepare(dir, port, controller, settings)?)
+                kafka.command(&kafka.write_config(dir, port, controller_port, settings)?)
             }
-            Kind::Walser => {
+            Program::Walser => {
                 let mut command = Command::new(&programs.walser);
                 let level =
                     if programs.timelines.is_some() { "warn,timeline=trace" } else { "warn" };
@@ -370,10 +374,10 @@ impl Prepared {
                 }
                 command
             }
-            Kind::Floor => {
+            Program::Floor => {
                 let mut command = Command::new(&programs.floor);
-                let follows = settings.iter().any(|(key, _)| key == FLOOR_LEADER);
-                command.arg(if follows { "follower" } else { "floor" });
+                let is_follower = settings.iter().any(|(key, _)| key == FLOOR_LEADER);
+                command.arg(if is_follower { "follower" } else { "floor" });
                 command.args(["--port", &port.to_string(), "--dir"]).arg(dir.join("data"));
                 let followers = settings.iter().filter(|(key, _)| key == FLOOR_FOLLOWER);
                 command.args(followers.map(|(_, address)| format!("--follower={address}")));
@@ -384,7 +388,7 @@ impl Prepared {
 
         let timeline = programs.timelines.as_ref().map(|dir| dir.join(port.to_string()));
         let mut log = std::fs::File::create(timeline.unwrap_or_else(|| dir.join("output.log")))?;
-        writeln!(log, "{kind} on port {port}")?;
+        writeln!(log, "{program} on port {port}")?;
 
         // Environment variables of the calling shell must not affect the measurement.
         for (name, _) in std::env::vars() {
@@ -397,33 +401,33 @@ impl Prepared {
         }
 
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        Ok(Prepared { kind, address, dir: dir.to_owned(), command })
+        Ok(PreparedBroker { program, address, dir: dir.to_owned(), command })
     }
 
     /// Starts the program.
-    pub(crate) fn spawn(mut self) -> Result<Peer> {
+    pub(crate) fn spawn(mut self) -> Result<BrokerProcess> {
         let child = self.command.spawn().with_context(|| {
-            format!("cannot start {} ({:?})", self.kind, self.command.get_program())
+            format!("cannot start {} ({:?})", self.program, self.command.get_program())
         })?;
-        Ok(Peer { kind: self.kind, address: self.address, dir: self.dir, child })
+        Ok(BrokerProcess { program: self.program, address: self.address, dir: self.dir, child })
     }
 }
 
-/// The port of a directory's broker, and Kafka's controller port.
+/// The broker's port and Kafka's controller port for a data directory. They are chosen once and kept in a file, so that a restarted node has the same.
 #[expect(clippy::disallowed_methods, reason = "the benchmark's own file")]
-fn ports(dir: &Path) -> Result<(u16, u16)> {
+fn assigned_ports(dir: &Path) -> Result<(u16, u16)> {
     let file = dir.join("ports");
     if let Ok(text) = std::fs::read_to_string(&file) {
         let mut numbers = text.split_whitespace().filter_map(|word| word.parse().ok());
-        if let (Some(one), Some(other)) = (numbers.next(), numbers.next()) {
-            return Ok((one, other));
+        if let (Some(broker_port), Some(controller_port)) = (numbers.next(), numbers.next()) {
+            return Ok((broker_port, controller_port));
         }
     }
 
-    let one = free_port()?;
-    let other = free_port()?;
-    std::fs::write(file, format!("{one} {other}\n"))?;
-    Ok((one, other))
+    let broker_port = free_port()?;
+    let controller_port = free_port()?;
+    std::fs::write(file, format!("{broker_port} {controller_port}\n"))?;
+    Ok((broker_port, controller_port))
 }
 
 /// Sends SIGTERM to a process.

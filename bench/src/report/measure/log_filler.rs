@@ -8,9 +8,9 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use records::Timestamp;
 
+use crate::brokers::BrokerProcess;
 use crate::client::{Client, Frame};
 use crate::machine::now;
-use crate::peers::Peer;
 use crate::scenarios::TOPIC;
 
 /// The size of a record. The data in a partition is therefore a number of records.
@@ -20,51 +20,52 @@ const REQUEST_BYTES: u64 = 1_000_000;
 const PARTITIONS_PER_REQUEST_MAX: u64 = 100;
 
 /// A connection and the records acknowledged on it.
-pub(super) struct Sweep {
+pub(super) struct LogFiller {
     client: Client,
     /// The timestamp of all records: the time at which the sweep started. The load generator uses
     /// current timestamps. After much older records, its first record would start a new segment in
     /// each partition, and that would be measured.
     time: Timestamp,
     /// The number of acknowledged records per partition.
-    pub(super) ends: Vec<i64>,
+    pub(super) end_offsets: Vec<i64>,
 }
 
-impl Sweep {
-    pub(super) fn new(peer: &Peer, partitions: u32) -> Result<Sweep> {
-        let client = Client::connect(peer.address)?;
+impl LogFiller {
+    pub(super) fn new(broker: &BrokerProcess, partitions: u32) -> Result<LogFiller> {
+        let client = Client::connect(broker.address)?;
         let time = Timestamp(jiff::Timestamp::now().as_millisecond());
-        Ok(Sweep { client, time, ends: vec![0; usize::try_from(partitions)?] })
+        Ok(LogFiller { client, time, end_offsets: vec![0; usize::try_from(partitions)?] })
     }
 
-    /// Writes a batch to each partition, or to as many as time allows.
-    pub(super) fn write(&mut self, records: u64, within: Duration) -> Result<()> {
-        let began = now();
+    /// Writes a batch of `records` records to each partition, or to as many as `timeout` allows. Each request has about a megabyte.
+    pub(super) fn write(&mut self, records: u64, timeout: Duration) -> Result<()> {
+        let started_at = now();
         let per_request = usize::try_from(
             (REQUEST_BYTES / (records * RECORD_BYTES)).clamp(1, PARTITIONS_PER_REQUEST_MAX),
         )?;
-        let mut first = 0;
-        for ends in self.ends.chunks_mut(per_request) {
-            if began.elapsed() > within {
+        let mut first_partition = 0;
+        for ends in self.end_offsets.chunks_mut(per_request) {
+            if started_at.elapsed() > timeout {
                 break;
             }
 
-            let after = first + i32::try_from(ends.len())?;
+            let end_partition = first_partition + i32::try_from(ends.len())?;
             let size = usize::try_from(RECORD_BYTES)?;
             let records = usize::try_from(records)?;
-            let frame = Frame::produce_to(TOPIC, first..after, records, size, self.time)?;
-            self.client
-                .send(&frame)
-                .with_context(|| format!("while writing to partitions {first} to {after}"))?;
+            let frame =
+                Frame::produce_to(TOPIC, first_partition..end_partition, records, size, self.time)?;
+            self.client.send(&frame).with_context(|| {
+                format!("while writing to partitions {first_partition} to {end_partition}")
+            })?;
             for end in ends {
                 *end += i64::try_from(records)?;
             }
-            first = after;
+            first_partition = end_partition;
         }
         Ok(())
     }
 
     pub(super) fn records(&self) -> u64 {
-        self.ends.iter().map(|end| end.unsigned_abs()).sum()
+        self.end_offsets.iter().map(|end| end.unsigned_abs()).sum()
     }
 }

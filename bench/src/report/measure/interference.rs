@@ -7,12 +7,12 @@
 use anyhow::{Context, Result};
 use walser_bench::{Latency, Outcome, Workload};
 
-use super::drive::generate;
-use super::figures::Figures;
-use crate::peers::Peer;
+use super::load::run_load;
+use super::metrics::Metrics;
+use crate::brokers::BrokerProcess;
 
 /// How many times the load runs alone and then next to the other work.
-const ROUNDS: usize = 5;
+const ITERATIONS: usize = 5;
 
 /// Latencies of a load per second.
 #[derive(Debug, Default)]
@@ -24,42 +24,43 @@ pub(super) struct LatencySamples {
 }
 
 impl LatencySamples {
-    /// Runs the load once. `of` selects the latencies to use.
+    /// Runs the load once, and adds the latencies that `select` takes from its outcome. Also adds the CPU time that the hypervisor withheld.
     pub(super) fn add(
         &mut self,
         load: &Workload,
-        peer: &Peer,
-        of: fn(&Outcome) -> Option<&Latency>,
+        broker: &BrokerProcess,
+        select: fn(&Outcome) -> Option<&Latency>,
     ) -> Result<()> {
-        let (outcome, used) = generate(load, peer)?;
-        let latency = of(&outcome).context("the run has no such latencies")?;
+        let (outcome, resources) = run_load(load, broker)?;
+        let latency = select(&outcome).context("the run has no such latencies")?;
         self.p99_us.extend(&latency.p99_us_by_second);
         self.p50_us.push(latency.p50_us);
-        self.stolen_seconds += used.stolen_seconds;
+        self.stolen_seconds += resources.stolen_seconds;
         Ok(())
     }
 }
 
-/// Runs several rounds, each with the load alone and then next to other work, and adds the
-/// comparison to the figures.
-pub(super) fn alternate(
-    figures: &mut Figures,
+/// Measures how other work disturbs a load. `measure` runs the load once alone and once beside that work, and is called several times.
+/// Adds the median p50 and p99 of both cases to `metrics`, and the ratio of the p99s.
+pub(super) fn compare_interference(
+    metrics: &mut Metrics,
     prefix: &str,
-    mut round: impl FnMut(&mut LatencySamples, &mut LatencySamples) -> Result<()>,
+    mut measure: impl FnMut(&mut LatencySamples, &mut LatencySamples) -> Result<()>,
 ) -> Result<()> {
     let mut alone = LatencySamples::default();
     let mut beside = LatencySamples::default();
-    for _ in 0..ROUNDS {
-        round(&mut alone, &mut beside)?;
+    for _ in 0..ITERATIONS {
+        measure(&mut alone, &mut beside)?;
     }
 
-    let mut put = |name: &str, value| figures.insert(format!("{prefix}{name}"), value);
+    let mut put = |name: &str, value| metrics.insert(format!("{prefix}{name}"), value);
     put("beside_to_alone", median(&mut beside.p99_us) / median(&mut alone.p99_us));
-    for (when, mut latencies) in [("alone", alone), ("beside", beside)] {
-        put(&format!("{when}_p50_us"), median(&mut latencies.p50_us));
-        put(&format!("{when}_p99_us"), median(&mut latencies.p99_us));
-        put(&format!("{when}_p99_us_max"), latencies.p99_us.last().copied().unwrap_or(f64::NAN));
-        put(&format!("{when}_stolen_seconds"), latencies.stolen_seconds);
+    for (case, mut latencies) in [("alone", alone), ("beside", beside)] {
+        put(&format!("{case}_p50_us"), median(&mut latencies.p50_us));
+        put(&format!("{case}_p99_us"), median(&mut latencies.p99_us));
+        // `median` has sorted these values.
+        put(&format!("{case}_p99_us_max"), latencies.p99_us.last().copied().unwrap_or(f64::NAN));
+        put(&format!("{case}_stolen_seconds"), latencies.stolen_seconds);
     }
     Ok(())
 }
@@ -76,7 +77,7 @@ mod tests {
 
     #[test]
     fn single_pause_does_not_affect_the_result() {
-        let mut figures = Figures::new();
+        let mut metrics = Metrics::new();
         let mut rounds = 0.0;
         let round = |alone: &mut LatencySamples, beside: &mut LatencySamples| {
             rounds += 1.0;
@@ -87,7 +88,7 @@ mod tests {
             Ok(())
         };
 
-        alternate(&mut figures, "synced_", round).unwrap();
+        compare_interference(&mut metrics, "synced_", round).unwrap();
         let expected = [
             ("synced_alone_p99_us", 11.0),
             ("synced_beside_p99_us", 22.0),
@@ -96,7 +97,7 @@ mod tests {
             ("synced_beside_p50_us", 3.0),
         ];
         for (name, value) in expected {
-            assert_eq!(figures.get(name), Some(&value), "{name}");
+            assert_eq!(metrics.get(name), Some(&value), "{name}");
         }
     }
 }

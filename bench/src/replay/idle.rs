@@ -1,6 +1,6 @@
 //! The load that consists of idle connections only.
 
-use super::link::Sent;
+use super::connection::InFlight;
 use super::{Context, Load};
 use crate::BenchError;
 
@@ -8,15 +8,21 @@ use crate::BenchError;
 pub(super) struct Idle;
 
 impl Load for Idle {
-    fn due(&self) -> Option<u64> {
+    fn next_send_time(&self) -> Option<u64> {
         None
     }
 
-    fn tick(&mut self, _now: u64, _desk: &mut Context) -> Result<(), BenchError> {
+    fn tick(&mut self, _now: u64, _context: &mut Context) -> Result<(), BenchError> {
         Ok(())
     }
 
-    fn reply(&mut self, _: Sent, _: &[u8], _: u64, _: &mut Context) -> Result<(), BenchError> {
+    fn on_response(
+        &mut self,
+        _: InFlight,
+        _: &[u8],
+        _: u64,
+        _: &mut Context,
+    ) -> Result<(), BenchError> {
         Err(BenchError::Protocol("unexpected response on an idle connection".to_owned()))
     }
 }
